@@ -34,6 +34,7 @@ export function defineLevelRaise(node: LocalNode, routers: () => readonly Router
   return async (deadline, { isDryRun }) => {
     const current = await node.read(() => node.state(LEVEL));
     const { answers, missing } = await levelCall.callEach(node.members(), null);
+    // Aim for the highest level that any member supports, so that an incomplete upgrade is reported as an error.
     const next = answers.reduce<Level>(
       (best, { answer }) => answer.newest.level > best.level ? answer.newest : best,
       current,

@@ -49,6 +49,7 @@ export class Ha {
 
   static create(node: LocalNode, local: LocalPostgres | null): Ha {
     const reports = new AgentReports(node);
+    // These callbacks refer to `ha`, so the constructors must not call them.
     const inspect = createInspectConnection(() => ha.requireQueryable(), node.clock);
     const agent = new LocalAgent(node, local, reports, new DatabaseCheck(() => ha.servingInstance()));
     const ha: Ha = new Ha(
@@ -104,7 +105,8 @@ export class Ha {
 
   /** Commits a command, and returns the reducer's result. */
   async propose(command: ClusterCommand): Promise<CommandResult> {
-    const { node: { internal, raft }, limit } = this;
+    const { limit } = this;
+    const { internal, raft } = this.node;
     switch (limit.kind) {
       case "none":
         return await internal.propose(CLUSTER, command);
@@ -116,8 +118,12 @@ export class Ha {
     }
   }
 
-  /** The local PostgreSQL while it is open or streams. Measurements must not disturb a start, a stop or a takeover. */
+  /**
+   * Returns the local PostgreSQL if it is a primary that accepts clients or a streaming standby, and null otherwise.
+   * Background measurements use this, so that they do not disturb a start, a shutdown or a change of primary.
+   */
   servingInstance(): Instance | null {
+    // The phase is "open" when the cluster has a primary and is not changing it.
     if (!this.local || this.node.signal.aborted || this.state().phase.kind !== "open") return null;
 
     const report = this.reports.report(this.node.id);
@@ -125,10 +131,12 @@ export class Ha {
     return isInService ? this.local.instance : null;
   }
 
+  /** Returns the local instance, whether or not it is running. Throws on a witness. */
   requireInstance(): Instance {
     return this.requireLocal().instance;
   }
 
+  /** Returns {@linkcode local}. Throws on a witness. */
   requireLocal(): LocalPostgres {
     if (this.local) return this.local;
     throw new Problem("conflict", "It is a witness, which has no PostgreSQL");

@@ -35,9 +35,13 @@ import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 const BACKUP_DOWNLOAD = "backup";
+/** The name of the download that a standby requests during a major upgrade. */
 const UPGRADE_DOWNLOAD = "upgrade";
 
-/** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
+/**
+ * The timeout of the linearizable read with which the agent confirms that its state is current; it then retries. With
+ * stale state, a restarted agent could reconnect a standby to a deposed primary (R15 in docs/internals/rules.md).
+ */
 const CONFIRM_TIMEOUT_MS = 1000;
 
 /** The minimum interval between unchanged reports. In a failover, more would take CPU time from every node. */
@@ -91,9 +95,10 @@ export class LocalAgent {
     if (!local) return;
 
     // Mark this node's agent as connected. If the node becomes the leader before the agent's first report, the policy
-    // then waits for that report, as it does for a peer's (R38).
+    // then waits for that report, as it does for a peer's: this node may hold WAL that a crashed primary lost (R38).
     reports.presence(node.id, true);
-    const { id, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
+    const { id, clock, config } = node;
+    const { cluster, postgresql } = config;
 
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
     node.scope.spawn(() => keepMembersResolved(node));
@@ -103,6 +108,7 @@ export class LocalAgent {
       id,
       instance: local.instance,
       upgrade: local.upgrade,
+      // The getters are for values that can change while the agent runs.
       get version(): string {
         return local.binaries.version;
       },
@@ -126,7 +132,7 @@ export class LocalAgent {
       adopt: cluster.adopt,
       firstContent: () => readBootstrapContent(postgresql),
       ...tuning,
-      directory: join(dataDir, "ha"),
+      directory: join(config.node.dataDir, "ha"),
       get electionTimeoutMs(): number {
         return node.electionTimeoutMs;
       },
@@ -144,10 +150,12 @@ export class LocalAgent {
     this.#running?.agent.wake();
   }
 
+  /** Tells the cluster that this node is about to stop. Call it before {@linkcode stop}. */
   async announceStop(onStop: OnStop): Promise<void> {
     await this.#running?.agent.announceStop(onStop);
   }
 
+  /** Tells the agent that PostgreSQL's settings were changed by someone else. */
   settingsChanged(): void {
     this.#running?.agent.settingsChanged();
   }
@@ -157,6 +165,7 @@ export class LocalAgent {
     return this.#running?.agent.probeTotals() ?? null;
   }
 
+  /** Stops the agent and then the role-change hook. `onStop` decides whether PostgreSQL is stopped too. */
   async stop(onStop: OnStop): Promise<void> {
     await using hook = this.#running?.hook;
     await this.#running?.agent.stop(onStop);
@@ -226,6 +235,7 @@ function registerDownloads({ peers }: LocalNode, local: LocalPostgres | null, re
 /** Keeps the DNS cache filled. Any node may become the upstream, so its address must be known before DNS fails. */
 async function keepMembersResolved(node: LocalNode): Promise<void> {
   while (!node.signal.aborted) {
+    // The result is not needed: the call starts a lookup in the background.
     for (const { host } of node.state(CLUSTER).members.values()) PEER_ADDRESSES.lastKnown(host);
     await pause(node.clock, RESOLVE_INTERVAL_MS, node.signal);
   }

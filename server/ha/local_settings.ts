@@ -52,6 +52,7 @@ const CATALOG = `
 select array(select datname::pg_catalog.text from pg_catalog.pg_database) as databases,
   array(select rolname::pg_catalog.text from pg_catalog.pg_roles) as users`;
 
+/** The result of validating pg_hba rules. The catalog is null if PostgreSQL could not be queried. */
 export interface CheckedRules extends Pick<HbaCheckContext, "catalog"> {
   /** Why PostgreSQL refuses them, or null. */
   readonly fault: string | null;
@@ -74,7 +75,9 @@ export class LocalSettings {
     const sql = `select pg_catalog.to_json(one)::pg_catalog.text as json from (${CATALOG}) as one`;
     // The catalog only serves to find typos, and rules must be changeable while PostgreSQL is down.
     const rows = await instance.query<{ json: string }>(sql, [], QUERY).catch(logAtDebug("The catalog was not read"));
-    return { fault: await instance.files.checkRules(rules), catalog: JSON.parse(rows?.[0]?.json ?? "null") };
+    const catalogRow = rows?.[0];
+    const fault = await instance.files.checkRules(rules);
+    return { fault, catalog: catalogRow ? JSON.parse(catalogRow.json) : null };
   }
 
   /** Returns why the parameters would not work on this node; null if they would. */
@@ -122,6 +125,7 @@ export class LocalSettings {
       if (!latest || latest.role === "none") throw new Error("PostgreSQL does not run there");
 
       const hasProcessedParameters = latest.config.version >= version && !latest.config.isStale;
+      // Refused rules end the wait too, since they will never be applied.
       const hasProcessedRules = Math.max(latest.hbaVersion ?? 0, latest.hbaRefusedVersion ?? 0) >= version;
       return hasProcessedParameters && hasProcessedRules ? latest : null;
     }, { clock, signal, everyMs: POLL_MS, timeoutMs: APPLY_TIMEOUT_MS });
@@ -158,7 +162,9 @@ export class LocalSettings {
    * catalog, which a tablespace or an encoding needs, and does not load session libraries.
    */
   async #tryInSession(values: readonly [string, string][], libraries: readonly string[]): Promise<string | null> {
-    if (this.reports.report(this.node.id)?.role === "none") return null;
+    // The offline check must suffice while PostgreSQL is down, because this change may be what lets it start again.
+    const isDown = this.reports.report(this.node.id)?.role === "none";
+    if (isDown) return null;
 
     const session = await this.#instance().open(QUERY);
     try {

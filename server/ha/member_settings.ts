@@ -16,7 +16,10 @@ import { CLUSTER } from "./state.ts";
 
 const CHECK_TIMEOUT_MS = 30_000;
 
-/** Registers the remote calls, and makes them. */
+/**
+ * Both ends of the remote calls. The constructor registers this node's handlers, so create one instance per node.
+ * `local` is null on a witness, a node that votes but runs no PostgreSQL.
+ */
 export class MemberSettings {
   readonly #calls;
 
@@ -51,7 +54,7 @@ export class MemberSettings {
     };
   }
 
-  /** Each member's reason to refuse the parameters, or null. */
+  /** Validates the complete set of parameters on each node. A node responds with its error, or null if it accepts. */
   checkParameters(next: ParameterValues): Promise<MemberResponses<string | null>> {
     return this.#callAll(this.#calls.check, next);
   }
@@ -61,10 +64,11 @@ export class MemberSettings {
     if (this.local) return this.#calls.rules.ask(this.node.id, [...rules]);
 
     const reachable = this.#members().find((member) => !this.reports.isLost(member.id));
+    // If no database node is reachable, this node's own handler fails the call, for lack of a PostgreSQL.
     return this.#calls.rules.ask(reachable?.id ?? this.node.id, [...rules]);
   }
 
-  /** What `ALTER SYSTEM` has set on each member. */
+  /** Returns the values that `ALTER SYSTEM` has set on each member. */
   altered(): Promise<MemberResponses<ParameterValues>> {
     return this.#callAll(this.#calls.altered, null);
   }
@@ -80,7 +84,9 @@ export class MemberSettings {
     return [...this.node.state(CLUSTER).members.keys()].map((id) => ({ id, name: this.node.nameOf(id) }));
   }
 
+  /** Calls every database node. One that is known to be unreachable is listed as missing, to avoid a timeout. */
   #callAll<I, O>(call: MemberCall<I, O>, input: I): Promise<MemberResponses<O>> {
-    return call.callEach(this.#members(), input, (id) => id !== this.node.id && this.reports.isLost(id));
+    const isUnreachable = (id: number): boolean => id !== this.node.id && this.reports.isLost(id);
+    return call.callEach(this.#members(), input, isUnreachable);
   }
 }

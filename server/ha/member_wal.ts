@@ -1,6 +1,9 @@
 /**
- * Transfers WAL files between nodes for a catch-up (R16): the node that is to be promoted fetches the WAL that it lacks
- * from the `pg_wal` of a node that has more. `serveWalFile` is the sending end, and `readMemberWal` the receiving end.
+ * Transfers WAL files between nodes during a failover. Only the highest WAL position is certain to include every
+ * acknowledged commit, so a standby that is behind must catch up before it is promoted (R16 in
+ * docs/internals/rules.md). It fetches the missing WAL from the `pg_wal` of the node that has it.
+ *
+ * `serveWalFile` is the sending end, and `readMemberWal` the receiving end.
  *
  * @module
  */
@@ -27,7 +30,12 @@ export async function serveWalFile(
   return file?.readable ?? null;
 }
 
-/** Reads the segment that has an LSN, on the newest timeline that the source's history has within that segment. */
+/**
+ * Downloads the segment that contains `fromLsn`, and its timeline history file. To read on, call it again with the
+ * returned `endLsn`.
+ *
+ * @throws If a download fails, or the segment is incomplete.
+ */
 export async function readMemberWal(
   node: LocalNode,
   { data }: Instance,
@@ -38,7 +46,11 @@ export async function readMemberWal(
   const { segmentBytes } = present(await data.control(), "a valid pg_control");
   const segment = segmentOf(fromLsn, segmentBytes);
   const endLsn = Math.min(lsn, (segment + 1) * segmentBytes);
-  const { timeline } = present(grantOf(state, positionOf(state, epoch, endLsn).epoch), "the grant of an epoch");
+
+  // A promotion within the segment leaves one file per timeline, and only the newest has the WAL up to `endLsn`.
+  // Each epoch (the tenure of one primary) has its own timeline, recorded in the grant that appointed the primary.
+  const endEpoch = positionOf(state, epoch, endLsn).epoch;
+  const { timeline } = present(grantOf(state, endEpoch), "the grant of an epoch");
 
   const read = async (name: string): Promise<WalFile> => ({
     name,

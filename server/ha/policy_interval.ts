@@ -9,7 +9,7 @@ import type { Observation } from "../../pg/policy/mod.ts";
 
 /** The leader's poll interval in a healthy cluster. Reports wake it earlier. */
 export const POLICY_IDLE_POLL_MS = 500;
-/** The poll interval while an epoch starts or a report is overdue. */
+/** The poll interval while the primary changes or a report is overdue. */
 export const POLICY_FAST_POLL_MS = 25;
 /** The poll interval once that condition has lasted for {@linkcode FAST_POLL_DURATION_MS}. */
 export const POLICY_SLOW_POLL_MS = 100;
@@ -24,20 +24,36 @@ interface PolicyPollState {
   readonly members: ReadonlyMap<MemberId, Pick<DatabaseNode, "away">>;
 }
 
-/** Returns the leader's next poll interval. Only polling detects silence, and any delay lengthens a failover. */
+/**
+ * Returns the leader's next poll interval. Only polling detects that reports have stopped, and any delay lengthens a
+ * failover.
+ *
+ * @param phaseMs How long the cluster has been in its current phase.
+ */
 export function policyPollIntervalMs(
   { phase, members }: PolicyPollState,
   observations: ReadonlyMap<MemberId, Pick<Observation, "silentMs">>,
   phaseMs: number,
 ): number {
-  if (phase.kind !== "open" || phase.switchover) {
-    return phaseMs < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
-  }
+  const hasStablePrimary = phase.kind === "open" && !phase.switchover;
+  if (!hasStablePrimary) return intervalAfter(phaseMs);
 
-  const overdueMs = [...members]
-    .filter(([, { away }]) => !away)
-    .map(([id]) => observations.get(id)?.silentMs ?? Infinity)
-    .filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);
-  if (overdueMs.length === 0) return POLICY_IDLE_POLL_MS;
-  return Math.min(...overdueMs) < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
+  let intervalMs = POLICY_IDLE_POLL_MS;
+  for (const [id, member] of members) {
+    // A node that has announced its shutdown is not expected to report.
+    if (member.away) continue;
+    intervalMs = Math.min(intervalMs, intervalForMember(observations.get(id)));
+  }
+  return intervalMs;
+}
+
+function intervalForMember(observation: Pick<Observation, "silentMs"> | undefined): number {
+  // A node that was never observed is treated like one that has long been silent.
+  if (!observation) return POLICY_SLOW_POLL_MS;
+  return observation.silentMs >= REPORT_OVERDUE_MS ? intervalAfter(observation.silentMs) : POLICY_IDLE_POLL_MS;
+}
+
+/** Polls quickly when a disturbance begins, and backs off if it persists. */
+function intervalAfter(elapsedMs: number): number {
+  return elapsedMs < FAST_POLL_DURATION_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
 }

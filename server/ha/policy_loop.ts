@@ -3,6 +3,10 @@
  * pure function `decide`, and commits the command that it returns. Reports and state changes wake the loop; a timer
  * covers the case that reports stop arriving.
  *
+ * Each primary serves one numbered epoch. A change of primary takes several rounds: `attempt` ends the old epoch,
+ * `catch_up` has the successor fetch any WAL that it lacks, and `grant` authorizes its promotion. Rule numbers refer to
+ * docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf, type NameOf, Waker } from "../../base/mod.ts";
@@ -28,7 +32,7 @@ const LOG = logger("ha");
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
   readonly #waker: Waker;
-  /** The last term in which this leader applied an entry of that term (R10). */
+  /** The last term in which this leader applied an entry of that term; 0 for none. See `#mayDecide`. */
   #confirmedTerm: Term = 0;
   /** Identifies the current phase, and when this node first saw it. The policy's timeouts count from then. */
   #phase = { name: "", sinceMs: 0 };
@@ -60,7 +64,7 @@ export class PolicyLoop {
 
   /** Evaluates the policy on this node's view, without proposing anything. Restarts the timer if the phase is new. */
   evaluate(): { readonly input: PolicyInput; readonly decision: Decision } {
-    const { raft, clock, config: { cluster }, electionTimeoutMs } = this.node;
+    const { raft, clock, config, electionTimeoutMs } = this.node;
     const state = this.node.state(CLUSTER);
     const observations = this.reports.observations();
     const name = phaseKey(state, observations);
@@ -76,7 +80,7 @@ export class PolicyLoop {
       observations,
       settings: {
         ...failoverDeadlines(electionTimeoutMs, failoverTimeoutMs(state)),
-        adopts: cluster.adopt,
+        adopts: config.cluster.adopt,
       },
       phaseMs: nowMs - this.#phase.sinceMs,
       raftMembers: [...raft.status().members, ...replaced].map(({ id }) => id),
@@ -96,12 +100,17 @@ export class PolicyLoop {
     );
   }
 
-  /** A leader may decide only after it has applied all entries committed before its term (R10). */
+  /**
+   * Whether this node is the leader and has applied an entry of its own term. Until then its state may lack decisions
+   * of the previous leader, and it could choose a primary from outdated information (R10).
+   */
   async #mayDecide(): Promise<boolean> {
     const { raft } = this.node;
     const { role, term } = raft.leadership();
     if (role !== "leader") return false;
     if (this.#confirmedTerm === term) return true;
+
+    // A linearizable read returns only once the state machine has caught up with the committed log.
     await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
     // The leadership may have changed during the read.
     const current = raft.leadership();
@@ -111,7 +120,7 @@ export class PolicyLoop {
   }
 
   async #decide(): Promise<void> {
-    const { decision: { command, findings } } = this.evaluate();
+    const { command, findings } = this.evaluate().decision;
     if (!command) return;
 
     const state = this.node.state(CLUSTER);
@@ -126,6 +135,7 @@ export class PolicyLoop {
       forward: false,
     });
     if (result.kind === "refused") LOG.info(`The state machine refused a policy decision: ${result.why}`);
+    // The next step may be due already, so skip the sleep.
     this.#waker.wake();
   }
 }
@@ -143,9 +153,10 @@ function phaseKey(state: ClusterState, observations: Observations): string {
 function logDecision(command: ClusterCommand, why: string, nameOf: NameOf): void {
   switch (command.type) {
     case "attempt":
-      return command.reason === "switchover" || command.reason === "upgrade"
-        ? LOG.info(`Changing the primary: ${describeEpochEnd(command.detail, nameOf)}`)
-        : LOG.warning(`Changing the primary: ${why}`);
+      if (command.reason === "switchover" || command.reason === "upgrade") {
+        return LOG.info(`Changing the primary: ${describeEpochEnd(command.detail, nameOf)}`);
+      }
+      return LOG.warning(`Changing the primary: ${why}`);
     case "grant":
       return LOG.info(`Choosing the next primary: ${why}`);
     case "catch_up":

@@ -40,6 +40,7 @@ const MAX_FAILOVER_PRIORITY = 1000;
 /** Matches the unparsed body of a request that asks for a dry run. */
 const DRY_RUN_TEXT = v.pipe(v.string(), v.parseJson(), v.object({ dry_run: v.literal(true) }));
 
+/** Common to the routes that assign a task to one node's agent. `order` is the task's sequence number. */
 const MEMBER_TASK = {
   params: MEMBER_ID,
   body: EMPTY_BODY,
@@ -58,6 +59,7 @@ const PAUSE = {
   isIdempotent: true,
 } as const;
 
+/** Common to the routes that create a configuration version. Each accepts `dry_run` in its body. */
 const CONFIG_CHANGE = {
   access: "administer",
   response: CONFIG_CHANGED_RESPONSE,
@@ -65,7 +67,9 @@ const CONFIG_CHANGE = {
   isDryRun: (text: string) => v.safeParse(DRY_RUN_TEXT, text).success,
 } as const;
 
+/** The routes, keyed by method and path. contract.ts documents the fields of an entry; the handlers are in api/. */
 export const HA_API = {
+  // The primary and failover.
   "GET /v1/explain": { access: "read", summary: "Explain the cluster's state", response: EXPLAIN_RESPONSE },
   "GET /v1/failover/history": { access: "read", summary: "The changes of primary", response: HISTORY_RESPONSE },
   "POST /v1/switchover": {
@@ -96,6 +100,8 @@ export const HA_API = {
     response: responseSchema("The new value", { mode: SYNC_MODE_SCHEMA }),
     isIdempotent: true,
   },
+
+  // Operations on nodes, immediate or scheduled.
   "PUT /v1/nodes/:id/tags": {
     access: "operate",
     summary: "Set tags of a member",
@@ -180,6 +186,8 @@ export const HA_API = {
     body: EMPTY_BODY,
     response: MAINTENANCE_RESPONSE,
   },
+
+  // The versioned configuration that all nodes share.
   "GET /v1/config": {
     access: "read",
     summary: "PostgreSQL's parameters and the cluster's settings, for all members",

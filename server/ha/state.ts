@@ -1,6 +1,8 @@
 /**
  * Registers the PostgreSQL cluster's state (pg/cluster) as a part of the node's replicated state machine.
  *
+ * An epoch is the tenure of one primary, numbered from 1. It is "open" once that primary may accept clients.
+ *
  * @module
  */
 import { encodeJson } from "../../base/mod.ts";
@@ -42,7 +44,10 @@ export function onClusterChange(node: LocalNode, listener: () => void): () => vo
     const state = node.state(CLUSTER);
     const leadership = raft.leadership();
     // The state is immutable, so comparing identities is enough.
-    if (state === lastState && leadership.term === term && leadership.leaderId === leaderId) return;
+    const isSameState = state === lastState;
+    const isSameLeadership = leadership.term === term && leadership.leaderId === leaderId;
+    if (isSameState && isSameLeadership) return;
+
     lastState = state;
     term = leadership.term;
     leaderId = leadership.leaderId;
@@ -56,13 +61,13 @@ export function ownOpenEpoch(node: LocalNode): number {
   return state.phase.kind === "open" && primaryId(state) === node.id ? state.phase.epoch : 0;
 }
 
-/** Encodes the state for a snapshot. */
+/** Encodes the state for a Raft snapshot. JSON has no maps, so `members` is stored as an array. */
 export function encodeState(state: ClusterState): Uint8Array {
   const plain = { ...state, members: [...state.members.values()] };
   return encodeJson(plain);
 }
 
-/** Decodes the output of {@linkcode encodeState}. */
+/** Decodes the output of {@linkcode encodeState}. Only pgraft writes snapshots, so the shape is not validated. */
 export function decodeState(bytes: Uint8Array): ClusterState {
   const plain = JSON.parse(new TextDecoder().decode(bytes));
   const members: ClusterState["members"] = new Map(plain.members.map((member: { id: number }) => [member.id, member]));

@@ -24,9 +24,12 @@ import type { ParameterValues } from "../local_settings.ts";
 import { type CONFIG_CHANGED_RESPONSE, HA_API, type PARAMETER_VALUES, type ROLLBACK_BODY } from "../schemas.ts";
 import { configToJson, configVersionsToJson, hideChangedValues, hideConfigValues } from "../status/config.ts";
 
+/** Selects the parameters that take effect only at a restart. $1 has lowercase names, separated by spaces. */
 const NEEDS_RESTART = `
-select name from pg_catalog.pg_settings
-where context = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
+select name
+from pg_catalog.pg_settings
+where context = 'postmaster'
+  and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
 
 /** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
 export function formatConfigAuthor({ caller }: CallerIdentity, claimedName: string): string {
@@ -49,7 +52,7 @@ function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): Par
  */
 type CommitConfig = (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean) => Promise<ConfigVersion>;
 
-/** The routes of the configuration, which is the same for all members. */
+/** Returns the configuration routes. Values may contain secrets, so only administrators see all of them. */
 export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
   return bindRoutes(HA_API, {
     "GET /v1/config": ({ version }, { identity }) => {
@@ -81,6 +84,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
       const primary = primaryId(confirmed.state());
       const responses = await ha.settings.altered();
       const altered = mergeAltered(responses, primary);
+      // Parameters that pgraft manages are never adopted. All altered values are reset on the nodes, adopted or not.
       const adopted = body.discard ? [] : Object.entries(altered).filter(([name]) => ownedReason(name) === null);
 
       const edit = { ...NO_CHANGE, parameters: Object.fromEntries(adopted) };
@@ -99,6 +103,9 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
 /** The content of a change, without its author and its precondition. */
 type ConfigEdit = Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">;
 
+/** The request fields that every change has: author, comment, expected version and dry run. */
+type ChangeOptions = Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">;
+
 /** Returns the edit that restores a version. The settings that protect the backups are never rolled back. */
 function rollbackTo({ parameters, cluster, hba }: ConfigVersion): ConfigEdit {
   // Start with every optional setting unset, which removes those that were added since.
@@ -114,8 +121,8 @@ function rollbackTo({ parameters, cluster, hba }: ConfigVersion): ConfigEdit {
 
 /** Merges the nodes' `ALTER SYSTEM` values. The primary's take precedence, since clients have been using those. */
 function mergeAltered({ answers }: MemberResponses<ParameterValues>, primary: number): ParameterValues {
-  const fromStandbys = answers.filter(({ member_id: id }) => id !== primary);
-  const fromPrimary = answers.filter(({ member_id: id }) => id === primary);
+  const fromStandbys = answers.filter((response) => response.member_id !== primary);
+  const fromPrimary = answers.filter((response) => response.member_id === primary);
   return Object.fromEntries([...fromStandbys, ...fromPrimary].flatMap(({ answer }) => Object.entries(answer)));
 }
 
@@ -135,18 +142,19 @@ function withAlteredOrigins(error: Problem, { answers }: MemberResponses<Paramet
 
 /**
  * Checks and commits a change, and waits until the nodes have applied it. For `resetNames`, the nodes also remove any
- * value from `ALTER SYSTEM`.
+ * value from `ALTER SYSTEM`, which would override the cluster's. A node that does not respond is listed in `missing`;
+ * that is not an error, because the change is committed by then.
  */
 async function applyChange(
   ha: Ha,
   commit: CommitConfig,
   call: RouteCall,
-  request: ConfigEdit,
-  body: Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
-  resetNames = Object.keys(request.parameters).map((name) => name.toLowerCase()),
+  edit: ConfigEdit,
+  body: ChangeOptions,
+  resetNames = Object.keys(edit.parameters).map((name) => name.toLowerCase()),
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
   const change = await checkConfigChange(ha, {
-    ...request,
+    ...edit,
     author: formatConfigAuthor(call.identity, body.author),
     comment: body.comment,
     expectedVersion: body.expected_version ?? null,

@@ -14,6 +14,7 @@ import { HA_API, type JOB_BODY, type JobJson } from "../schemas.ts";
 import { jobToJson } from "../status/jobs.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 
+/** Returns the routes under `/v1/schedule`. A job is a switchover, a site switch or a rolling restart. */
 export function jobRoutes(ha: Ha): Route[] {
   const { node } = ha;
   return bindRoutes(HA_API, {
@@ -35,14 +36,16 @@ export function jobRoutes(ha: Ha): Route[] {
   });
 }
 
+/** Converts a request body to the action that the schedule stores. A node named twice is restarted once. */
 export function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
   if (body.kind === "site") return { kind: body.kind, site: body.site };
   if (body.kind === "switchover") return { kind: body.kind, target: body.target, from: body.from };
 
-  const { kind, nodes, role, pending, in_place: inPlace } = body;
-  return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace };
+  const { kind, nodes, role, pending } = body;
+  return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace: body.in_place };
 }
 
+/** Commits a command and returns the affected job. Throws a `Problem` if the state machine refuses it. */
 async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<JobJson> {
   const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
   if (result.kind === "done") return jobToJson(result.job);

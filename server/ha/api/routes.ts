@@ -41,7 +41,13 @@ import { serviceStatusOf } from "../status/status.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 import { actionOf, jobRoutes } from "./job_routes.ts";
 
-/** The routes of PostgreSQL's high availability. */
+/**
+ * Returns the high-availability routes, including those for jobs.
+ *
+ * @param shared The node-wide context, from which each request that changes something derives its own.
+ * @param readArchiveReach Reads how far the WAL archive extends, to check a failover that allows data loss.
+ * @param service Returns the cluster's current availability to clients.
+ */
 export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service: () => ServiceJson | null): Route[] {
   const { node } = shared;
   async function pause(call: RouteCall, paused: boolean): Promise<{ paused: boolean }> {
@@ -62,22 +68,25 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
       return { service: service(), ...explainToJson(shared) };
     },
     "GET /v1/failover/history": () => historyToJson(shared.joined()),
-    "POST /v1/switchover": async ({ body: { target = null, from } }, call) => {
+    "POST /v1/switchover": async ({ body }, call) => {
+      const { target = null, from } = body;
       const ha = shared.forCall(call);
       return newPrimaryToJson(ha, await switchOver(ha, target, from));
     },
     "POST /v1/failover": async ({ body }, call) => {
-      const { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } = body;
+      const target = body.target ?? null;
+      const allowDataLoss = body.allow_data_loss;
       const ha = shared.forCall(call);
       requireRaftQuorum(ha);
       const archive = allowDataLoss
-        ? await checkArchiveForFailover(ha, readArchiveReach, { target, skipArchive })
+        ? await checkArchiveForFailover(ha, readArchiveReach, { target, skipArchive: body.skip_archive })
         : undefined;
-      return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag, archive }));
+      return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag: body.ignore_lag, archive }));
     },
     "POST /v1/pause": (_input, call) => pause(call, true),
     "POST /v1/resume": (_input, call) => pause(call, false),
-    "PUT /v1/synchronous-mode": async ({ body: { mode, author, comment } }, call) => {
+    "PUT /v1/synchronous-mode": async ({ body }, call) => {
+      const { mode, author, comment } = body;
       await setSynchronousMode(shared.forCall(call), mode, {
         author: formatConfigAuthor(call.identity, author),
         comment,
@@ -85,13 +94,15 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
       return { mode };
     },
     "PUT /v1/nodes/:id/tags": async ({ id, body }, call) => {
+      // Both tags take a node out of the synchronous standbys, which can weaken durability.
       if (body.nosync || body.cascade_from) {
         requirePermission(call.identity, "administer", "A tag that keeps a standby from confirming commits");
       }
       const tags = await setTags(shared.forCall(call), id, tagChangesOf(body), { allowDowntime: body.allow_downtime });
       return { id, tags: tagsToJson(tags) };
     },
-    "PUT /v1/nodes/:id/maintenance": async ({ id, body: { maintenance } }, call) => {
+    "PUT /v1/nodes/:id/maintenance": async ({ id, body }, call) => {
+      const { maintenance } = body;
       await setMaintenance(shared.forCall(call), id, maintenance);
       return { id, maintenance };
     },
@@ -111,7 +122,8 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
     },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);
-      if ([...ha.state().members.values()].filter(countsForQuorum).length === 2) {
+      const hasOneSyncStandby = [...ha.state().members.values()].filter(countsForQuorum).length === 2;
+      if (hasOneSyncStandby) {
         requirePermission(
           call.identity,
           "administer",

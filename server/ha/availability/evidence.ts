@@ -11,6 +11,20 @@ import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import type { Ha } from "../ha.ts";
 
+/** One node's view of its cluster at one moment. */
+export interface Evidence {
+  readonly state: ClusterState;
+  /** The last report of each node's agent, and its age. */
+  readonly observations: Observations;
+  /** The Raft group: its voters, and whether it has a leader. */
+  readonly group: GroupView;
+  readonly nameOf: NameOf;
+  /** A voter whose certificate for peers or for PostgreSQL has expired. */
+  readonly expiredMember?: MemberId | undefined;
+  /** This node's site, if another site has voters. Normally only the primary's site does. */
+  readonly secondSite?: string | undefined;
+}
+
 /** Takes a snapshot. A caller that has read Raft's status passes it, so that both describe the same moment. */
 export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.status()): Evidence {
   const { node } = ha;
@@ -34,6 +48,7 @@ export function voterOf({ node, reports }: Ha, member: MemberStatus): Voter {
 
 /** Returns a node's zone and site; undefined until the node has registered. */
 export function placeOf(ha: Ha, id: MemberId): Locality | undefined {
+  // A witness runs no PostgreSQL, and so appears only in the member table.
   const member = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
   if (!member) return undefined;
 
@@ -54,21 +69,14 @@ export function secondSiteOf(ha: Ha, members: readonly MemberStatus[]): string |
   const isLearner = voters.every(({ id }) => id !== ha.node.id);
   const isElsewhere = ({ id }: MemberStatus): boolean => {
     const place = placeOf(ha, id);
-    return place ? siteOf(place) !== site : isLearner;
+    if (place) return siteOf(place) !== site;
+    // The voter's site is unknown. Voters normally share a site, so a learner assumes that they are in another one.
+    return isLearner;
   };
   return voters.some(isElsewhere) ? site : undefined;
 }
-/** What a node knows of its cluster. */
-export interface Evidence {
-  readonly state: ClusterState;
-  readonly observations: Observations;
-  readonly group: GroupView;
-  readonly nameOf: NameOf;
-  /** A voter whose certificate for peers or for PostgreSQL has expired. */
-  readonly expiredMember?: MemberId | undefined;
-  /** This node's site, if another one has votes. */
-  readonly secondSite?: string | undefined;
-}
+
+/** Returns how many voters form a majority. */
 export function quorumSize(voters: GroupView["voters"]): number {
   return Math.floor(voters.length / 2) + 1;
 }

@@ -18,7 +18,12 @@ import {
 import { whyUnfitForZones } from "../checks/topology.ts";
 import type { Evidence } from "./evidence.ts";
 
-/** Says what the cluster survives, in a sentence without a period. */
+/**
+ * Describes the cluster's fault tolerance, in a sentence without a period.
+ *
+ * @param code The service code; see `SERVICE_CODES` in outage.ts.
+ * @param spareNodes How many nodes may fail without stopping writes.
+ */
 export function describeSpareNodes(code: string, spareNodes: number): string {
   if (code === "protection_unknown") return "It is unknown whether writes go on if a node is lost";
   if (spareNodes === 0) return "Writes may stop if a node is lost";
@@ -27,7 +32,7 @@ export function describeSpareNodes(code: string, spareNodes: number): string {
 
 /**
  * Describes a fault that the agents' probes miss, but that rules out a claim of fault tolerance. A failover needs new
- * TLS connections, and may promote a node that cannot open a database.
+ * TLS connections, and may promote a node that cannot open a database. Returns null if there is no such fault.
  */
 export function describeFailoverRisk({ state, observations, nameOf, expiredMember }: Evidence): string | null {
   if (expiredMember !== undefined) return `a certificate of ${nameOf(expiredMember)} has expired`;
@@ -44,9 +49,8 @@ export function whyUnreachable(
   id: MemberId,
 ): string | null {
   const from = cutOffFrom(observations, id).map(nameOf).join(", ");
-  return from === ""
-    ? null
-    : `${from} can't connect to PostgreSQL on ${nameOf(id)}, and could not follow it as the primary`;
+  if (from === "") return null;
+  return `${from} can't connect to PostgreSQL on ${nameOf(id)}, and could not follow it as the primary`;
 }
 
 /** Describes why the loss of a node or zone would stop writes. */
@@ -85,9 +89,11 @@ export function describeZones(
   voters: readonly PlacedNode[],
 ): { readonly survives: boolean; readonly text: string } {
   const { state, observations } = evidence;
+  // First the faults of the layout itself and the general risks, which do not depend on which nodes are up.
   const unfit = whyUnfitForZones(state, voters) ?? describeFailoverRisk(evidence);
   if (unfit) return { survives: false, text: `Does not survive the loss of every zone: ${unfit}` };
 
+  // Then simulate the loss of each zone, with the nodes in their current condition.
   const stop = whyZoneLossStops(state, observations, voters);
   if (!stop) return { survives: true, text: "Survives the loss of any one zone" };
 

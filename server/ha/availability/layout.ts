@@ -28,12 +28,14 @@ import { describeZones } from "./fault_tolerance.ts";
  * and such a learner is left out.
  */
 export function placedNodes(ha: Ha): PlacedNode[] {
-  return ha.node.status().members.flatMap((member) => {
+  const nodes: PlacedNode[] = [];
+  for (const member of ha.node.status().members) {
     const isVoter = member.role !== "learner";
     let place = placeOf(ha, member.id);
     if (!place && isVoter) place = { site: activeSite(ha.state()) ?? undefined };
-    return place ? [{ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter }] : [];
-  });
+    if (place) nodes.push({ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter });
+  }
+  return nodes;
 }
 
 function votersOf(ha: Ha): PlacedNode[] {
@@ -52,12 +54,14 @@ export function refuseUnfitLayout(ha: Ha, next: ClusterState, leaving?: MemberId
   throw new Problem("conflict", `The cluster would not survive the loss of a zone, as survive=zone asks: ${why}`);
 }
 
+/** Throws if the removal of a node would violate `survive=zone`. */
 export function refuseUnfitRemoval(ha: Ha, id: MemberId): void {
   const members = new Map(ha.state().members);
   members.delete(id);
   refuseUnfitLayout(ha, { ...ha.state(), members }, id);
 }
 
+/** Returns the distinct site names, sorted. */
 export function sitesOf(places: readonly Locality[]): string[] {
   return [...new Set(places.map(siteOf))].sort();
 }
@@ -68,9 +72,10 @@ export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | 
   const nodes = placedNodes(ha);
   const voters = votersOf(ha);
   const names = sitesOf(nodes);
-  const { survive = "node" } = newestConfig(state)?.cluster ?? {};
+  const survive = newestConfig(state)?.cluster.survive ?? "node";
   const hasZones = survive === "zone" || zonesOf(voters).length > 0;
-  if (activeSite(state) === null || (!hasZones && names.length < 2)) return undefined;
+  const hasFailureDomains = hasZones || names.length > 1;
+  if (activeSite(state) === null || !hasFailureDomains) return undefined;
 
   const zones = service?.writable
     ? describeZones(evidenceOf(ha), voters)
@@ -81,14 +86,18 @@ export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | 
     sites: names.map((name) => {
       const siteNodes = nodes.filter((node) => siteOf(node) === name);
       const active = name === activeSite(state);
-      // A site is as current as its most advanced standby.
-      const lags = active ? [0] : siteNodes.flatMap(({ id }) => ha.reports.behindMs(id) ?? []);
       return {
         name,
         active,
         members: siteNodes.map(({ id }) => id),
-        behind_seconds: lags.length === 0 ? null : Math.ceil(Math.min(...lags) / 1000),
+        behind_seconds: active ? 0 : siteLagSeconds(ha, siteNodes),
       };
     }),
   };
+}
+
+/** Returns the replication lag of a site, which is that of its most advanced standby; null if none is known. */
+function siteLagSeconds(ha: Ha, siteNodes: readonly PlacedNode[]): number | null {
+  const lagsMs = siteNodes.map(({ id }) => ha.reports.behindMs(id)).filter((lagMs) => typeof lagMs === "number");
+  return lagsMs.length === 0 ? null : Math.ceil(Math.min(...lagsMs) / 1000);
 }

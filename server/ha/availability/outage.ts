@@ -20,25 +20,34 @@ export const SERVICE_CODES = [
   "logins_refused",
   /** PostgreSQL refuses writes until a vacuum. */
   "wraparound",
+  /** There is a primary, but no recent evidence that it accepts writes. */
   "primary_silent",
+  /** No primary accepts clients, as during a failover or a major upgrade. */
   "no_primary",
+  /** The database has not been created yet. */
   "no_database",
+  /** A Raft election is in progress. */
   "no_leader",
+  /** Too few Raft voters are reachable to form a quorum. */
   "no_majority",
 ] as const;
 
 export type ServiceCode = typeof SERVICE_CODES[number];
 
 /**
- * Formats a claim of `assessWritability`. Several kinds of claim share one API code. The text says no more than is known:
- * "Not writable" needs evidence that no primary is open, a primary that does not respond is "unreachable", and "Reads
- * work" means that only writes are affected.
+ * Formats a result of `assessWritability`. Several kinds of result share one API code.
+ *
+ * The text must say no more than is known:
+ * - "Not writable" needs evidence that no primary accepts writes.
+ * - "Unreachable" and "Not known to be writable" leave open that the primary still serves some clients.
+ * - "Reads work" means that only writes are affected.
  */
 export function describeOutage(
   claim: Writability,
   evidence: Evidence,
 ): { code: ServiceCode; text: string } {
-  const { group: { voters }, nameOf } = evidence;
+  const { nameOf } = evidence;
+  // Used only by the cases that have a primary.
   const name = "primary" in claim ? nameOf(claim.primary) : "";
   switch (claim.kind) {
     case "writable":
@@ -46,6 +55,7 @@ export function describeOutage(
     case "electing":
       return { code: "no_leader", text: "Not writable: the nodes elect a leader" };
     case "no_majority": {
+      const { voters } = evidence.group;
       const missing = voters.filter(({ isReached }) => !isReached).map(({ id }) => nameOf(id));
       const names = missing.join(", ");
       return {
@@ -112,8 +122,8 @@ export function describeOutage(
     case "commits_wait":
       return {
         code: "commits_wait",
-        text:
-          `Reads work on ${name}, commits wait: ${claim.required} standbys must confirm them and ${claim.streaming} stream`,
+        text: `Reads work on ${name}, commits wait: ` +
+          `${claim.required} standbys must confirm them and ${claim.streaming} stream`,
       };
   }
 }

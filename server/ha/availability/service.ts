@@ -14,15 +14,16 @@ import { describeOutage, type ServiceCode } from "./outage.ts";
 /** Describes the cluster's availability to clients. What to do about it is left to the health findings. */
 export function describeService(evidence: Evidence): ServiceJson {
   const { state, observations, group, nameOf } = evidence;
-  const claim = assessWritability(state, observations, group);
-  if (claim.kind !== "writable") {
-    const { code, text } = describeOutage(claim, evidence);
+  const writability = assessWritability(state, observations, group);
+  if (writability.kind !== "writable") {
+    const { code, text } = describeOutage(writability, evidence);
     return { code, writable: false, spare_nodes: 0, text };
   }
 
+  // This comes first because the assessment below misses such faults, and would report spare nodes despite them.
   const risk = describeFailoverRisk(evidence);
   if (risk) {
-    const text = `Writable on ${nameOf(claim.primary)}, but ${risk}`;
+    const text = `Writable on ${nameOf(writability.primary)}, but ${risk}`;
     return { code: "unprotected", writable: true, spare_nodes: 0, text };
   }
 
@@ -34,8 +35,18 @@ export function describeService(evidence: Evidence): ServiceJson {
     code = obstacle.kind === "unknown" ? "protection_unknown" : "unprotected";
   }
 
-  let tolerance = describeSpareNodes(code, spareNodes);
-  if (state.paused) tolerance = "Failover is paused";
-  else if (state.mode === "off" && state.members.size > 1) tolerance = ASYNCHRONOUS_SUMMARY;
-  return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${tolerance}` };
+  const tolerance = describeTolerance(state, code, spareNodes);
+  return {
+    code,
+    writable: true,
+    spare_nodes: spareNodes,
+    text: `Writable on ${nameOf(writability.primary)}. ${tolerance}`,
+  };
+}
+
+/** Describes what a writable cluster survives. A setting that disables automatic failover takes precedence. */
+function describeTolerance(state: Evidence["state"], code: ServiceCode, spareNodes: number): string {
+  if (state.paused) return "Failover is paused";
+  const replicatesAsynchronously = state.mode === "off" && state.members.size > 1;
+  return replicatesAsynchronously ? ASYNCHRONOUS_SUMMARY : describeSpareNodes(code, spareNodes);
 }

@@ -1,5 +1,6 @@
 /**
- * The preflight check that bounds the data loss of a forced failover under asynchronous replication (R30).
+ * The preflight check that bounds the data loss of a forced failover under asynchronous replication. The primary
+ * then acknowledges commits alone, so those that no standby has received are lost (R30 in docs/internals/rules.md).
  *
  * @module
  */
@@ -16,19 +17,23 @@ const OVERRIDE = "To fail over anyway, add ignore_lag (ctl: --ignore-lag)";
 export function whyLagIsTooHigh(state: ClusterState, observations: Observations): string | null {
   const { mode, rules } = state;
   const maximumLagBytes = newestConfig(state)?.cluster.maximumLagBytes;
-  // The oldest rule belongs to the last primary that accepted writes (R1).
+  // A sync rule names a primary and its epoch (its numbered tenure). It is kept until a successor accepts writes, so
+  // the oldest rule identifies the primary whose commits are at stake.
   const [rule] = rules;
   if (mode !== "off" || maximumLagBytes === undefined || !rule) return null;
 
-  const survivors = [...observations].flatMap(([id, { agent, report }]) =>
-    agent === "alive" && report?.position ? [{ id, ...report.position }] : []
-  );
+  const survivors: { id: number; epoch: number; lsn: number }[] = [];
+  for (const [id, { agent, report }] of observations) {
+    if (agent === "alive" && report?.position) survivors.push({ id, ...report.position });
+  }
   // The old primary still has all of its WAL, so there is no lag to bound.
   if (survivors.some(({ id }) => id === rule.primary.id)) return null;
 
   const lastReport = observations.get(rule.primary.id)?.asPrimary;
+  const isPrimaryLsnKnown = lastReport?.epoch === rule.epoch && lastReport.flushLsn !== 0;
+  // An LSN from an earlier epoch may be on a timeline that has diverged.
   const comparable = survivors.filter(({ epoch }) => epoch >= rule.epoch);
-  if (lastReport?.epoch !== rule.epoch || lastReport.flushLsn === 0 || comparable.length === 0) {
+  if (!isPrimaryLsnKnown || comparable.length === 0) {
     return `The replication lag is unknown, so maximum_lag_on_failover cannot be checked. ${OVERRIDE}`;
   }
 

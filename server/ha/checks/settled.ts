@@ -2,6 +2,8 @@
  * Preflight checks for taking a node out of service, by a stop or a replacement. They guard operator requests only; no
  * decision of the failover policy depends on them.
  *
+ * A primary is "open" once it accepts clients. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -18,7 +20,7 @@ import { type AgentReport, isOpenPrimary, isStreaming, type Observations } from 
 
 /**
  * Returns why no PostgreSQL should be stopped now: an operation is in progress, or a member other than `node` does not
- * serve.
+ * serve. Returns null if the cluster is settled. Operations are reported first, since they often explain the rest.
  */
 export function whyNotSettled(state: ClusterState, observations: Observations, node: MemberId | null): string | null {
   const members = [...state.members.values()];
@@ -37,7 +39,8 @@ function whyClusterBusy({ phase, members, upgrade }: ClusterState): string | nul
 
 function whyNodeBusy(state: ClusterState, { id, task, leaving }: DatabaseNode): string | null {
   if (leaving) return `${nameOf(state, id)} is being removed`;
-  return task !== null && task.outcome === null ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
+  const isTaskPending = task !== null && task.outcome === null;
+  return isTaskPending ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
 }
 
 function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observations: Observations): string | null {
@@ -48,12 +51,15 @@ function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observat
   const { report } = observation;
   if (report === null) return `${nameOf(state, id)} has not reported yet`;
 
-  const { primary, state: server } = report;
+  const { primary } = report;
   if (primary !== null) {
     if (!primary.open) return `${nameOf(state, id)} is closed to clients`;
     return report.agentRefused ?? null;
   }
   if (isStreaming(observations, id)) return null;
+
+  // The standby is not healthy. Its own state only selects the message.
+  const server = report.state;
   if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} does not keep up with the primary`;
   if (server === "running") return `PostgreSQL on ${nameOf(state, id)} does not stream yet`;
 
@@ -72,22 +78,30 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
   if (state.members.get(id)?.leaving) {
     return `${nameOf(state, id)} is being removed: let pgraft ctl nodes remove finish, then try again`;
   }
+  // A node without a registered data directory has nothing to lose.
   if (dataDirIdOf(state, id) === null) return null;
   if (primaryId(state) === id) {
     return `${nameOf(state, id)} is the primary: ` +
       "run pgraft ctl switchover and stop it, or if it is down, wait for the failover";
   }
+  // A live primary has every acknowledged commit, so this node's data is not needed.
   if (isOpenPrimary(state, report) || awaitsStandby(state, report)) return null;
   return `No primary is open, and the cluster may need the data of ${nameOf(state, id)}: ` +
     "pgraft ctl explain says what to do first";
 }
 
 /**
- * Whether a newly promoted primary has too few streaming standbys to commit its barrier (R21). It cannot open without
- * another standby, so a replacement must not wait for it to open.
+ * Whether a newly promoted primary has too few streaming standbys to open. It opens only after they have confirmed a
+ * test commit. The replacement may be the standby that it needs, so the two must not wait for each other (R21).
  */
 function awaitsStandby(state: ClusterState, report: AgentReport | null): boolean {
   const { phase } = state;
-  if (phase.kind !== "granted" || report?.primary?.epoch !== phase.epoch || report.failure) return false;
-  return report.primary.standbys.filter(({ streaming }) => streaming).length < (newestRule(state)?.required ?? 0);
+  // In phase "granted", the next primary has been chosen but is not open yet.
+  if (phase.kind !== "granted") return false;
+  // The report must show that this very promotion has succeeded.
+  if (report?.primary?.epoch !== phase.epoch || report.failure) return false;
+
+  const syncRule = newestRule(state);
+  if (!syncRule) return false;
+  return report.primary.standbys.filter(({ streaming }) => streaming).length < syncRule.required;
 }

@@ -2,6 +2,9 @@
  * Preflight checks for failure domains: whether the primary can move to another site, and whether the nodes are
  * distributed so that the cluster can survive the loss of a zone.
  *
+ * A site is a location, such as a region, and zones divide it. The active site is that of the primary. The "counted"
+ * members are those that take part in synchronous replication.
+ *
  * @module
  */
 import type { Result } from "../../../base/mod.ts";
@@ -32,8 +35,10 @@ export function chooseSiteTarget(
 
   const eligible = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
   const primary = primaryId(state);
-  // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
-  const value = eligible.find((id) => observations.get(id)?.report?.following?.upstream === primary) ?? eligible[0];
+  // Prefer a standby that streams directly from the primary: a clean shutdown sends its last WAL only to those
+  // (T25 in docs/internals/rules.md).
+  const direct = eligible.find((id) => observations.get(id)?.report?.following?.upstream === primary);
+  const value = direct ?? eligible[0];
   return value === undefined
     ? { ok: false, reason: `No member of site ${site} may become the primary; see their tags` }
     : { ok: true, value };
@@ -54,19 +59,22 @@ function whyNoSiteSwitch(
   if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
 
   const primary = primaryId(state);
-  // The loss of a node in the present site may be the very reason to leave it.
+  // Only the primary and the target site must be healthy: a failure in the active site may be the reason to leave it.
   const members = new Map([...state.members].filter(([id, node]) => id === primary || siteOf(node) === site));
   const unsettled = whyNotSettled({ ...state, members }, observations, null);
   if (unsettled !== null) return unsettled;
 
   const after = withActiveSite(state, site);
   const counted = countedMembers(after);
-  if (counted.length < Math.min(2, countedMembers(state).length)) {
+  // The target needs a primary and a synchronous standby, unless the active site has no such standby either.
+  const minimumMembers = Math.min(2, countedMembers(state).length);
+  if (counted.length < minimumMembers) {
     return `In site ${site}, commits would wait for no standby; add a data member there first`;
   }
   const unfit = mustSurviveZone(state) ? whyUnfitForZones(after, siteNodes) : null;
   if (unfit !== null) return `Site ${site} would not survive a zone: ${unfit}, or set survive=node`;
 
+  // All of these nodes have reported, as checked above. A report without an LSN counts as the start of the WAL.
   const replayLsnOf = (id: MemberId): number => observations.get(id)?.report?.replayLsn ?? 0;
   const behind = counted.find(({ id }) => replayLsnOf(primary) - replayLsnOf(id) > MAX_SITE_LAG_BYTES);
   return behind
@@ -90,14 +98,17 @@ export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNod
 
   const eligibleZones = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
   if (eligibleZones.length < 2) {
-    return "fewer than two zones have a member that confirms commits and may become the primary. Add a data member in another zone";
+    return "fewer than two zones have a member that confirms commits and may become the primary. " +
+      "Add a data member in another zone";
   }
 
-  // The voters outside the largest zone must form a quorum.
+  // The voters outside the largest zone must outnumber it to form a quorum. Zones of 2 and 1 need 2 more voters.
   const sizes = zonesOf(voters).map((zone) => ({ zone, size: voters.filter((node) => node.zone === zone).length }));
   const [largest] = sizes.sort((a, b) => b.size - a.size);
-  const missing = 2 * (largest?.size ?? 0) + 1 - voters.length;
-  if (!largest || missing <= 0) return null;
+  if (!largest) return null;
+  const votersOutside = voters.length - largest.size;
+  const missing = largest.size + 1 - votersOutside;
+  if (missing <= 0) return null;
 
   const witnesses = missing === 1 ? "a witness" : `${missing} witnesses`;
   return `zone ${largest.zone} has ${largest.size} of the ${voters.length} votes. Add ${witnesses} in a further zone`;

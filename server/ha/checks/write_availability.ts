@@ -37,7 +37,10 @@ export function wouldModeStopWrites(state: ClusterState, observations: Observati
   return canCommit(state, observations) && !canCommit({ ...state, mode }, observations);
 }
 
-/** Whether the running nodes can satisfy the sync rule that the leader would choose for them (R6, R45). */
+/**
+ * Whether enough standbys stream to confirm a commit. This must mirror how the leader chooses the sync rule, that is,
+ * `synchronous_standby_names`: see pg/policy/sync_rule.ts, and R6 and R45 in docs/internals/rules.md.
+ */
 function canCommit(state: ClusterState, observations: Observations): boolean {
   const primary = state.members.get(primaryId(state));
   if (!primary) return false;
@@ -46,17 +49,21 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
   if (required === 0) return true;
 
   const serves = (member: DatabaseNode): boolean =>
-    !isGoingDown(member) && (member === primary || isStreaming(observations, member.id));
+    !isGoingDown(member) && (member.id === primary.id || isStreaming(observations, member.id));
   // In mode quorum, the leader may relax the rule instead of letting commits block. A pause prevents that.
   const mayDegrade = state.mode === "quorum" && !state.paused;
+  // The nodes that take part in synchronous replication.
   const counted = countedMembers(state);
 
+  // Whether commits would succeed with the given node as the primary.
   const canCommitOn = ({ id }: DatabaseNode): boolean => {
     const sides = zoneSidesOf(state, id);
     if (sides) {
       // With survive=zone, a standby in another zone must confirm. The fallback is the primary's own zone.
       if (sides.outside.some(serves)) return true;
-      return mayDegrade && (sides.inside.length === 0 || sides.inside.some(serves));
+      if (!mayDegrade) return false;
+      const isAloneInZone = sides.inside.length === 0;
+      return isAloneInZone || sides.inside.some(serves);
     }
 
     const standbys = counted.filter((member) => member.id !== id);
@@ -73,5 +80,6 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
 /** Whether a node is about to stop, restart or be cloned. It still streams for a moment, and must not be counted. */
 function isGoingDown({ stopped, task }: DatabaseNode): boolean {
   if (stopped) return true;
-  return task?.outcome === null && (task.kind === "restart" || task.kind === "reinit");
+  const isTaskPending = task?.outcome === null;
+  return isTaskPending && (task.kind === "restart" || task.kind === "reinit");
 }

@@ -43,6 +43,7 @@ export interface ConfigChange {
   readonly expectedVersion: number | null;
 }
 
+/** An empty change, to spread into one that sets only some fields. */
 export const NO_CHANGE: ConfigChange = {
   parameters: {},
   replaces: false,
@@ -64,7 +65,7 @@ export interface CheckedConfigChange {
 /**
  * Checks a change of the configuration, and changes nothing.
  *
- * @throws {Problem} If pgraft owns a parameter, or PostgreSQL rejects its value.
+ * @throws {Problem} If the expected version is outdated, a value is invalid or unsafe, or the change would stop writes.
  */
 export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<CheckedConfigChange> {
   await ha.confirm();
@@ -87,15 +88,18 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   };
   const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
+    // The cheap local checks run before the round trip to every node.
     refuseUnsafeValues(changes);
     refuseZoneSettings(ha, current, next);
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
         "conflict",
-        `Writes would stop: too few standbys stream for mode ${cluster.synchronousMode}. Bring one back first, or remove it`,
+        `Writes would stop: too few standbys stream for mode ${cluster.synchronousMode}. ` +
+          `Bring one back first, or remove it`,
       );
     }
     await validateOnNodes(ha, current, next);
+    // Some PostgreSQL releases can acknowledge a commit without waiting for a standby just after they start.
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }
   return { request, current, next, changes };
@@ -120,10 +124,11 @@ export async function commitConfigChange(
 
   const { author, comment } = request;
   await proposeRequest(ha, { type: "configure", after: current.version, ...next, author, comment, atMs: Date.now() });
+  // The command succeeds only directly after `current`, so the next version is this change.
   return getConfigVersion(ha.state(), current.version + 1);
 }
 
-/** Sets the synchronous mode. The policy then adjusts the sync rule. */
+/** Sets the synchronous mode. The leader then adjusts `synchronous_standby_names` in the background. */
 export async function setSynchronousMode(
   ha: Ha,
   mode: SyncMode,
@@ -135,7 +140,7 @@ export async function setSynchronousMode(
     return;
   }
 
-  // The first configuration version will record the mode.
+  // There is no configuration to change yet. Set the mode directly; the first version will record it.
   if (mode !== "off") refuseSyncRaces(ha.state());
   await proposeRequest(ha, { type: "mode", mode });
 }
@@ -150,10 +155,13 @@ function refuseUnsafeValues(changes: readonly ParameterDifference[]): void {
   if (reasons.length > 0) throw new Problem("bad_request", reasons.join("; "));
 }
 
+/** Throws if the nodes' zones cannot satisfy `survive`, or no database node is in a new `preferred_zone`. */
 function refuseZoneSettings(ha: Ha, current: ConfigVersion, { cluster }: ConfigValues): void {
   refuseUnfitLayout(ha, addConfig(ha.state(), { ...current, cluster }));
   const zone = cluster.preferredZone;
   const zones = zonesOf([...ha.state().members.values()]);
-  if (!zone || zone === current.cluster.preferredZone || zones.includes(zone)) return;
+  // An unchanged preference is accepted even if its zone is empty by now, so that it blocks no unrelated change.
+  if (!zone || zone === current.cluster.preferredZone) return;
+  if (zones.includes(zone)) return;
   throw new Problem("bad_request", `No data member is in zone ${zone}${didYouMean(findNearestWord(zone, zones))}`);
 }

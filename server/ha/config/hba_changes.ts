@@ -15,6 +15,7 @@ const RULE_NAME = /^[a-z_][\w.-]{0,62}$/i;
 
 /** A change of the cluster's pg_hba rules. */
 export type HbaChange =
+  /** Restores the rules of an earlier version, whose form has been validated before. */
   | { readonly kind: "replace"; readonly rules: readonly NamedHbaRule[] }
   | {
     readonly kind: "edit";
@@ -33,31 +34,33 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
   if (change.kind === "replace") return change.rules;
 
   const rules = new Map(current.map(({ name, rule }) => [name, rule]));
-  const requireRule = (name: string): NamedHbaRule => {
-    const rule = rules.get(name);
-    if (rule !== undefined) return { name, rule };
-    throw refusal(
-      name,
-      `does not exist${didYouMean(findNearestWord(name, rules.keys()))}: pgraft ctl config show lists the rules`,
-    );
-  };
-
   for (const [name, rule] of Object.entries(change.rules)) {
     if (rule === null) {
-      rules.delete(requireRule(name).name);
+      requireRule(rules, name);
+      rules.delete(name);
       continue;
     }
 
-    const why = rules.has(name) || RULE_NAME.test(name)
-      ? whyMalformed(rule)
-      : "needs another name: a letter, then letters, digits, _, . and -";
+    const isNew = !rules.has(name);
+    if (isNew && !RULE_NAME.test(name)) {
+      throw refusal(name, "needs another name: a letter, then letters, digits, _, . and -");
+    }
+    const why = whyMalformed(rule);
     if (why !== null) throw refusal(name, why);
     rules.set(name, rule);
   }
   if (rules.size > MAX_RULES) throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
 
   // A set keeps the first occurrence of each name, which moves the names in `order` to the top.
-  return [...new Set([...change.order, ...rules.keys()])].map(requireRule);
+  return [...new Set([...change.order, ...rules.keys()])].map((name) => requireRule(rules, name));
+}
+
+function requireRule(rules: ReadonlyMap<string, string>, name: string): NamedHbaRule {
+  const rule = rules.get(name);
+  if (rule !== undefined) return { name, rule };
+
+  const hint = didYouMean(findNearestWord(name, rules.keys()));
+  throw refusal(name, `does not exist${hint}: pgraft ctl config show lists the rules`);
 }
 
 function whyMalformed(rule: string): string | null {

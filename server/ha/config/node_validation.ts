@@ -13,14 +13,21 @@ import type { Ha } from "../ha.ts";
 import { whyUnsafeHbaChange, withNearestMethod } from "../postgres/unsafe_hba.ts";
 import { type ConfigValues, diffParameters } from "./versions.ts";
 
-/** Has every reachable database node validate the change with its PostgreSQL. */
+/**
+ * Validates changed parameters on every reachable database node, and changed pg_hba rules on one. To leave the rules
+ * unchecked, `next.hba` must be the same array as `current.hba`.
+ *
+ * @throws {Problem} If a node rejects the change, or too few nodes respond.
+ */
 export async function validateOnNodes(ha: Ha, current: ConfigVersion, next: ConfigValues): Promise<void> {
   const hasNewParameters = diffParameters(current.parameters, next.parameters).length > 0;
-  const [{ answers, missing }, rulesError] = await Promise.all([
+  const [responses, rulesError] = await Promise.all([
     hasNewParameters ? ha.settings.checkParameters(next.parameters) : { answers: [], missing: [] },
     checkRules(ha, current, next),
   ]);
 
+  // Report each distinct error once, and name the nodes only if they disagree.
+  const { answers } = responses;
   const errors: string[] = [];
   for (const [error, nodes] of Map.groupBy(answers, ({ answer }) => answer)) {
     if (error === null) continue;
@@ -31,7 +38,7 @@ export async function validateOnNodes(ha: Ha, current: ConfigVersion, next: Conf
   if (rulesError !== null) errors.push(rulesError);
   if (errors.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${errors.join("; ")}`);
 
-  requireEnoughResponses({ answers, missing }, current, next);
+  requireEnoughResponses(responses, current, next);
 }
 
 /** Throws if too few nodes have checked a change. One is enough, except for a new library, which any node may lack. */
@@ -59,10 +66,11 @@ async function checkRules({ node, settings }: Ha, current: ConfigValues, next: C
   const { fault, catalog } = await settings.checkRules(next.hba);
   if (fault !== null) return withNearestMethod(fault);
 
+  const routerHosts = node.members().map(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host);
   const mistake = whyUnsafeHbaChange(current.hba, next.hba, {
     catalog,
     hasTls: hasCertificates(node),
-    routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host ?? []),
+    routers: routerHosts.filter((host) => typeof host === "string"),
   });
   if (mistake !== null) throw new Problem("bad_request", mistake);
   return null;

@@ -50,16 +50,23 @@ export function changeParameters(
 
 function whyRejected(current: ParameterValues, name: string, value: string | null): string | null {
   // An existing parameter can always be kept or reset, even if it would no longer be accepted.
-  if (Object.hasOwn(current, name) && (value === null || value === current[name])) return null;
+  const isReset = value === null;
+  const isUnchanged = value === current[name];
+  if (Object.hasOwn(current, name) && (isReset || isUnchanged)) return null;
 
   const error = whyInvalid(name, value);
-  if (error !== null || value !== null) return error;
+  if (error !== null) return error;
+  if (!isReset) return null;
 
   // Resetting a parameter that is not set does nothing. If a similar one is set, it is probably a typo.
   const suggestion = findNearestWord(name, Object.keys(current));
   return suggestion ? `${name} is not set${didYouMean(suggestion)}` : null;
 }
 
+/**
+ * Returns why a parameter may not be in the cluster configuration, or null if it may. `name` must be lowercase. For a
+ * null value, which is a reset, only the name is checked.
+ */
 export function whyInvalid(name: string, value: string | null): string | null {
   if (!PARAMETER_NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
   const reason = ownedReason(name);

@@ -2,6 +2,9 @@
  * Finds the pg_hba rules whose clients can log in directly but not through a router, because PostgreSQL then sees the
  * router's address.
  *
+ * For example, `host app app 10.1.0.0/16 scram-sha-256` admits a client at 10.1.0.5. Through a router at 10.2.0.1, the
+ * same login matches no rule until an equivalent one is added for 10.2.0.1/32.
+ *
  * @module
  */
 import { ipBytes, quoteShellWord } from "../../../base/mod.ts";
@@ -20,6 +23,7 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 /** A placeholder address that matches only rules for all addresses. */
 const ANY_ADDRESS = new Uint8Array();
 
+/** A rule whose clients cannot log in through some router. */
 export interface UnroutableRule {
   readonly name: string;
   /** The commands that admit the routers. Empty if no rule can safely be added. */
@@ -42,15 +46,20 @@ function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], rout
     [client, router].some((from) => matchHbaAddress(other.address, from) !== "no")
   );
   const encryption = type === "hostnossl" ? "none" : "tls";
-  return databases.flatMap((database) =>
-    users.flatMap((user) => {
+  const rejections: Rejection[] = [];
+  for (const database of databases) {
+    for (const user of users) {
       const name = database.text === "sameuser" ? user.text : database.text;
       const login = { user: user.text, database: name, isPhysical: false };
       const proxied = { client, seen: router, encryption, login, guarded: [] } as const;
-      if (!possibleMatches(relevant, proxied, client).includes(rule)) return [];
-      return findHbaBypass(relevant, proxied)?.kind ?? [];
-    })
-  );
+      // Skip a login that this rule does not decide, as when an earlier rule shadows it.
+      if (!possibleMatches(relevant, proxied, client).includes(rule)) continue;
+
+      const bypass = findHbaBypass(relevant, proxied);
+      if (bypass) rejections.push(bypass.kind);
+    }
+  }
+  return rejections;
 }
 
 /** Builds the command that copies a rule for a router's address. Options may contain a password, and are left out. */
@@ -78,6 +87,7 @@ export function findUnroutableRules(
   const routers = [...new Set(addresses.map((address) => address.startsWith("127.") ? "127.0.0.1" : address))];
   if (routers.length === 0) return [];
 
+  // With several routers, at least one is on another host than the primary.
   const isSameHost = routers.length === 1 ? "yes" : "no";
   const rules = parseNamedHba(hba);
   const admitting = rules.filter(({ method, databases }) =>
@@ -87,23 +97,31 @@ export function findUnroutableRules(
   const remote = admitting.filter(({ address }) => !isLocalhost(address));
   const applicationRules = remote.length > 0 ? remote : admitting;
 
-  return applicationRules.flatMap((rule) => {
-    const { name, type, method, options } = rule;
-    const needsPassthrough = type === "hostgssenc" || method === "cert" || options.includes("clientcert");
-    const lacksPassthrough = tls === "terminate" && !passthroughName;
-    if (method === "ident" || (needsPassthrough && lacksPassthrough)) {
-      return { name, commands: [] };
+  const lacksPassthrough = tls === "terminate" && !passthroughName;
+  const unroutable: UnroutableRule[] = [];
+  for (const rule of applicationRules) {
+    const { name, method } = rule;
+    // No additional rule helps in these cases. With ident, PostgreSQL would look up the router's OS user.
+    if (method === "ident" || (needsPassthrough(rule) && lacksPassthrough)) {
+      unroutable.push({ name, commands: [] });
+      continue;
     }
 
-    const rejections = routers.map((router) =>
-      rejectionsOf(rule, rules, { address: ipBytes(router) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" })
-    );
-    if (rejections.flat().length === 0) return [];
+    const results = routers.map((router) => {
+      const origin: HbaOrigin = { address: ipBytes(router) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" };
+      return { router, rejections: rejectionsOf(rule, rules, origin) };
+    });
+    if (results.every(({ rejections }) => rejections.length === 0)) continue;
 
+    const withoutRule = results.filter(({ rejections }) => rejections.includes("no_proxy_entry"));
     // A trust rule for a router would admit every OS user of its machine.
-    if (method === "trust") return { name, commands: [] };
+    const commands = method === "trust" ? [] : withoutRule.map(({ router }) => commandFor(rule, router));
+    unroutable.push({ name, commands });
+  }
+  return unroutable;
+}
 
-    const missing = routers.filter((_, index) => rejections[index]?.includes("no_proxy_entry"));
-    return { name, commands: missing.map((router) => commandFor(rule, router)) };
-  });
+/** Whether a rule needs the client's own encrypted connection to reach PostgreSQL. */
+function needsPassthrough({ type, method, options }: ParsedHbaRule): boolean {
+  return type === "hostgssenc" || method === "cert" || options.includes("clientcert");
 }

@@ -26,6 +26,7 @@ const ELECTION_TIMEOUT = "raft.election_timeout";
 /** Raft's timing settings, which are valid only in relation to each other. */
 export const TIMING_SETTINGS = [HEARTBEAT_INTERVAL, ELECTION_TIMEOUT];
 
+/** Parses the value of a setting. Throws for null, so callers must first handle the settings that can be unset. */
 function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
   if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
   const parsed = type.parse(text);
@@ -39,7 +40,8 @@ function parseSetting(name: string, type: SettingType<unknown>, text: string | n
 /**
  * Returns the settings after a change. Null unsets a shared setting, so that each node's own value applies again.
  *
- * @throws {Problem} If a name or a value is invalid, or needs a higher feature level.
+ * @throws {Problem} If a name or a value is invalid, or needs a higher feature level (the set of features that the
+ * pgraft versions of all nodes support).
  */
 export function changeClusterSettings(
   node: LocalNode,
@@ -55,6 +57,7 @@ export function changeClusterSettings(
       if (text !== null) requireLevel(node, name, level);
       // Of these properties, only the preferred zone can be unset.
       const isUnset = property === "preferredZone" && text === null;
+      // The value comes from this property's own parser, a relation that the compiler cannot follow.
       Reflect.set(next, property, isUnset ? null : parseSetting(name, type, text));
       continue;
     }
@@ -64,6 +67,7 @@ export function changeClusterSettings(
     else shared.set(name, value);
   }
 
+  // This follows the loop, because one request may change both timing settings.
   if (TIMING_SETTINGS.some((name) => shared.has(name))) {
     for (const [name, value] of Object.entries(resolveTimingSettings(node, shared))) shared.set(name, value);
   }
@@ -94,7 +98,8 @@ function resolveTimingSettings(node: LocalNode, shared: ReadonlyMap<string, stri
   if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
     throw new Problem(
       "bad_request",
-      `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times heartbeat_interval (${heartbeatIntervalMs} ms)`,
+      `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times ` +
+        `heartbeat_interval (${heartbeatIntervalMs} ms)`,
     );
   }
 

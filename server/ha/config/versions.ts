@@ -13,7 +13,7 @@ import { Problem } from "../../platform/http/problem.ts";
 /** The content of a version, without its number, author and time. */
 export type ConfigValues = Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
 
-/** One parameter or setting that differs between two versions. */
+/** One parameter or setting that differs between two versions. Null means that it is not set. */
 export interface ParameterDifference {
   readonly name: string;
   readonly from: string | null;
@@ -25,12 +25,12 @@ export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
   if (!newest) throw new Problem("conflict", "There is no database yet");
 
-  // A change of mode that races with the bootstrap creates no version.
+  // A change of mode that races with the bootstrap creates no version, so `state.mode` is authoritative.
   const cluster = { ...newest.cluster, synchronousMode: state.mode };
   return { ...newest, cluster };
 }
 
-/** Returns a version from the configuration history. */
+/** Returns a version from the configuration history. Throws if it never existed, or is no longer retained. */
 export function getConfigVersion(state: ClusterState, version: number): ConfigVersion {
   const config = state.configs.find((candidate) => candidate.version === version);
   if (config) return config;
@@ -48,25 +48,25 @@ export function diffParameters(
   to: Readonly<Record<string, string>>,
 ): ParameterDifference[] {
   const names = new Set([...Object.keys(from), ...Object.keys(to)]);
-  return [...names].toSorted().flatMap((name) => {
-    const before = from[name] ?? null;
-    const after = to[name] ?? null;
-    return before === after ? [] : [{ name, from: before, to: after }];
-  });
+  return [...names].toSorted()
+    .map((name) => ({ name, from: from[name] ?? null, to: to[name] ?? null }))
+    .filter((difference) => difference.from !== difference.to);
 }
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
-  const fixed = Object.fromEntries(
-    CLUSTER_PROPERTIES.filter((property) => (settings[property] ?? null) !== null).map((property) => {
-      const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
-      return [key, type.format(settings[property])];
-    }),
-  );
-  return { ...fixed, ...settings.shared };
+  const formatted: Record<string, string> = {};
+  for (const property of CLUSTER_PROPERTIES) {
+    const value = settings[property];
+    if (value === null || value === undefined) continue;
+
+    const definition: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
+    formatted[definition.key] = definition.type.format(value);
+  }
+  return { ...formatted, ...settings.shared };
 }
 
-/** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
+/** Merges a version's parameters, cluster settings and pg_hba rules into one record. Their names never collide. */
 export function flattenConfigVersion({ parameters, cluster, hba }: ConfigValues): Record<string, string> {
   return { ...parameters, ...formatClusterSettings(cluster), ...hbaAsSettings(hba) };
 }

@@ -2,6 +2,10 @@
  * Formats the records of the failover history: why an epoch ended, why a node was chosen as primary, and what may have
  * been lost. The replicated state stores only codes and values, so the wording can change between versions.
  *
+ * An epoch is the tenure of one primary. To end it, the nodes "seal": they stop confirming its commits and report
+ * where their WAL ends. The leader then commits a "grant", which names the "winner" as the next primary, and that node
+ * "opens" to clients. A "copy" is a node's data directory.
+ *
  * @module
  */
 import { formatLsn, type NameOf } from "../../../base/mod.ts";
@@ -47,19 +51,21 @@ export function formatPosition({ epoch, lsn }: Position): string {
   return `epoch ${epoch}, ${formatLsn(lsn)}`;
 }
 
-/** Formats a sync rule: `db1 needs 1 of db2, db3`. */
+/** Formats a sync rule, which says who must confirm a commit: `db1 needs 1 of db2, db3 (epoch 3)`. */
 export function describeRule({ primary, standbys, required, epoch }: SyncRule, nameOf: NameOf): string {
   const names = standbys.map(({ id }) => id).toSorted((a, b) => a - b).map(nameOf).join(", ");
   const quorum = required === 0 ? "nobody" : `${required} of ${names || "nobody yet"}`;
   return `${nameOf(primary.id)} needs ${quorum} (epoch ${epoch})`;
 }
 
+/** Describes an agent that no longer reports. `isGone` means that it is known to be down, not merely silent. */
 export function describeLostAgent(name: string, isGone: boolean): string {
   return `The agent of ${name} is ${isGone ? "gone" : "silent"}`;
 }
 
 /** Says why the primary of an epoch was replaced or restarted. */
 export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string {
+  // Each of these is used only by the cases that have the field.
   const name = "member" in detail ? nameOf(detail.member) : "";
   const time = "ms" in detail ? `${Math.round(detail.ms)} ms` : "";
   switch (detail.kind) {
@@ -94,7 +100,8 @@ export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string
     case "agent_absent":
       return `The agent of ${name} had not answered for at least ${time}`;
     case "hung":
-      return `Neither its agent nor the standbys have had an answer from PostgreSQL on ${name} (${detail.address}) for ${time}`;
+      return `Neither its agent nor the standbys have had an answer from PostgreSQL ` +
+        `on ${name} (${detail.address}) for ${time}`;
     case "unreached":
       return `The standbys have not reached PostgreSQL on ${name} (${detail.address}) for ${time}`;
     case "open_failed":
@@ -135,7 +142,7 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
   }
 }
 
-/** Continues "Commits may be missing, because". */
+/** Returns the clause that completes the sentence "Commits may be missing, because ...". */
 export function describeLoss(loss: PossibleLoss): string {
   switch (loss.kind) {
     case "rollback":
@@ -150,6 +157,7 @@ export function describeLoss(loss: PossibleLoss): string {
   }
 }
 
+/** Describes the nodes whose disks have lost WAL that they had already sent, in one sentence each. */
 export function describeDamage(damage: readonly Damage[], nameOf: NameOf): string {
   return damage.map(({ id, position, sent }) =>
     `The disk of ${nameOf(id)} has lost WAL: it ends at ${formatPosition(position)}, ` +
@@ -159,17 +167,26 @@ export function describeDamage(damage: readonly Damage[], nameOf: NameOf): strin
 
 /** Says how the WAL archive compares with the surviving nodes in a forced failover, and what the operator can do. */
 export function describeArchive({ comparison, successor, outcome }: ArchiveFinding, nameOf: NameOf): string {
-  const remedy = comparison.kind === "unreadable"
-    ? "Make the target reachable and try again"
-    : "To keep those commits, create a new cluster from the archive with pgraft restore. Check first with its --dry-run that a backup reaches them";
-  const consequence = {
-    passed: "",
-    skipped: "With --skip-archive, the cluster continues without those commits",
-    refused: `${remedy}. To continue without them, add --skip-archive`,
-  }[outcome];
+  const consequence = describeArchiveOutcome(outcome, comparison);
   const later = successor &&
     `The cluster, or a copy of it, has continued in archive ${successor}, whose commits are missing here`;
   return [describeComparison(comparison, nameOf), later, consequence].filter(Boolean).join(". ");
+}
+
+function describeArchiveOutcome(outcome: ArchiveFinding["outcome"], comparison: ArchiveComparison): string | null {
+  switch (outcome) {
+    case "passed":
+      return null;
+    case "skipped":
+      return "With --skip-archive, the cluster continues without those commits";
+    case "refused": {
+      const remedy = comparison.kind === "unreadable"
+        ? "Make the target reachable and try again"
+        : "To keep those commits, create a new cluster from the archive with pgraft restore. " +
+          "Check first with its --dry-run that a backup reaches them";
+      return `${remedy}. To continue without them, add --skip-archive`;
+    }
+  }
 }
 
 function describeComparison(comparison: ArchiveComparison, nameOf: NameOf): string {

@@ -2,6 +2,11 @@
  * Formats the reasons that the failover policy returns with each decision, for `pgraft ctl explain` and the log. They
  * say what the leader is waiting for, and are unrelated to health findings.
  *
+ * An epoch is the tenure of one primary. To end it, the nodes "seal": they stop confirming its commits and report
+ * where their WAL ends. The leader then commits a "grant", which names the "winner" as the next primary, and that node
+ * "opens" to clients. A "copy" is a node's data directory. The sealed nodes "cover" a synchronous replication rule if
+ * every commit acknowledged under it is on one of them.
+ *
  * @module
  */
 import type { NameOf } from "../../../base/mod.ts";
@@ -21,6 +26,7 @@ import { describeLastEvent, describeUpgradeFailure } from "./upgrade.ts";
 export interface Explanation {
   /** Null for the cluster as a whole. */
   readonly member: MemberId | null;
+  /** Identifies the reason in the API. It is the finding's kind, unless the case passes another code. */
   readonly code: string;
   readonly text: string;
 }
@@ -30,11 +36,14 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
   const { phase, flushed } = state;
   const nodeName = (id: MemberId): string => nameOf(state, id);
   const list = (ids: readonly MemberId[]): string => ids.map(nodeName).join(", ");
+  // A finding that names no node is about the primary.
   const name = nodeName("member" in finding ? finding.member : primaryId(state));
+  // The intended successor. Only "best_copy" and "restart" use it, so the placeholder ID 0 is not shown.
   const target = nodeName(phase.kind === "sealing" ? targetOf(phase) ?? 0 : 0);
   const aboutCluster = (text: string, code: string = finding.kind): Explanation => ({ member: null, code, text });
   const aboutNode = (member: MemberId, text: string): Explanation => ({ member, code: finding.kind, text });
   switch (finding.kind) {
+    // The condition of the current primary.
     case "fine":
       return aboutCluster(`${name} says that it serves`);
     case "watch":
@@ -51,6 +60,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
           ? describeUpgradeFailure(finding.failure, nodeName)
           : describeLastEvent(state.upgrade, nodeName),
       );
+    // The creation or adoption of the first database.
     case "no_bootstrap_node":
       return aboutCluster("No data member with an empty directory has registered yet", "bootstrap");
     case "gathering":
@@ -70,6 +80,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
         `${list(finding.members)} have a database each, and one can be adopted: move the others away`,
         "bootstrap",
       );
+    // The condition of a standby.
     case "degraded":
       return aboutNode(finding.member, `${name} is lost; the primary goes on alone`);
     case "lacks_slots":
@@ -77,6 +88,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
         finding.member,
         `If ${name} took over now, these logical slots would be lost: ${finding.slots.join(", ")}`,
       );
+    // The choice of the next primary.
     case "no_data":
       return aboutCluster("No sealed member has valid data");
     case "awaits_seals":
@@ -88,7 +100,8 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
       return aboutCluster("Waiting for the standby that should take over to seal", "planned");
     case "best_copy":
       return aboutCluster(
-        `Waiting for ${target}, which has the best copy. To go on without it: pgraft ctl failover NODE --allow-data-loss`,
+        `Waiting for ${target}, which has the best copy. ` +
+          "To go on without it: pgraft ctl failover NODE --allow-data-loss",
       );
     case "restart": {
       const hint = state.paused ? "; after pgraft ctl resume, another node may take over" : "";

@@ -2,6 +2,10 @@
  * Formats and classifies the `trouble` of an agent's report: the reason why its PostgreSQL is not in service, which may
  * be an error, a wait or normal progress.
  *
+ * An epoch is the tenure of one primary. To end it, the nodes "seal": they stop confirming its commits and report
+ * where their WAL ends. The leader then commits a "grant", which names the "winner" as the next primary, and that node
+ * "opens" to clients. A "copy" is a node's data directory.
+ *
  * @module
  */
 import { formatHostPort } from "../../../base/mod.ts";
@@ -17,6 +21,7 @@ export type TroubleCode =
   | "kept_stopped"
   /** PostgreSQL is running, but does not respond. */
   | "unanswered"
+  /** Any other reason. */
   | "fault";
 
 const PROGRESS_KINDS: readonly NodeCondition["kind"][] = [
@@ -29,6 +34,7 @@ const PROGRESS_KINDS: readonly NodeCondition["kind"][] = [
   "awaits_checkpoint",
 ];
 
+/** Classifies a report. A deliberate stop and normal progress come first, since both explain a lack of response. */
 export function troubleCodeOf({ trouble, isUnanswered }: AgentReport): TroubleCode {
   if (trouble?.kind === "kept_stopped") return "kept_stopped";
   if (trouble && PROGRESS_KINDS.includes(trouble.kind)) return "work";
@@ -40,7 +46,9 @@ export function troubleTextOf(state: ClusterState, { id, trouble }: AgentReport)
   return trouble && describeTrouble(state, id, trouble);
 }
 
+/** Formats the condition of node `id`, without a final period. "It" in a message is that node. */
 export function describeTrouble(state: ClusterState, id: MemberId, trouble: NodeCondition): string {
+  // The peer that the condition refers to, in the cases that have one.
   const other = "member" in trouble ? nameOf(state, trouble.member) : "";
   switch (trouble.kind) {
     case "no_leader":
@@ -116,7 +124,8 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "awaits_checkpoint":
       return `The standby must be rewound: waiting for a checkpoint of ${other}`;
     case "foreign_data":
-      return `The data directory is of another cluster (system identifier ${trouble.systemId}, this one has ${state.systemId})`;
+      return `The data directory is of another cluster (system identifier ${trouble.systemId}, ` +
+        `this one has ${state.systemId})`;
     case "replay_backlog":
       return `It must replay ${Math.ceil(trouble.bytes / 2 ** 20)} MB of WAL before it can stream`;
     case "awaits_standbys":
@@ -127,13 +136,16 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
       return `The standby keeps failing, and is retried. ${trouble.text.replace(/\.$/, "")}. ` +
         `Fix the cause, or replace its data with pgraft ctl nodes reinit ${argumentFor(state, id)}`;
     case "holds_lost_wal": {
+      // The primary that wrote this WAL. The placeholder ID 0 stands in if its grant is no longer retained.
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
       const argument = argumentFor(state, id);
       return `Its WAL reaches ${formatPosition(trouble.position)}, ` +
         `beyond what ${writer} had left of the WAL that it wrote. ` +
-        "That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. " +
+        "That node's disk has lost writes, and acknowledged commits may exist only here, " +
+        "so this copy is kept as it is. " +
         `Save what you need over its local socket, then run pgraft ctl nodes reinit ${argument}. ` +
-        `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${argument} --allow-data-loss`;
+        "Or make it the primary, and give up all commits since the failover: " +
+        `pgraft ctl failover ${argument} --allow-data-loss`;
     }
   }
 }

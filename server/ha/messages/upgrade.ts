@@ -1,16 +1,22 @@
 /**
  * Formats the progress and the failures of a major upgrade, which the replicated state stores as codes and values.
  *
+ * An upgrade begins with a rehearsal, which changes nothing. The routers then pause the client sessions while the
+ * primary runs pg_upgrade and the standbys link their files. Once the upgrade is committed, the new version accepts
+ * clients, the statistics are rebuilt, and finally the old files are removed.
+ *
  * @module
  */
 import type { NameOf } from "../../../base/mod.ts";
 import { MAX_ANALYSES, type Upgrade, type UpgradeEvent, type UpgradeFailure } from "../../../pg/cluster/mod.ts";
 
-export const ANALYSIS_ADVICE =
-  "The planner's statistics are incomplete, so queries may be slow. Mend the cause, and run vacuumdb --all --analyze-only";
+/** Shown once every attempt to run ANALYZE after the upgrade has failed. */
+export const ANALYSIS_ADVICE = "The planner's statistics are incomplete, so queries may be slow. " +
+  "Mend the cause, and run vacuumdb --all --analyze-only";
 
 type UpgradeFacts = Pick<Upgrade, "primary" | "formerMajor" | "to" | "steps">;
 
+/** Describes one step of an upgrade, in a sentence without a final period. */
 export function describeUpgradeEvent(event: UpgradeEvent, upgrade: UpgradeFacts, nameOf: NameOf): string {
   const { primary, formerMajor, to } = upgrade;
   switch (event.kind) {
@@ -57,10 +63,12 @@ export function describeLastEvent(upgrade: UpgradeFacts | undefined, nameOf: Nam
   return upgrade && last ? describeUpgradeEvent(last.event, upgrade, nameOf) : "";
 }
 
+/** Describes a return to the old version. The upgrade's steps and the failover history share this text. */
 export function describeRollback(oldMajor: number, newMajor: number | null): string {
   return `An operator went back to PostgreSQL ${oldMajor}, and gave up all commits made on ${newMajor}`;
 }
 
+/** Says why an upgrade was abandoned, with the remedy if there is one. */
 export function describeUpgradeFailure(why: UpgradeFailure, nameOf: NameOf): string {
   const name = "member" in why ? nameOf(why.member) : "";
   switch (why.kind) {

@@ -22,8 +22,11 @@ const INCONCLUSIVE = /^(08|40|53|55P03|57)/;
 
 /** A connection limit of -2 marks an interrupted DROP DATABASE. */
 const DATABASES = `
-select oid::bigint, datname as name from pg_catalog.pg_database
-where datallowconn and not datistemplate and datconnlimit <> -2`;
+select oid::bigint, datname as name
+from pg_catalog.pg_database
+where datallowconn
+  and not datistemplate
+  and datconnlimit <> -2`;
 
 /** The `postgres` database with a placeholder OID, for when the list of databases cannot be read. */
 const POSTGRES: Database = { oid: 0, name: "postgres" };
@@ -46,6 +49,7 @@ export interface DatabaseFailure extends Database {
  * works regardless, so only a login reveals it. Each round tries the failed databases, the new ones, and one other.
  */
 export class DatabaseCheck {
+  /** The databases that failed their last conclusive login. Only this class writes it, always as a new array. */
   failures: readonly DatabaseFailure[] = [];
   /** The OIDs of the databases that were tried, the least recent first. */
   #tried: readonly number[] = [];
@@ -64,11 +68,10 @@ export class DatabaseCheck {
 
   async #checkRound(): Promise<void> {
     const databases = await this.#list().catch(async (error) => {
-      // The list is read in `postgres`, without which this node cannot become the primary at all.
-      const failure = await this.#tryLogin(POSTGRES);
-      if (failure) this.failures = [failure, ...this.failures.filter(({ name }) => name !== POSTGRES.name)];
+      await this.#checkPostgresDatabase();
       throw error;
     });
+    // While PostgreSQL must not be disturbed, the previous results remain valid.
     if (databases === null) return;
     const due = this.#takeDue(databases);
 
@@ -78,10 +81,19 @@ export class DatabaseCheck {
       if (failure) failures.push(failure);
     }
 
-    // A login also fails if the database has just been dropped, renamed or closed.
+    // A login also fails if the database has just been dropped, renamed or closed, so list them again.
     const current = failures.length > 0 ? await this.#list() : databases;
     if (current === null) return;
     this.failures = failures.filter(({ oid, name }) => current.get(oid)?.name === name).slice(0, MAX_FAILURES);
+  }
+
+  /**
+   * Records a failure of the `postgres` database. The list of databases is read there, so this may be why listing
+   * failed. Without that database, the node cannot become the primary.
+   */
+  async #checkPostgresDatabase(): Promise<void> {
+    const failure = await this.#tryLogin(POSTGRES);
+    if (failure) this.failures = [failure, ...this.failures.filter(({ name }) => name !== POSTGRES.name)];
   }
 
   /** Returns the OIDs to try in this round, and moves them to the end of the rotation. */

@@ -9,11 +9,15 @@ import type { Instance } from "../../../pg/instance/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 
 const QUERY_TIMEOUT_MS = 3000;
+/** How many callers may queue for the connection. Further ones are rejected as busy. */
 const MAX_WAITING = 16;
-/** A caller that has waited longer is rejected. Its client may have given up, and a cancel must not arrive late. */
+/**
+ * A caller that has waited longer is rejected. Its client may have given up, and a query that cancels a backend must
+ * not run long after it was requested.
+ */
 const MAX_QUEUE_WAIT_MS = 3000;
 
-/** Runs one query, once, and returns its rows as JSON values. */
+/** Runs a query without retries. `text` must be valid as a subquery. The rows are not checked against `T`. */
 export type InspectQuery = <T>(text: string, params?: readonly unknown[]) => Promise<T[]>;
 
 /**

@@ -57,12 +57,14 @@ export async function findPostgres(
     return null;
   }
 
+  // Check the settings and the binaries.
   refuseOwnedParameters(postgresql.parameters.keys());
   await requireExecutableHook(postgresql.onRoleChange);
   const binaries = await findDataBinaries(config, makeDirectory);
   refuseSyncRace(binaries.version, cluster.synchronousMode);
   const endOfLife = endOfLifeWarning(binaries.major);
   if (endOfLife !== null) LOG.warning(endOfLife);
+
   await makeDirectory();
   const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
   const options = instanceOptions(config, { binaries, log });
@@ -70,6 +72,7 @@ export async function findPostgres(
     LOG.warning("Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]");
   }
 
+  // Check the data directory. On a new node it must be empty, or hold the database that is to be adopted.
   const isNew = !await isManaged(join(node.dataDir, "ha"));
   if (isNew && cluster.adopt) await checkAdoptable(options);
   const instance = await createInstance(options);
@@ -77,7 +80,8 @@ export async function findPostgres(
   if (isNew) await instance.data.walDisk.requireUsable();
   if (postgresql.walDir === null) await warnOfLinkedWal(instance);
   await refuseTakenPort(instance, postgresql.listen);
-  // A member must start on a full disk: the cluster needs its vote, and it may have discarded data to delete (R4).
+  // An existing node must start even on a full disk: the cluster needs its vote, and it may free space by deleting a
+  // data directory that a clone has replaced.
   if (isNew) await requireDiskSpace(instance, postgresql.dataDir);
   return {
     instance,
@@ -89,6 +93,7 @@ export async function findPostgres(
   };
 }
 
+/** Warns of a `pg_wal` symlink that `wal_dir` does not describe, and that a clone would therefore not recreate. */
 async function warnOfLinkedWal({ data }: Instance): Promise<void> {
   if (await data.walDisk.isPlaced() && await linkTarget(data.file("pg_wal"))) {
     LOG.warning("pg_wal is a link, but a clone would put the WAL on the data's disk: set wal_dir in [postgresql]");

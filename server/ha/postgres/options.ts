@@ -83,6 +83,8 @@ export async function validatePostgresSettings(config: NodeConfig): Promise<Sett
   const { managed, binDir, version, dataDir, parameters } = postgresql;
   if (!managed) return [];
   try {
+    // As at startup, existing data selects the version if the configuration does not. If the data is unreadable, any
+    // installed version is used; the startup checks report that error.
     let major = version;
     if (major === null && binDir === null) major = await dataMajor(dataDir).catch(nullIfSystemError);
     const faults = await checkPostgresConfig(await findBinaries(binDir, major), {
@@ -90,9 +92,10 @@ export async function validatePostgresSettings(config: NodeConfig): Promise<Sett
       parameters,
       dataDir,
     });
-    return faults.map(({ of, name, why }) => {
-      const setting = `postgresql.${of}${name === null ? "" : `.${name}`}`;
-      return { setting, message: `${setting} is refused: ${why}` };
+    return faults.map((fault) => {
+      const section = `postgresql.${fault.of}`;
+      const setting = fault.name === null ? section : `${section}.${fault.name}`;
+      return { setting, message: `${setting} is refused: ${fault.why}` };
     });
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;

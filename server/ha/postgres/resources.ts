@@ -22,8 +22,11 @@ async function isRotating(path: string): Promise<boolean> {
   const major = (dev >> 8) & 0xfff;
   const minor = (dev & 0xff) | ((dev >> 12) & 0xfff00);
   const device = await Deno.realPath(`/sys/dev/block/${major}:${minor}`);
+  // In sysfs, only the whole disk has a queue. A partition is a subdirectory of it.
   const disk = await pathExists(join(device, "partition")) ? dirname(device) : device;
-  return !/virtio|vbd|vmbus/i.test(disk) && Number(await Deno.readTextFile(join(disk, "queue/rotational"))) === 1;
+  const isVirtual = /virtio|vbd|vmbus/i.test(disk);
+  if (isVirtual) return false;
+  return Number(await Deno.readTextFile(join(disk, "queue/rotational"))) === 1;
 }
 
 /** Whether the library of pg_stat_statements is installed. */
@@ -48,9 +51,11 @@ export async function measureMachine({ postgresql }: NodeConfig, binaries?: Bina
   const rotates = await isRotating(dataPath).catch(logUnknown);
   const hasLibrary = binDir ? await hasStatements(binDir).catch(logUnknown) : null;
   return {
+    // The configured `memory` replaces the equal share, but cannot exceed what the machine has.
     memoryBytes: Math.min(totalMemory, memory ?? Math.floor(totalMemory / nodesPerMachine)),
     cores: Math.ceil(navigator.hardwareConcurrency / nodesPerMachine),
     diskBytes: Math.floor(await fileSystemBytes(walPath) / nodesPerMachine),
+    // A tmpfs without a limit reports a size of 0. Treat an unknown size as unlimited too.
     shmBytes: shmBytes || totalMemory,
     isRotating: rotates ?? false,
     hasStatements: hasLibrary,

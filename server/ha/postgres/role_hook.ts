@@ -18,16 +18,22 @@ const STDERR_TIMEOUT_MS = 200;
 
 interface RoleTransition {
   readonly role: ClientVisibleRole;
+  /** The number of the current primary's tenure; 0 if this node neither is nor follows a primary. */
   readonly epoch: number;
   readonly timeline: number;
 }
 
 /**
  * Runs `on_role_change` in the background, so nothing waits for it. One command runs at a time. Of the changes during a
- * run, only the last counts.
+ * run, only the last counts:
+ *
+ * ```text
+ * role:  standby    none   primary
+ * runs:  [standby ................][primary ...]      ("none" is skipped)
+ * ```
  */
 export class RoleHook implements AsyncDisposable {
-  /** The state of the latest run; null before the first. */
+  /** The state of the latest run; null before the first. Only this class writes it. */
   last: RoleChange | null = null;
   readonly #scope = new Scope();
   /** The role that was last requested. */
@@ -62,6 +68,7 @@ export class RoleHook implements AsyncDisposable {
     if (command === null || transition.role === this.#role) return;
     this.#role = transition.role;
     this.#next = transition;
+    // A running drain loop picks up the transition.
     if (this.#running) return;
     this.#scope.spawn(() => {
       this.#running = this.#drain(command).finally(() => {
@@ -78,9 +85,11 @@ export class RoleHook implements AsyncDisposable {
       const transition = this.#next;
       this.#next = null;
       const { role } = transition;
+      // PGRAFT_FORMER_ROLE is empty in the first run.
       const former = this.last?.role ?? "";
+      if (this.#scope.signal.aborted) continue;
       // The role may have changed and changed back during the previous run.
-      if (this.#scope.signal.aborted || role === former) continue;
+      if (role === former) continue;
 
       const startedAtMs = clock.nowMs();
       const started: RoleChange = { role, atMs: Date.now(), state: "running", exitCode: null, tookMs: 0, said: "" };
@@ -98,7 +107,10 @@ export class RoleHook implements AsyncDisposable {
     else this.log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
   }
 
-  /** Runs the command once, in its own process group, so that a timeout also kills its children. */
+  /**
+   * Runs the command once, in its own process group, so that a timeout also kills its children. In the result, `said`
+   * is the start of its stderr, or the reason why it could not be started.
+   */
   async #spawn(
     command: string,
     { role, epoch, timeline }: RoleTransition,
@@ -134,18 +146,22 @@ export class RoleHook implements AsyncDisposable {
       signal,
       timeoutMs: config.postgresql.onRoleChangeTimeoutMs,
     });
+    // A command that is killed because the node shuts down has not timed out.
     const state = ended || signal.aborted ? "done" : "timed_out";
     if (!ended) killGroup(child);
-    const { code, signal: killedBy } = await child.status;
+    const status = await child.status;
     return {
       state,
-      exitCode: killedBy === null ? code : null,
+      exitCode: status.signal === null ? status.code : null,
       said: await stderr.text({ clock, timeoutMs: STDERR_TIMEOUT_MS }),
     };
   }
 }
 
-/** The role as clients see it. A new primary keeps its former role until it opens; a primary that closed has none. */
+/**
+ * Returns the role as clients see it. A promoted node keeps its former role until it accepts clients, and a primary
+ * that stops accepting them has the role `none`. Null means that there is no role to announce yet.
+ */
 function roleOf(report: AgentReport, former: ClientVisibleRole | null): ClientVisibleRole | null {
   if (report.role !== "primary") return report.role;
   if (report.primary?.open) return "primary";

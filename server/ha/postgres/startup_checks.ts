@@ -18,6 +18,7 @@ const EXECUTE_BITS = 0o111;
 /** The minimum free space for a new data directory. */
 const MIN_FREE_BYTES = 200 * 1024 * 1024;
 
+/** Throws if the configuration sets a PostgreSQL parameter that pgraft manages. */
 export function refuseOwnedParameters(names: Iterable<string>): void {
   for (const name of names) {
     const reason = ownedReason(name);
@@ -29,10 +30,12 @@ export function refuseOwnedParameters(names: Iterable<string>): void {
   }
 }
 
+/** Throws if `on_role_change` is set to something that cannot run, which would otherwise show only at a role change. */
 export async function requireExecutableHook(path: string | null): Promise<void> {
   if (path === null) return;
   const info = await Deno.stat(path).catch(nullIfSystemError);
-  if (info?.isFile && ((info.mode ?? 0) & EXECUTE_BITS) !== 0) return;
+  const isExecutable = info?.isFile && info.mode !== null && (info.mode & EXECUTE_BITS) !== 0;
+  if (isExecutable) return;
   throw new InstanceError(
     "bad_setting",
     `on_role_change in [postgresql] is ${path}, which is not an executable file: chmod +x it, or correct the path`,
@@ -61,8 +64,9 @@ export async function refuseForeignData(instance: Instance, dataDir: string): Pr
   );
 }
 
-/** Checks PostgreSQL's port before a database is created. */
+/** Throws if another process listens on PostgreSQL's port. */
 export async function refuseTakenPort(instance: Instance, { host, port }: HostPort): Promise<void> {
+  // This node's own PostgreSQL may have outlived a restart of pgraft, and still hold the port.
   if (await instance.processes.postmaster()) return;
   try {
     Deno.listen({ hostname: host, port }).close();
@@ -76,11 +80,13 @@ export async function refuseTakenPort(instance: Instance, { host, port }: HostPo
   }
 }
 
+/** Throws if an empty data directory has too little space for a new database. */
 export async function requireDiskSpace(instance: Instance, dataDir: string): Promise<void> {
   const data = await instance.data.inspect();
   if (data.kind !== "empty") return;
 
   const freeBytes = await instance.data.diskFreeBytes();
+  // If the free space is unknown, proceed: initdb or the clone would report a full disk.
   if (freeBytes === null || freeBytes >= MIN_FREE_BYTES) return;
 
   const mebibytes = Math.round(freeBytes / 1024 / 1024);

@@ -13,12 +13,14 @@ const GB = 1024 ** 3;
 const DEFAULT_BUFFERS_BYTES = 128 * MB;
 /** What pgraft and a few sessions need beside PostgreSQL's buffers. */
 const RESERVE_BYTES = 160 * MB;
-/** Tuning gives the buffers a quarter. The margin is for machines that are nearly equal. */
+/** The share of memory above which `shared_buffers` is oversized: the tuned 25%, with a margin for similar machines. */
 const MAX_BUFFERS_SHARE = 0.3;
 /** Shared memory relative to `shared_buffers`. The buffer descriptors and other tables take a few percent more. */
 const SHARED_MEMORY_FACTOR = 1.05;
 const DEFAULT_MAX_CONNECTIONS = 100;
+const ASSIGNMENT_COLUMNS = 46;
 const BLOCK_BYTES = 8192;
+/** The one tuned parameter whose current value is extended, not replaced. */
 export const PRELOAD = "shared_preload_libraries";
 const STATEMENTS = "pg_stat_statements";
 /**
@@ -43,6 +45,7 @@ export type Machine = v.InferOutput<typeof MACHINE>;
 
 type Parameters = ConfigVersion["parameters"];
 
+/** A proposed value, with the reason that is shown to the operator. */
 export interface TunedParameter {
   readonly name: string;
   readonly value: string;
@@ -65,25 +68,25 @@ function loadsStatements(parameters: Parameters): boolean {
 
 /** Proposes parameters for a machine. Of the current ones, it reads `max_connections` and the preloaded libraries. */
 export function tuneFor(machine: Machine, current: Parameters): TunedParameter[] {
-  const { memoryBytes: memory, cores, diskBytes, shmBytes, isRotating, hasStatements } = machine;
+  const { memoryBytes, cores, diskBytes, shmBytes, isRotating, hasStatements } = machine;
   const connections = Number(current["max_connections"]) || DEFAULT_MAX_CONNECTIONS;
   const disk = isRotating ? "the disk rotates" : "the disk does not rotate";
   const rows: (readonly [name: string, value: string | number, reason: string])[] = [
-    ["shared_buffers", roundedSize(memory / 4, 16 * MB), "a quarter of the memory"],
-    ["effective_cache_size", roundedSize(0.75 * memory, MB), "three quarters, with the system's cache"],
+    ["shared_buffers", roundedSize(memoryBytes / 4, 16 * MB), "a quarter of the memory"],
+    ["effective_cache_size", roundedSize(0.75 * memoryBytes, MB), "three quarters, with the system's cache"],
     [
       "work_mem",
-      roundedSize(Math.min(memory / 8 / connections, shmBytes / 16), 4 * MB, 64 * MB),
+      roundedSize(Math.min(memoryBytes / 8 / connections, shmBytes / 16), 4 * MB, 64 * MB),
       `an eighth for ${connections} sessions, within /dev/shm`,
     ],
     [
       "maintenance_work_mem",
-      roundedSize(Math.min(memory / 16, shmBytes / 2), 16 * MB, GB),
+      roundedSize(Math.min(memoryBytes / 16, shmBytes / 2), 16 * MB, GB),
       "a sixteenth, within /dev/shm and 1 GB",
     ],
     [
       "max_wal_size",
-      roundedSize(Math.min(diskBytes / 10, 2 * memory), 256 * MB, 8 * GB),
+      roundedSize(Math.min(diskBytes / 10, 2 * memoryBytes), 256 * MB, 8 * GB),
       "a tenth of the disk, within twice the memory and 8 GB",
     ],
     ["random_page_cost", isRotating ? 4 : 1.1, disk],
@@ -119,17 +122,23 @@ export function tuneUnsetParameters(machine: Machine, configured: ReadonlyMap<st
   return tuneFor(machine, current).filter(({ name }) => !(name in current));
 }
 
+/** Summarizes a machine's resources as a phrase for a message. */
 export function describeMachine({ memoryBytes, cores, diskBytes }: Machine): string {
   const memory = formatRoundedBytes(memoryBytes);
   const disk = formatRoundedBytes(diskBytes);
   return `${memory} of memory, ${cores} ${cores === 1 ? "core" : "cores"} and ${disk} of disk`;
 }
 
+/** Formats a proposal as one line of a table, with the reasons aligned. */
 export function formatTuned({ name, value, reason }: TunedParameter): string {
-  return `${`${name} = ${value}`.padEnd(46)} ${reason}`;
+  const assignment = `${name} = ${value}`;
+  return `${assignment.padEnd(ASSIGNMENT_COLUMNS)} ${reason}`;
 }
 
-/** Returns the minimum of each resource. All nodes share the parameters, and any may become the primary. */
+/**
+ * Returns the minimum of each resource, since all nodes share the parameters and any may become the primary.
+ * `machines` must not be empty.
+ */
 export function smallestOf(machines: readonly Machine[]): Machine {
   return machines.reduce((a, b) => ({
     memoryBytes: Math.min(a.memoryBytes, b.memoryBytes),
@@ -141,11 +150,15 @@ export function smallestOf(machines: readonly Machine[]): Machine {
   }));
 }
 
+/** Builds the comment of a configuration version, from which {@linkcode wasTuned} recognizes the tuned parameters. */
 export function tuningComment(tuned: readonly { readonly name: string }[]): string {
   return TUNED_COMMENT_PREFIX + tuned.map(({ name }) => name).join(" ");
 }
 
-/** Whether tuning wrote a parameter's current value. In doubt, as after a restore, it is an operator's. */
+/**
+ * Whether tuning wrote a parameter's current value. If the history does not tell, as after a restore, the value is
+ * attributed to an operator. `versions` must be ordered oldest first.
+ */
 export function wasTuned(name: string, versions: readonly Pick<ConfigVersion, "parameters" | "comment">[]): boolean {
   const lastChange = versions.findLast(({ parameters }, index) =>
     parameters[name] !== versions[index - 1]?.parameters[name]

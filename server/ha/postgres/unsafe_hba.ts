@@ -21,15 +21,18 @@ export interface HbaCheckContext {
   readonly routers: readonly string[];
 }
 
-/** The names in a rule that no database or role has. Groups, files and patterns are not judged. */
+/** The names in a rule that no database or role has. Keywords, +groups, @files and /patterns are skipped. */
 function unknownNames(
   rule: ParsedHbaRule,
   field: "databases" | "users",
   { catalog }: HbaCheckContext,
 ): ParsedHbaRule["users"] {
-  return rule[field].filter(({ text }) =>
-    catalog && !/^[+@/]/.test(text) && !HBA_KEYWORDS.includes(text) && !catalog[field].includes(text)
-  );
+  // Without a catalog, assume that every name exists, so that rules can be changed while PostgreSQL is down.
+  if (!catalog) return [];
+  return rule[field].filter(({ text }) => {
+    const isPlainName = !/^[+@/]/.test(text) && !HBA_KEYWORDS.includes(text);
+    return isPlainName && !catalog[field].includes(text);
+  });
 }
 
 /** Whether the rules let any client in over TCP, and through a router if there is one. */
@@ -43,6 +46,7 @@ export function admitsAnyClient(rules: readonly NamedHbaRule[], context: HbaChec
 
   // Linux connects to every loopback address from 127.0.0.1.
   const hosts = context.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host);
+  // Without routers, clients may connect from anywhere, so the address is unknown.
   const origins = hosts.length > 0 ? hosts.map(ipBytes) : [null];
   return origins.some((origin) => admitsFrom(tlsRules, origin) || admitsFrom(plainRules, origin));
 }
@@ -54,9 +58,11 @@ function admitsFrom(rules: readonly ParsedHbaRule[], origin: Uint8Array | null):
     if (isComparable && !isInNetwork(origin, address.address, address.mask)) continue;
 
     if (method === "reject") {
+      // The first matching rule decides. A reject hides the later rules only if it certainly matches every login.
       const surelyMatches = isComparable || address.kind === "all";
       if (surelyMatches && includesAll(databases) && includesAll(users)) return false;
     } else if (databases.some(({ text }) => text !== "replication")) {
+      // A rule for replication alone admits no application.
       return true;
     }
   }

@@ -8,7 +8,14 @@ import { fixedSettings } from "../../../pg/instance/mod.ts";
 
 /** A shorter timeout is almost always meant as seconds, and would abort a driver's first statements. */
 const MIN_TIMEOUT_MS = 100;
-const TIMEOUT = /^(?:(?:statement|transaction|idle_session|idle_in_transaction_session)_|router\.idle_)timeout$/;
+/** The timeouts that end a statement or a session. */
+const TIMEOUTS = new Set([
+  "statement_timeout",
+  "transaction_timeout",
+  "idle_session_timeout",
+  "idle_in_transaction_session_timeout",
+  "router.idle_timeout",
+]);
 /** For each TLS parameter, what its value must include so that libpq, the standbys and most drivers can connect. */
 const USUAL_TLS: Readonly<Record<string, RegExp>> = {
   ssl_tls13_ciphers: /^$|_GCM_|CHACHA20/i,
@@ -29,20 +36,28 @@ export function whyUnsafeValue(name: string, value: string): string | null {
 }
 
 function checkTimeout(name: string, value: string): string | null {
+  if (!TIMEOUTS.has(name)) return null;
+
   // Only a value in milliseconds, which is the default unit, or in microseconds is suspect.
-  const [, number = "0", unit] = /^\s*([\d.]+)\s*(ms|us)?\s*$/.exec(value) ?? [];
+  const [, number, unit] = /^\s*([\d.]+)\s*(ms|us)?\s*$/.exec(value) ?? [];
+  if (number === undefined) return null;
+
   const ms = Number(number) / (unit === "us" ? 1000 : 1);
-  if (TIMEOUT.test(name) && ms > 0 && ms < MIN_TIMEOUT_MS) {
-    return `${name} = ${value} is less than ${MIN_TIMEOUT_MS} ms, and would cut every client off: give a unit, as in ${number}s`;
+  // Zero disables a timeout.
+  if (ms > 0 && ms < MIN_TIMEOUT_MS) {
+    return `${name} = ${value} is less than ${MIN_TIMEOUT_MS} ms, and would cut every client off: ` +
+      `give a unit, as in ${number}s`;
   }
   return null;
 }
 
 function checkRouterQueue(name: string, value: string): string | null {
   const isQueueTooShort = name === "router.max_waiting" && Number(value) < MIN_WAITING;
+  // pgraft's settings arrive in canonical form, so one or two digits and "ms" mean less than MIN_TIMEOUT_MS.
   const isWaitTooShort = name === "router.wait_timeout" && /^\d\d?ms$/.test(value);
   if (isQueueTooShort || isWaitTooShort) {
-    return `${name} = ${value} would turn clients away while all is well: allow ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms at least`;
+    return `${name} = ${value} would turn clients away while all is well: ` +
+      `allow ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms at least`;
   }
   return null;
 }
@@ -51,7 +66,8 @@ function checkLogin(name: string, value: string): string | null {
   if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
     return `${name} is for debuggers, and holds up every login`;
   }
-  if (USUAL_TLS[name]?.test(value) === false) {
+  const requiredTls = USUAL_TLS[name];
+  if (requiredTls && !requiredTls.test(value)) {
     return `${name} = ${value} has nothing that usual clients offer, so none could connect`;
   }
   return null;
@@ -70,6 +86,8 @@ function checkTransactionMode(name: string, value: string): string | null {
 
 /** pgraft raises some parameters to the minimum that replication needs, so a lower value would be ignored. */
 function checkMinimum(name: string, value: string): string | null {
-  const fixed = fixedSettings({ parameters: new Map([[name, value]]), least: new Map(), major: 0 }).get(name) ?? value;
+  // Compute what pgraft would write for this parameter alone, independent of any node or PostgreSQL version.
+  const overrides = fixedSettings({ parameters: new Map([[name, value]]), least: new Map(), major: 0 });
+  const fixed = overrides.get(name) ?? value;
   return fixed === value ? null : `${name} would stay ${fixed}, which pgraft needs at least`;
 }

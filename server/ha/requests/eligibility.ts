@@ -6,7 +6,6 @@
  */
 import {
   type ClusterState,
-  currentPrimary,
   dataDirIdOf,
   type MemberId,
   nameOf,
@@ -18,8 +17,8 @@ import { whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import { whyUnreachable } from "../availability/fault_tolerance.ts";
 import type { Ha } from "../ha.ts";
 
-/** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
-const MAX_TARGET_LAG_BYTES = 16 << 20;
+/** The maximum lag of a switchover target. The target receives the remaining WAL before its promotion. */
+const MAX_TARGET_LAG_BYTES = 16 * 1024 * 1024;
 
 /** Why the operator's own settings keep a member from becoming primary; null if they do not. */
 function whyExcludedByOperator(state: ClusterState, id: MemberId): string | null {
@@ -57,7 +56,7 @@ export function whyNoSwitchoverTo(ha: Ha, id: MemberId): string | null {
   if (why !== null) return why;
 
   const name = ha.node.nameOf(id);
-  // It streams until its clone begins, and would then miss the last WAL.
+  // A node that awaits reinitialization streams until its clone begins, and would then miss the last WAL.
   const task = state.members.get(id)?.task;
   if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
 
@@ -66,12 +65,13 @@ export function whyNoSwitchoverTo(ha: Ha, id: MemberId): string | null {
     return `${name} does not stream`;
   }
 
-  const primary = currentPrimary(state);
-  const { primary: primaryStatus, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
-  if (agentRefused) return agentRefused;
+  const primaryReport = ha.reports.report(primaryId(state));
+  if (primaryReport?.agentRefused) return primaryReport.agentRefused;
+  const primaryStatus = primaryReport?.primary;
 
   // The standby's report may be older than the primary's, which under load would look like lag. So also use the
-  // position that the primary has recorded for it.
+  // position that the primary has recorded for it. An unknown LSN counts as 0: the standby then appears to lag, while
+  // an unknown primary position passes, since the policy compares the final positions before it promotes.
   const confirmed = primaryStatus?.standbys.find(({ copy }) => copy.id === id);
   const standbyLsn = Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   const lagBytes = (primaryStatus?.flushLsn ?? 0) - standbyLsn;
@@ -101,9 +101,11 @@ export function whyNoFailoverTo(
       : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
   }
 
-  // Before an epoch opens, nothing in it was acknowledged, so a node whose WAL has diverged may still be the best.
+  // Until a new primary accepts clients (phase "open"), it has acknowledged nothing, so a node whose WAL has diverged
+  // from it may still be the best choice.
   const { phase } = state;
-  return phase.kind === "open" && relationTo(state, report.position, phase.epoch).kind !== "prefix"
-    ? "its WAL has diverged from the primary's; wait until it streams"
-    : null;
+  if (phase.kind !== "open") return null;
+
+  const hasDiverged = relationTo(state, report.position, phase.epoch).kind !== "prefix";
+  return hasDiverged ? "its WAL has diverged from the primary's; wait until it streams" : null;
 }

@@ -4,6 +4,10 @@
  * A request only checks its preconditions, commits one command and waits. The policy and the agents then change the
  * primary as in an automatic failover.
  *
+ * Each primary serves one numbered epoch. An "attempt" starts the next: the nodes "seal", that is, they stop confirming
+ * the old primary's commits and report where their WAL ends. Normally the attempt waits until the sealed nodes are
+ * certain to have every acknowledged commit; a forced one does not. See R30 to R33 and R43 in docs/internals/rules.md.
+ *
  * @module
  */
 import { invariant, pause, type Result } from "../../../base/mod.ts";
@@ -32,9 +36,9 @@ import { memberOf, proposeRequest } from "./propose.ts";
 /** An operator's request for a failover. */
 interface FailoverRequest {
   readonly target: MemberId | null;
-  /** Permission to discard commits that no reachable member has (R31). */
+  /** Permission to discard commits that no reachable member has. */
   readonly allowDataLoss: boolean;
-  /** Permission to exceed `maximum_lag_on_failover` (R30). */
+  /** Permission to exceed `maximum_lag_on_failover`, which applies to asynchronous replication. */
   readonly ignoreLag?: boolean;
   /** From {@linkcode checkArchiveForFailover}. */
   readonly archive?: ArchiveFinding | undefined;
@@ -58,10 +62,11 @@ export async function failOver(
   const choice = archive ? { target, archive } : { target };
 
   if (phase.kind === "sealing") {
-    // An attempt is waiting already, for nodes that may have more WAL. Let it proceed without them (R31).
+    // An attempt is waiting already, for nodes that may have more WAL. Let it proceed without them.
     invariant(allowDataLoss, "only a forced failover may override a running attempt");
     const { epoch } = phase;
     await proposeRequest(ha, { type: "force", epoch, ...choice, atMs: Date.now() });
+    // `epoch` is already the new one, and the wait takes the one before it.
     return await waitForNewPrimary(ha, epoch - 1, target);
   }
 
@@ -91,7 +96,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
     throw new Problem("conflict", "There is no database yet");
   }
 
-  // A target that cannot win is refused before anything stops (R32).
+  // A target that cannot be promoted is refused now, before the primary is stopped in vain.
   if (target !== null) {
     memberOf(ha, target);
     const why = whyNoFailoverTo(ha, target, { allowDataLoss });
@@ -99,6 +104,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   }
 
   if (allowDataLoss) {
+    // The operator accepts a loss, so only its size is checked.
     if (!ignoreLag) refuseIf(whyLagIsTooHigh(state, ha.reports.observations()));
     return;
   }
@@ -106,14 +112,15 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   // The primary must not stop while no other member can take over.
   const candidates = target === null ? [...state.members.keys()] : [target];
   const reasons = candidates.map((id) => whyIneligible(ha, id));
-  if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+  const hasCandidate = reasons.includes(null);
+  if (!hasCandidate) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
   if (phase.kind !== "sealing") return;
 
   const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
   throw new Problem("conflict", `An attempt is under way; ${advice}`);
 }
 
-/** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
+/** Refuses a failover that could lose commits. Names the missing members and the sync rules at risk. */
 function refuseCommitLoss(ha: Ha, state: ClusterState): void {
   const observations = ha.reports.observations();
   // Only a reachable node with valid data can be sealed.
@@ -122,9 +129,9 @@ function refuseCommitLoss(ha: Ha, state: ClusterState): void {
   for (const id of state.members.keys()) {
     const observation = observations.get(id);
     const position = observation?.agent === "alive" ? observation.report?.position : null;
-    const copy = dataDirIdOf(state, id);
+    const dataDirId = dataDirIdOf(state, id);
     if (!position) missing.push(id);
-    else if (copy) sealable.push({ ...copy, position });
+    else if (dataDirId) sealable.push({ ...dataDirId, position });
   }
 
   // A rule is uncovered if a commit could have been acknowledged without reaching any of those nodes.
@@ -147,7 +154,10 @@ function refuseCommitLoss(ha: Ha, state: ClusterState): void {
 export type ReadArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
 
 /**
- * Compares the archive with the members that can be reached, for a forced failover (R43).
+ * Compares the archive with the members that can be reached, for a forced failover. If the primary and its
+ * synchronous standby are both lost, the archive may be the only place that has their last commits.
+ *
+ * @returns The comparison; undefined if the cluster has no archive.
  *
  * @throws {Problem} If it may have commits that they lack, and the operator has not accepted that loss.
  */
@@ -158,22 +168,28 @@ export async function checkArchiveForFailover(
 ): Promise<ArchiveFinding | undefined> {
   await ha.confirm();
   checkFailover(ha, { target: request.target, allowDataLoss: true, ignoreLag: true });
-  const survivors = (): MemberPosition[] =>
-    [...ha.reports.observations()].flatMap(([id, { agent, report }]) =>
-      agent === "alive" && report?.position ? [{ id, position: report.position }] : []
-    );
-  const reach = await readArchiveReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
+  const readerId = request.target ?? survivorsOf(ha)[0]?.id ?? ha.node.id;
+  const reach = await readArchiveReach(readerId);
   if (reach === null) return;
 
   // Wait for fresh reports. If the primary is still archiving, reports from before the read would make the nodes seem
   // to lack archived WAL.
   await pause(ha.node.clock, ha.node.config.raft.electionTimeoutMs, ha.node.signal);
-  const comparison = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
+  const comparison = findInArchive(ha.state(), reach, survivorsOf(ha), request.skipArchive);
   if (comparison.outcome === "refused") throw new Problem("conflict", describeArchive(comparison, ha.node.nameOf));
   return comparison;
 }
 
-/** Pauses or resumes the policy's automatic actions (R33). */
+/** Lists the reachable nodes that have valid data, with their last reported WAL positions. */
+function survivorsOf(ha: Ha): MemberPosition[] {
+  const survivors: MemberPosition[] = [];
+  for (const [id, { agent, report }] of ha.reports.observations()) {
+    if (agent === "alive" && report?.position) survivors.push({ id, position: report.position });
+  }
+  return survivors;
+}
+
+/** Pauses or resumes the policy's automatic actions. Requested switchovers and failovers still run. */
 export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
   await proposeRequest(ha, { type: "pause", paused });
 }

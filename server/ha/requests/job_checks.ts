@@ -9,15 +9,19 @@ import { Problem, refuseIf } from "../../platform/http/problem.ts";
 import { whyNotSettled } from "../checks/settled.ts";
 import { chooseSiteTarget } from "../checks/topology.ts";
 import type { Ha } from "../ha.ts";
-import { membersToRestart } from "./job_steps.ts";
+import { type JobView, membersToRestart } from "./job_steps.ts";
 import { jobViewOf } from "./jobs.ts";
-import { type JobAction, SCHEDULE, whyNoNewJob } from "./schedule.ts";
+import { type JobAction, type RestartAction, SCHEDULE, whyNoNewJob } from "./schedule.ts";
 import { checkSwitchover } from "./switchover.ts";
 
 /** How far ahead a job may be scheduled. */
 const MAX_AHEAD_MS = 366 * 86_400_000;
 
-/** Throws if a job could not run in the current state. Returns the nodes whose sessions it would terminate. */
+/**
+ * Throws if a job could not run in the current state. Returns the nodes whose sessions it would terminate.
+ *
+ * @param atMs When the job starts, in Unix milliseconds; null for immediately.
+ */
 export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
   const view = jobViewOf(ha);
   const { state, observations, nowMs } = view;
@@ -38,12 +42,21 @@ export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number
     return primaryIds(ha);
   }
 
+  return checkRestart(ha, action, view, atMs);
+}
+
+function checkRestart(ha: Ha, action: RestartAction, view: JobView, atMs: number | null): number[] {
+  const { state, observations } = view;
   const unknown = action.nodes?.find((id) => !state.members.has(id));
   if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
 
   const nodes = membersToRestart(action, view);
+  // Only an immediate restart needs a healthy cluster now. The first node is exempt, since it is about to stop anyway.
   if (atMs === null) refuseIf(whyNotSettled(state, observations, nodes[0] ?? null));
-  if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) checkSwitchover(ha, null);
+
+  // Unless it restarts in place, the primary switches over first, so some standby must be able to take over.
+  const restartsPrimary = primaryIds(ha).some((id) => nodes.includes(id));
+  if (restartsPrimary && !action.inPlace) checkSwitchover(ha, null);
   return nodes;
 }
 

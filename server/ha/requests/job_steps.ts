@@ -2,6 +2,9 @@
  * Chooses the next step of a job. The functions are pure, and derive the step from the job's replicated progress and
  * the state of the cluster, so a new leader resumes where the previous one stopped.
  *
+ * An epoch is the numbered tenure of one primary, and is "open" once that primary accepts clients. A switchover job
+ * records the epoch in which it started, so a later epoch shows that the primary has been changed.
+ *
  * @module
  */
 import { activeSite, type ClusterState, nameOf, newestEpoch, primaryId } from "../../../pg/cluster/mod.ts";
@@ -11,7 +14,8 @@ import { chooseSiteTarget } from "../checks/topology.ts";
 import type { JobAction, JobProgress, RestartAction, ScheduledJob } from "./schedule.ts";
 
 /**
- * A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon.
+ * A job fails if it can't start or finish a step within this time. This keeps a delayed job from running long
+ * after its maintenance window.
  */
 export const MAX_JOB_DELAY_MS = 600_000;
 
@@ -59,7 +63,8 @@ export function membersToRestart({ nodes, role, pending }: RestartAction, { stat
   const isSelected = (id: number): boolean => {
     if (nodes && !nodes.includes(id)) return false;
     if (role !== null && isPrimary(id) !== (role === "primary")) return false;
-    return !pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length);
+    if (!pending) return true;
+    return Boolean(observations.get(id)?.report?.config.pendingRestart.length);
   };
   const selected = [...state.members.keys()].filter(isSelected).sort((a, b) => a - b);
   const standbys = selected.filter((id) => !isPrimary(id));
@@ -77,6 +82,7 @@ function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
 
 function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const { state, observations } = view;
+  // A pause suspends unattended actions. A job without a start time was requested just now, and still runs.
   if (state.paused && atMs !== null) return finish("failed", "The cluster was paused at the scheduled time");
   if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is open" };
   if (action.kind !== "restart") return advance({ epoch: newestEpoch(state) }, view);
@@ -85,11 +91,15 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const version = state.configs.at(-1)?.version ?? 0;
   const behind = [...state.members.keys()].find((id) => {
     const config = observations.get(id)?.report?.config;
-    if (!config || (action.pending && config.isStale)) return true;
+    if (!config) return true;
+    // Selecting by pending restart needs an up-to-date list of such parameters.
+    if (action.pending && config.isStale) return true;
     return config.version < version && config.fault === null;
   });
   if (behind !== undefined) return { kind: "wait", why: `${nameOf(state, behind)} has not applied the configuration` };
 
+  // A standby can lower a limit such as `max_connections` only after the primary, which restarts last. A job that is to
+  // clear all pending restarts therefore looks at the nodes a second time.
   const hasSecondPass = action.pending && action.nodes === null && action.role === null;
   return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
 }
@@ -118,8 +128,9 @@ function continueSwitchover(
 }
 
 /**
- * Switches over to another site, and waits until placement.ts has moved the Raft votes there. The grant moves the sync
- * rule too, so a failure leaves nothing to undo (R47).
+ * Switches over to another site, and waits until placement.ts has moved the Raft votes there. The command that appoints
+ * the new primary also selects its synchronous standbys, so a failure leaves nothing to undo (R47 in
+ * docs/internals/rules.md).
  */
 function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
   const { phase } = state;
@@ -151,9 +162,11 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   if (id === undefined) return endPass(job, action, view);
 
   const task = state.members.get(id)?.task;
-  if (!task || task.number <= job.afterTask) {
-    // This job has not assigned the restart yet.
+  // Task numbers increase across the cluster, so a higher one was assigned during this node's turn.
+  const isAssigned = task && task.number > job.afterTask;
+  if (!isAssigned) {
     if (state.paused && job.atMs !== null) return finish("failed", "The cluster was paused meanwhile");
+    // Skip a standby that has been promoted since the job started.
     if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
 
     const why = whyNotSettled(state, observations, id);
@@ -169,29 +182,26 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   if (why !== null) return { kind: "wait", why };
 
   const fault = observations.get(id)?.report?.config.fault;
-  // The other members would fail too.
+  // The node could not apply the new configuration. Stop here, because the others would fail too.
   if (fault) return finish("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
 
   const restarted = [...job.restarted, id];
-  return advance({
-    queue,
-    restarted,
-    text: `Restarted so far: ${restarted.map((id) => nameOf(view.state, id)).join(", ")}`,
-  }, view);
+  return advance({ queue, restarted, text: `Restarted so far: ${listNames(state, restarted)}` }, view);
+}
+
+function listNames(state: ClusterState, ids: readonly number[]): string {
+  return ids.map((id) => nameOf(state, id)).join(", ");
 }
 
 /** Ends a rolling restart whose queue is empty, or starts its second pass. */
 function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   if (!job.hasSecondPass) {
     const nodes = [...new Set(job.restarted)];
-    return finish(
-      "done",
-      nodes.length === 0
-        ? "No node needed a restart"
-        : `Restarted ${nodes.map((id) => nameOf(view.state, id)).join(", ")}`,
-    );
+    if (nodes.length === 0) return finish("done", "No node needed a restart");
+    return finish("done", `Restarted ${listNames(view.state, nodes)}`);
   }
 
+  // The second pass selects nodes by their reports, which must first reflect the restart of the primary.
   const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
   return isStale || awaitsLowerLimits(view)
     ? { kind: "wait", why: "The primary has not lowered its limits yet" }

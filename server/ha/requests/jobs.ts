@@ -16,7 +16,9 @@ import { switchOver } from "./switchover.ts";
 import { proposeRequest } from "./propose.ts";
 import { dueJob, isActiveJob, type JobProgress, SCHEDULE, type ScheduledJob } from "./schedule.ts";
 
+/** The poll interval while all jobs wait for their start time. */
 const IDLE_POLL_MS = 500;
+/** The pause between two steps of a job. */
 const BUSY_POLL_MS = 50;
 
 const LOG = logger("postgresql");
@@ -26,7 +28,7 @@ export function jobViewOf(ha: Ha): JobView {
   return { state: ha.state(), observations: ha.reports.observations(), nodes: placedNodes(ha), nowMs: Date.now() };
 }
 
-/** Carries out the jobs that are due whenever this node leads, until it stops. Without a job it has no timer. */
+/** Carries out the jobs that are due whenever this node leads, until it stops. Without a job it does not poll. */
 export async function runScheduledJobs(ha: Ha): Promise<void> {
   const { node } = ha;
   const { raft, clock, signal } = node;
@@ -54,6 +56,7 @@ async function takeStep(ha: Ha): Promise<void> {
   const step = nextJobStep(job, jobViewOf(ha));
   if (step.kind === "update") return await saveProgress(node, job, { ...step.progress, sinceMs: Date.now() });
   if (step.kind === "wait") {
+    // `sinceMs` stays as it is, so that waiting counts towards the deadline of the step.
     if (step.why !== job.text) await saveProgress(node, job, { text: step.why });
     return;
   }
@@ -87,6 +90,10 @@ async function changeCluster(
   }
 }
 
+/**
+ * Commits progress, unless the job has changed since it was read, as by a cancellation. Such a refusal is safe to
+ * ignore, because the next round reads the job again. A deposed leader must not forward the update.
+ */
 async function saveProgress(
   node: LocalNode,
   { id, revision }: ScheduledJob,

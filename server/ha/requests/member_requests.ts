@@ -74,7 +74,7 @@ export interface MemberTaskRequest {
   readonly inPlace?: boolean;
   /** Whether commits may have to wait until the task is done. */
   readonly allowDowntime?: boolean;
-  /** Whether a `reinit` deletes the old data directory first (R4). */
+  /** Whether a `reinit` deletes the old data directory before it clones, instead of keeping it. */
   readonly discards?: boolean;
 }
 
@@ -92,7 +92,8 @@ export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Pro
 
   const options: { discards?: true; checkedAfter?: number } = {};
   if (discards) options.discards = true;
-  // Two concurrent requests could each pass the check, and together stop writes. This lets the reducer refuse one.
+  // Two concurrent requests could each pass the check, and together stop writes. `checkedAfter` names the last
+  // task known here, so that the state machine can refuse the later request.
   const stopsServer = kind === "restart" || kind === "reinit";
   if (stopsServer && !request.allowDowntime) options.checkedAfter = ha.state().lastTask;
 
@@ -124,19 +125,23 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
         `${ha.node.nameOf(id)} is the primary, whose data is what others copy; switch over first`,
       );
     }
+    // An in-place restart interrupts writes by definition, so there is no availability to protect.
     if (inPlace) return;
     checkSwitchover(ha, null);
   }
 
-  const copy = dataDirIdOf(state, id);
-  if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
+  // Before a data directory is replaced, it must leave the sync rules, the lists of standbys that confirm commits.
+  // Otherwise the clone could erase the only replica of a commit (R4 in docs/internals/rules.md). A pause freezes them.
+  const dataDirId = dataDirIdOf(state, id);
+  const isSyncStandby = dataDirId !== null && isNamedInRules(state, dataDirId);
+  if (kind === "reinit" && state.paused && isSyncStandby) {
     throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
   }
   if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
   if (discards) checkDiscard(ha, id);
 }
 
-/** Refuses to delete a data directory that may have WAL which the primary lacks. The agent checks again (R4). */
+/** Refuses to delete a data directory that may have WAL which the primary lacks. The agent checks again. */
 function checkDiscard(ha: Ha, id: MemberId): void {
   const state = ha.state();
   const primary = primaryId(state);
@@ -148,7 +153,8 @@ function checkDiscard(ha: Ha, id: MemberId): void {
   }
 
   const position = ha.reports.report(id)?.position;
-  if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
+  const hasDiverged = position && relationTo(state, position, newestEpoch(state)).kind !== "prefix";
+  if (hasDiverged) {
     throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);
   }
 }
@@ -156,7 +162,7 @@ function checkDiscard(ha: Ha, id: MemberId): void {
 /** Turns a member's maintenance mode on or off. A primary switches over first. */
 export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
   await ha.confirm();
-  memberOf(ha, id);
+  memberOf(ha, id); // Throws for an unknown node.
   if (maintenance && primaryId(ha.state()) === id) await switchOver(ha, null);
   await proposeRequest(ha, { type: "maintenance", id, maintenance });
 }
@@ -164,7 +170,7 @@ export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean)
 /** Throws unless the cluster takes writes without a member's PostgreSQL. */
 export function checkMemberStop(ha: Ha, id: MemberId): void {
   const state = ha.state();
-  memberOf(ha, id);
+  memberOf(ha, id); // Throws for an unknown node.
   requireLiveAgent(ha, id);
   const why = whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);

@@ -1,6 +1,9 @@
 /**
- * The leader's background loop for failure domains. It moves the Raft votes to the primary's site after a site switch
- * (R47), and switches back to the preferred zone once a standby there has been healthy for a while.
+ * The leader's background loop for failure domains. It moves the Raft votes to the primary's site after a site switch,
+ * and switches back to the preferred zone once a standby there has been healthy for a while.
+ *
+ * A site is a location, such as a region, and zones divide it. Only the primary's site votes, so that its quorum does
+ * not depend on another site. See R47 in docs/internals/rules.md.
  *
  * @module
  */
@@ -48,9 +51,11 @@ export class Placement {
     };
 
     while (!node.signal.aborted) {
+      // Readiness must be observed without a gap, so it starts over after a loss of leadership.
       if (!hasWork()) this.#readySinceMs = null;
       if (!await node.waitFor(hasWork, IDLE_MS)) continue;
       try {
+        // The votes come first. They move one at a time, without a pause in between.
         if (await this.#moveVote()) continue;
         await this.#switchToPreferredZone();
       } catch (error) {
@@ -64,7 +69,7 @@ export class Placement {
   /** Makes one change to the Raft group. Returns false if none is needed. */
   async #moveVote(): Promise<boolean> {
     const { raft, id: leader } = this.ha.node;
-    // A new leader may not have applied the last switch of site yet (R10).
+    // A new leader may not have applied the last switch of site yet, and would move the votes back.
     await this.ha.confirm();
     const change = nextVoteChange(this.ha.state(), placedNodes(this.ha), leader);
     if (!change) return false;
@@ -101,22 +106,25 @@ export class Placement {
     this.#delayMs = RETURN_DELAY.firstMs;
   }
 
-  /** Returns the standby to switch over to; null if there is none, or the primary's site is not settled. */
+  /** Returns the standby to switch over to; null if there is none, or the primary's site is busy or degraded. */
   #chooseTarget(): MemberId | null {
     const ha = this.ha;
     const state = ha.state();
     const observations = ha.reports.observations();
-    const members = new Map([...state.members].filter(([, { isRemote }]) => !isRemote));
+    const members = new Map([...state.members].filter(([, member]) => !member.isRemote));
+    // An operator's job takes precedence.
     if (dueJob(ha.node.state(SCHEDULE), Date.now()) !== null) return null;
     if (whyNotSettled({ ...state, members }, observations, null) !== null) return null;
     return preferredSuccessors(state, observations)[0] ?? null;
   }
 }
 
-/** The standbys of the preferred zone that could get the primary back; none if it is there, or must stay. */
+/** Lists the promotable standbys in the preferred zone, highest priority first; empty if no switchover is due. */
 function preferredSuccessors(state: ClusterState, observations: Observations): MemberId[] {
   const zone = newestConfig(state)?.cluster.preferredZone;
-  if (!zone || state.paused || isRuleChanging(state)) return [];
+  if (!zone) return [];
+  // Leave the primary alone during a pause, and while its set of synchronous standbys is changing.
+  if (state.paused || isRuleChanging(state)) return [];
   if (state.members.get(primaryId(state))?.zone === zone) return [];
 
   return countedMembers(state)

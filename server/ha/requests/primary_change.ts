@@ -1,6 +1,8 @@
 /**
  * Waits for the outcome of a switchover or a manual failover, and checks that it is what the operator asked for.
  *
+ * Every change starts a new epoch, the numbered tenure of one primary. It is "open" once that primary accepts clients.
+ *
  * @module
  */
 import {
@@ -24,7 +26,7 @@ export interface PrimaryChangeResult {
   readonly record: HistoryRecord | null;
 }
 
-/** Throws if the old primary has won again. The caller may be about to stop that node, and must not see a success. */
+/** Throws if the old primary was chosen again. The caller may be about to stop it, and must not see a success. */
 export function refuseSamePrimary(
   state: ClusterState,
   oldEpoch: Epoch,
@@ -34,12 +36,19 @@ export function refuseSamePrimary(
   if (first?.from !== primary) return;
 
   const nodeName = (id: MemberId): string => nameOf(state, id);
-  const why = later.map(({ detail }) => describeEpochEnd(detail, nodeName)).join(". ") ||
-    describeWinner(first.why, nodeName);
+  // Later records say why the successors failed. Without any, the old primary was chosen in the first attempt.
+  const failures = later.map(({ detail }) => describeEpochEnd(detail, nodeName)).join(". ");
+  const why = failures || describeWinner(first.why, nodeName);
   throw new Problem("conflict", `No standby took over, and ${nodeName(primary)} is the primary again: ${why}`);
 }
 
-/** Waits until an epoch after `oldEpoch` is open, or the switchover is cancelled. */
+/**
+ * Waits until an epoch after `oldEpoch` is open. Call it only after the request has been applied on this node, or the
+ * unchanged state would look like a cancellation.
+ *
+ * @param target The node that must become the primary; null for any.
+ * @throws {Problem} On a timeout, if the switchover is cancelled, or if a node other than `target` takes over.
+ */
 export async function waitForNewPrimary(
   ha: Ha,
   oldEpoch: Epoch,
@@ -49,6 +58,7 @@ export async function waitForNewPrimary(
     phase.kind === "open" && (phase.epoch > oldEpoch || phase.switchover === null);
   await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOver);
   // Extend the wait by the time that the routers may need to move their sessions, which grows with their number.
+  // If the change is over already, this returns immediately.
   const state = await waitForClusterState(ha, routerPatienceMs(ha.reports.observations()), isOver);
   const { phase } = state;
   const primary = primaryId(state);

@@ -2,6 +2,9 @@
  * The PostgreSQL side of removing a node: the preflight check, and its exit from the sync rules. Only after that does
  * server/members remove it from the Raft group.
  *
+ * A sync rule lists the standbys that confirm commits. While one names the node, a failover may need its data to
+ * recover an acknowledged commit (R18 in docs/internals/rules.md).
+ *
  * @module
  */
 import { type ClusterState, hasLeftRules, type MemberId, nameOf, primaryId } from "../../../pg/cluster/mod.ts";
@@ -42,6 +45,7 @@ export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: 
   if (state.paused) {
     throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
   }
+  // A failover is collecting the nodes' WAL positions, and this node may have the highest.
   if (state.phase.kind === "sealing") {
     throw new Problem(
       "conflict",
@@ -52,8 +56,10 @@ export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: 
 }
 
 /**
- * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
+ * Removes a leaving member from all sync rules and waits until the primary has cut off its replication. After
  * that no commit depends on its data, and it receives no more WAL.
+ *
+ * @throws {Problem} If that takes too long. The node remains marked as leaving.
  */
 export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
   if (!ha.state().members.has(id)) return;
@@ -71,7 +77,8 @@ function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
 
   // Before the bootstrap there is no replication to cut off.
   const hasDatabase = state.systemId !== null;
-  if (member.excluded || !hasDatabase) return null;
+  const isCutOff = member.excluded;
+  if (isCutOff || !hasDatabase) return null;
   const name = nameOf(state, id);
   return `The primary has not cut off replication to ${name} yet; see /v1/explain, or remove it with force`;
 }

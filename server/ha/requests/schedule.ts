@@ -11,7 +11,7 @@ import { valuePart } from "../../platform/state/machine.ts";
 const MAX_ACTIVE_JOBS = 20;
 const MAX_ENDED_JOBS = 20;
 
-/** A switchover, a switch of site or a rolling restart. */
+/** What a job does. In a switchover, `target` is the new primary and `from` the expected old one; null means any. */
 export type JobAction =
   | { readonly kind: "switchover"; readonly target: number | null; readonly from: number | null }
   | { readonly kind: "site"; readonly site: string }
@@ -20,9 +20,13 @@ export type JobAction =
 /** Restarts the members that meet all conditions when the job starts. */
 export interface RestartAction {
   readonly kind: "restart";
+  /** Only these nodes; null for all. */
   readonly nodes: readonly number[] | null;
+  /** Only nodes in this role; null for both roles. */
   readonly role: "primary" | "standby" | null;
+  /** Only nodes with a changed parameter that needs a restart. */
   readonly pending: boolean;
+  /** Whether the primary restarts without a switchover. */
   readonly inPlace: boolean;
 }
 
@@ -37,7 +41,7 @@ interface CommonProgress {
 
 /** The progress of a switchover or a site switch. */
 interface SwitchoverProgress {
-  /** The epoch in which the job started. A later epoch shows that the switchover has been attempted. */
+  /** The epoch (a primary's tenure) in which the job started. A later one shows that a switchover was attempted. */
   readonly epoch: number;
 }
 
@@ -121,7 +125,12 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
   const active = jobs.filter(isActiveJob);
   if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
 
-  const other = active.find((job) => job.atMs === atMs || (atMs === null && job.state === "running"));
+  // Only one job runs at a time, so refuse one that would certainly have to wait for another.
+  const other = active.find((job) => {
+    const startsAtSameTime = job.atMs === atMs;
+    const blocksImmediateStart = atMs === null && job.state === "running";
+    return startsAtSameTime || blocksImmediateStart;
+  });
   if (!other) return null;
 
   const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
@@ -185,7 +194,6 @@ export function dueJob(jobs: readonly ScheduledJob[], nowMs: number): ScheduledJ
   const running = jobs.find(({ state }) => state === "running");
   if (running) return running;
 
-  const due = jobs.filter(({ state, atMs }) => state === "waiting" && (atMs ?? 0) <= nowMs);
-  const [oldest = null] = due.sort((a, b) => a.sinceMs - b.sinceMs);
-  return oldest;
+  const due = jobs.filter(({ state, atMs }) => state === "waiting" && (atMs === null || atMs <= nowMs));
+  return due.sort((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
 }

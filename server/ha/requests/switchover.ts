@@ -1,7 +1,10 @@
 /**
  * Switchover: a planned change of primary, in which the old one shuts down cleanly.
  *
- * The request only checks its preconditions, commits one command and waits. The policy and the agents do the rest.
+ * The request only checks its preconditions, commits one command and waits.
+ *
+ * The rest is an ordinary change of epoch (the tenure of one primary): the primary shuts down, the standbys receive
+ * the end of its WAL, and the leader has one of them promoted. See R32 in docs/internals/rules.md.
  *
  * @module
  */
@@ -13,22 +16,30 @@ import { type PrimaryChangeResult, refuseSamePrimary, waitForNewPrimary } from "
 import { proposeRequest } from "./propose.ts";
 
 /**
- * Switches over to the given member, or to the best standby (R32).
+ * Switches over to the given member, or to the best standby.
  *
  * @param target The new primary; null for the best standby.
  * @param from If set, the request is refused unless this node is the primary.
  * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
  */
 export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberId): Promise<PrimaryChangeResult> {
+  // Catch up with the Raft log first, so that the checks do not run on stale state.
   await ha.confirm();
   const epoch = checkSwitchover(ha, target, from);
   await proposeRequest(ha, { type: "switchover", epoch, target });
   const result = await waitForNewPrimary(ha, epoch, target);
+  // If no standby was ready, the old primary was chosen again. The caller may be about to stop that node, so this
+  // must not look like a success.
   refuseSamePrimary(ha.state(), epoch, result);
   return result;
 }
 
-/** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
+/**
+ * Checks the preconditions of {@linkcode switchOver} without changing anything.
+ *
+ * @returns The epoch that the switchover would end.
+ * @throws {Problem} If the switchover would be refused now.
+ */
 export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId): Epoch {
   const state = ha.state();
   const { phase } = state;
@@ -37,7 +48,7 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   }
   if (phase.switchover) throw new Problem("conflict", "A switchover is under way already");
 
-  // The command names the epoch, so this also holds when it is applied.
+  // This check cannot race with a failover: the command names the epoch, and an epoch has only one primary.
   const primary = primaryId(state);
   if (from !== undefined && from !== primary) {
     throw new Problem(
@@ -47,10 +58,10 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   }
 
   const candidates = target === null ? [...state.members.keys()] : [target];
-  const reasons = candidates.map((id) => whyNoSwitchoverTo(ha, id));
-  const hasCandidate = reasons.includes(null);
+  const objections = candidates.map((id) => whyNoSwitchoverTo(ha, id));
+  const hasCandidate = objections.some((objection) => objection === null);
   if (hasCandidate) return phase.epoch;
 
-  const why = reasons.join("; ");
+  const why = objections.join("; ");
   throw new Problem("conflict", target === null ? `No standby can take over without loss: ${why}` : why);
 }

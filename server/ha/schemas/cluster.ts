@@ -9,6 +9,10 @@ import { described, responseSchema, UINT } from "../../platform/http/schemas.ts"
 import { FINDING_SCHEMA } from "./finding.ts";
 import { MEMBER } from "./member.ts";
 
+/**
+ * Whether commits wait for standbys. `quorum` and `strict` differ when one of two database nodes fails: `quorum` then
+ * stops waiting, and `strict` blocks writes. With `off`, replication is asynchronous.
+ */
 export const SYNC_MODE_SCHEMA = v.picklist(["quorum", "strict", "off"]);
 
 /** The service that a PostgreSQL client would get if it connected now. */
@@ -36,6 +40,7 @@ export const BACKUP_HEALTH_SCHEMA = described(
   "How far backups protect the cluster; null if no member has a backup target",
 );
 
+/** The failure domains. A zone is a nearby data centre; a site is a region too distant for commits to wait for. */
 const LAYOUT = v.object({
   survive: v.picklist(["node", "zone"]),
   zones: described(
@@ -55,6 +60,7 @@ const LAYOUT = v.object({
 });
 export type LayoutJson = JsonOf<typeof LAYOUT>;
 
+/** A primary is "open" once it accepts clients. The "sync rule" is the source of `synchronous_standby_names`. */
 export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it", {
   name: v.string(),
   leader_id: described(UINT, "The Raft leader; 0 for none"),
@@ -85,8 +91,13 @@ export type ClusterJson = JsonOf<typeof CLUSTER_RESPONSE>;
 
 /** What the cluster survives, and how far each other site is behind, in sentences without a period. */
 export function describeLayout({ layout }: Pick<ClusterJson, "layout">): string[] {
-  const sites = (layout?.sites ?? []).filter(({ active }) => !active).map(({ name, behind_seconds: seconds }) =>
-    `Site ${name} is ${seconds === null ? "not known to be current" : `at most ${seconds} s behind`}`
-  );
-  return layout?.zones ? [layout.zones.text, ...sites] : sites;
+  if (!layout) return [];
+
+  const sentences = layout.zones ? [layout.zones.text] : [];
+  for (const site of layout.sites) {
+    if (site.active) continue;
+    const lag = site.behind_seconds === null ? "not known to be current" : `at most ${site.behind_seconds} s behind`;
+    sentences.push(`Site ${site.name} is ${lag}`);
+  }
+  return sentences;
 }

@@ -9,9 +9,12 @@ import { described, MISSING, responseSchema, UINT } from "../../platform/http/sc
 import { AUTHOR_FIELDS, FLAG } from "./fields.ts";
 import { MEMBER_CONFIG_SCHEMA } from "./member.ts";
 
+const VERSION_NUMBER = v.pipe(v.number(), v.integer(), v.minValue(1));
+
 const CONFIG_HEAD = v.object({ version: UINT, author: v.string(), comment: v.string(), at_ms: v.number() });
 /** The number, author and time of a version. */
 export type ConfigHeadJson = JsonOf<typeof CONFIG_HEAD>;
+
 const CHANGED_VALUE = v.object({
   name: v.string(),
   from: described(v.optional(v.nullable(v.string())), "Null if it was unset. Only for administrators"),
@@ -53,16 +56,18 @@ export const CONFIG_VERSIONS_RESPONSE = responseSchema("The retained versions, n
   })),
 });
 
-/** PostgreSQL's parameters in a body. Null resets one. */
+/** PostgreSQL parameters by name, as a request sets them. A null value resets the parameter. */
 export const PARAMETER_VALUES = v.record(v.string(), v.nullable(v.union([v.string(), v.number(), v.boolean()])));
+
 /** The options of every change. With `expected_version`, it fails if another change came first. */
 export const CHANGE_FIELDS = {
   ...AUTHOR_FIELDS,
-  expected_version: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
+  expected_version: v.optional(VERSION_NUMBER),
   dry_run: FLAG,
 };
 
+/** A request to restore the values of an earlier `version`. */
 export const ROLLBACK_BODY = v.strictObject({
-  version: v.pipe(v.number(), v.integer(), v.minValue(1)),
+  version: VERSION_NUMBER,
   ...CHANGE_FIELDS,
 });

@@ -1,6 +1,16 @@
 /**
  * The responses about failover: what the policy is waiting for now, and the history of primary changes.
  *
+ * Each primary serves for one numbered epoch. A change of primary has five steps, which `phases_ms` measures:
+ *
+ *   detect   The loss of the primary is noticed.
+ *   seal     Members stop streaming and report where their WAL ends. One is chosen: it is "granted" the epoch.
+ *   promote  The chosen standby is promoted.
+ *   barrier  It makes one synchronous commit before it admits clients.
+ *   open     It starts to accept clients.
+ *
+ * A "sync rule" says how many of which standbys must flush a commit.
+ *
  * @module
  */
 import * as v from "valibot";
@@ -37,7 +47,7 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
 /** An explanation of the cluster state. */
 export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
 
-/** One change of primary. */
+/** One change of primary. Note the similar names: `gave_up` lists sync rules, and `given_up` lists WAL. */
 export const HISTORY_RECORD_SCHEMA = v.object({
   epoch: UINT,
   kind: described(

@@ -8,7 +8,7 @@ import type { JsonOf } from "../../platform/http/contract.ts";
 import { described, UINT } from "../../platform/http/schemas.ts";
 import type { FindingCode } from "./finding_codes.ts";
 
-/** The severities of a finding, from highest to lowest. */
+/** The severities of a finding, from highest to lowest. Findings are sorted by their index in this list. */
 export const SEVERITIES = ["problem", "warning", "notice"] as const;
 
 /** Any string is accepted at run time, because a newer node may send a code that this version does not know. */
@@ -35,6 +35,7 @@ const SYMPTOM_SCHEMA = v.object({
 /** The result of one health rule, before results are grouped by their cause. */
 export type SymptomJson = JsonOf<typeof SYMPTOM_SCHEMA>;
 
+/** A symptom that no other explains, such as a full disk, together with the symptoms that it causes. */
 export const FINDING_SCHEMA = v.object({
   ...SYMPTOM_SCHEMA.entries,
   consequences: described(

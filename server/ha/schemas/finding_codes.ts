@@ -13,11 +13,11 @@ type StatusCode =
   // Availability
   | "no_majority"
   | "not_writable"
-  | "degraded"
-  | "no_candidate"
-  | "unprotected"
-  | "one_zone"
-  | "zones"
+  | "degraded" // Commits wait for no standby, although the mode asks for one.
+  | "no_candidate" // No standby may be promoted.
+  | "unprotected" // All nodes are healthy, but none may fail.
+  | "one_zone" // Commits would be lost with the primary's zone.
+  | "zones" // Writes may stop if a zone is lost.
   | "site_votes"
   | "site_behind"
   // Resources
@@ -43,8 +43,8 @@ type StatusCode =
   | "certificate"
   | "certificate_ends"
   // Nodes
-  | "silent"
-  | "upgrade_kept"
+  | "silent" // The node's pgraft is unreachable.
+  | "upgrade_kept" // The node stays on the old major version until the upgrade is finished.
   | "server"
   | "unmeasured"
   | "extension"
@@ -63,7 +63,7 @@ type StatusCode =
   | "backup_job"
   | "one_copy"
   | "failover"
-  | "damage"
+  | "damage" // A former primary's disk had lost WAL.
   | "job"
   | "upgrade"
   | "upgrade_statistics"
@@ -100,10 +100,10 @@ type DoctorCode =
   | "small_machine"
   | "no_tls"
   // Failover risks
-  | "slot_copy"
+  | "slot_copy" // A logical slot is not synchronized to a standby.
   | "slot_failover"
   | "slot_unlimited"
-  | "weak_commits"
+  | "weak_commits" // A role or database lowers synchronous_commit.
   | "sessions_end"
   | "unlogged"
   | "unexamined";
@@ -111,7 +111,10 @@ type DoctorCode =
 /** What a node sends to the webhook directly, because it cannot write to the Raft log. */
 type IsolatedNodeCode = "no_leader" | "raft_disk";
 
-/** Findings about backups. Not imported from `pg/backup`: the browser's type check reads this file, and has no `Deno`. */
+/**
+ * Findings about backups. Keep them in step with `pg/backup`. They cannot be imported from there, because the web UI
+ * is type-checked with this file, and without the `Deno` namespace.
+ */
 type BackupCode =
   | "backup_claim_lost"
   | "backup_upload"

@@ -25,6 +25,7 @@ export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that
 /** A job of the schedule. */
 export type JobJson = JsonOf<typeof JOB_RESPONSE>;
 
+/** The fields of every job. `at_ms` is the start in Unix milliseconds; null starts the job immediately. */
 const JOB_FIELDS = {
   at_ms: v.optional(v.nullable(v.pipe(v.number(), v.integer())), null),
   author: AUTHOR_FIELDS.author,
@@ -33,12 +34,15 @@ const JOB_FIELDS = {
 const JOB_BODIES = [
   v.strictObject({
     kind: v.literal("switchover"),
+    // The new primary; null for the best standby.
     target: OPTIONAL_MEMBER_ID,
+    // If set, the switchover is refused unless this member is the primary.
     from: OPTIONAL_MEMBER_ID,
     ...JOB_FIELDS,
   }),
   v.strictObject({
     kind: v.literal("restart"),
+    // `nodes`, `role` and `pending` (has parameters that need a restart) select the members to restart.
     nodes: v.optional(v.nullable(v.array(MEMBER_ID_FIELD)), null),
     role: v.optional(v.nullable(v.picklist(["primary", "standby"])), null),
     pending: FLAG,
@@ -48,6 +52,7 @@ const JOB_BODIES = [
   v.strictObject({ kind: v.literal("site"), site: v.pipe(v.string(), v.maxLength(MAX_SITE_CHARS)), ...JOB_FIELDS }),
 ] as const;
 
+/** A request to schedule a job. */
 export const JOB_BODY = v.variant("kind", JOB_BODIES);
 
 /** A job, or another disruptive operation, whose preflight checks are to be run. */

@@ -1,14 +1,18 @@
 /**
  * The API's two descriptions of a node: with its PostgreSQL in `/v1/cluster`, and as a Raft member in `/v1/nodes`.
  *
+ * The "agent" is the part of a node that manages its PostgreSQL. A witness only votes, and has no PostgreSQL.
+ *
  * @module
  */
 import * as v from "valibot";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../../platform/http/schemas.ts";
 
+/** The operations that an operator can request of one member's agent. */
 export const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
 
+/** Per-member settings that control its part in failover, replication and load balancing. */
 export const TAGS = v.object({
   nofailover: v.boolean(),
   noloadbalance: v.boolean(),
@@ -80,11 +84,13 @@ const MEMBER_POSTGRES = v.object({
 });
 /** The fields that only a member with PostgreSQL has. */
 export type MemberPostgresJson = JsonOf<typeof MEMBER_POSTGRES>;
+
 export const MEMBER = v.object({
   id: UINT,
   name: v.string(),
   kind: v.picklist(["data", "witness"]),
   role: v.picklist(["primary", "standby", "none"]),
+  // A `sealed` member has stopped streaming for a change of primary, and has reported where its WAL ends.
   state: described(
     v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
     "A member whose agent does not respond counts as stopped",
@@ -107,11 +113,11 @@ export type MemberJson = JsonOf<typeof MEMBER>;
 /** A member's `trouble` while it sends no reports. */
 export const AGENT_UNREACHABLE_TEXT = "Its agent does not answer";
 
-/**
- * Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. A witness has no trouble code.
- */
-export function isNodeUnreachable({ state, trouble_code: code }: MemberJson): boolean {
-  return code === undefined ? state === "stopped" : code === "silent";
+/** Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. */
+export function isNodeUnreachable(member: MemberJson): boolean {
+  // A witness has none of the PostgreSQL fields, and its state is that of pgraft itself.
+  const isWitness = member.trouble_code === undefined;
+  return isWitness ? member.state === "stopped" : member.trouble_code === "silent";
 }
 
 export const NODE_RESPONSE = responseSchema("The member", {

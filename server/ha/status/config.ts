@@ -9,7 +9,7 @@ import type { JsonOf } from "../../platform/http/contract.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "../config/versions.ts";
 import type { Ha } from "../ha.ts";
 import { memberConfigToJson } from "../local_settings.ts";
-import type { CONFIG_VERSIONS_RESPONSE, ConfigHeadJson, ConfigJson } from "../schemas.ts";
+import type { CONFIG_VERSIONS_RESPONSE, ConfigChangeJson, ConfigHeadJson, ConfigJson } from "../schemas.ts";
 
 /** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
 export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
@@ -30,15 +30,18 @@ function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): Co
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
 export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
   const { configs } = ha.state();
-  const values = configs.map(flattenConfigVersion);
   const versions = configs.map((config, index) => ({
     ...configHeadToJson(config),
-    // The changes of the oldest version are unknown once its predecessor is dropped.
-    changes: index === 0 && config.version > 1
-      ? null
-      : diffParameters(values[index - 1] ?? {}, flattenConfigVersion(config)),
+    changes: changesOf(config, configs[index - 1]),
   }));
   return { versions: versions.toReversed() };
+}
+
+/** Lists what a version changed; null if that is unknown because its predecessor is no longer retained. */
+function changesOf(config: ConfigVersion, previous: ConfigVersion | undefined): ConfigChangeJson[] | null {
+  if (!previous && config.version > 1) return null;
+  const previousValues = previous ? flattenConfigVersion(previous) : {};
+  return diffParameters(previousValues, flattenConfigVersion(config));
 }
 
 /** Keeps only the names of the parameters and pg_hba rules. */

@@ -40,7 +40,10 @@ function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyI
   return explainIneligible(state, member, observation) ?? explainStandby(state, id, observation, input);
 }
 
-/** Returns the reason why a member cannot be chosen in its current state; null if it can. */
+/**
+ * Returns the reason why a member cannot be promoted now; null if it can. Only the first reason is shown. An
+ * unreachable agent must be checked before its report, which is stale in that case.
+ */
 function explainIneligible(
   state: ClusterState,
   { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DatabaseNode,
@@ -51,6 +54,8 @@ function explainIneligible(
     const agentStatus = observation?.agent === "gone" ? "is gone" : "is silent";
     return explanation(id, "agent_lost", `${name} can't: its agent ${agentStatus}`);
   }
+
+  // The member is reachable, but an operation or its configuration may exclude it.
   if (state.upgrade?.kept?.id === id) {
     return explanation(id, "no_data", `${name} can't: it keeps the old version until pgraft ctl upgrade finish`);
   }
@@ -66,18 +71,22 @@ function explainIneligible(
   if (isRemote) return explanation(id, "remote", `${name} must not: it is in another site than the primary`);
   if (tags.nofailover) return explanation(id, "nofailover", `${name} must not: it has the tag nofailover`);
 
+  // The member is allowed to take over. It also needs a usable data directory.
   const { report } = observation;
   if (!report) return explanation(id, "no_report", `${name} has not reported yet`);
   if (report.incarnation === null || report.position === null) {
     const why = troubleTextOf(state, report) ?? `it is ${report.state}`;
     return explanation(id, "no_data", `${name} can't: it has no valid data (${why})`);
   }
+  // The incarnation identifies a data directory. A fresh clone counts only once the replicated state records it.
   if (incarnation !== report.incarnation) {
     return explanation(id, "not_entered", `${name} can't: its copy is not known yet`);
   }
-  return state.phase.kind === "sealing" && report.sealed !== state.phase.epoch
-    ? explanation(id, "not_sealed", `${name} has not sealed yet: ${troubleTextOf(state, report)}`)
-    : null;
+  // During a change of primary, a member must first "seal": stop streaming, and report where its WAL ends.
+  if (state.phase.kind === "sealing" && report.sealed !== state.phase.epoch) {
+    return explanation(id, "not_sealed", `${name} has not sealed yet: ${troubleTextOf(state, report)}`);
+  }
+  return null;
 }
 
 /** Describes a node that could be promoted. Without a primary, it says whether another node has more WAL. */
@@ -92,10 +101,9 @@ function explainStandby(
 
   const where = formatPosition(position);
   const primary = currentPrimary(state);
-  const syncStatus = newestRule(state)?.standbys.some((copy) => copy.id === id)
-    ? "it holds commits"
-    : "it does not hold commits";
   if (primary) {
+    const isSynchronous = newestRule(state)?.standbys.some((standby) => standby.id === id);
+    const syncStatus = isSynchronous ? "it holds commits" : "it does not hold commits";
     const trouble = observation?.report && troubleTextOf(state, observation.report);
     const detail = trouble ?? `${nameOf(state, primary.id)} is the primary`;
     return explanation(
@@ -106,8 +114,9 @@ function explainStandby(
   }
 
   const ahead = observations.keys().find((other) => {
+    if (other === id || !state.members.has(other)) return false;
     const otherPosition = observations.get(other)?.report?.position;
-    return other !== id && state.members.has(other) && otherPosition && comparePositions(otherPosition, position) > 0;
+    return otherPosition && comparePositions(otherPosition, position) > 0;
   });
   return ahead !== undefined
     ? explanation(id, "behind", `${nameOf(state, id)} is at ${where}, and ${nameOf(state, ahead)} has more`)

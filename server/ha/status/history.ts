@@ -15,7 +15,14 @@ export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
   return { history: ha.state().history.toReversed().map((record) => historyRecordToJson(ha, record)) };
 }
 
-/** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
+/**
+ * Converts one change of primary. Times are Unix milliseconds, and each phase is the interval between two of them:
+ *
+ *   lost --detect--> detected --seal--> granted --promote--> promoted --barrier--> barrier --open--> opened
+ *
+ * Members "seal" by reporting the final end of their WAL, the "grant" names the new primary, and the "barrier" is its
+ * first synchronous commit.
+ */
 export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
   const nodeName = ha.node.nameOf;
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs, barrierAtMs, openedAtMs } = record;
@@ -32,6 +39,7 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
     gave_up: record.gaveUp.map((rule) => describeRule(rule, nodeName)),
     possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
     damage: describeDamage(record.damage, nodeName) || null,
+    // A member without a WAL position is shown with epoch 0 and no LSN.
     sealed: record.sealed.map(({ id, position }) => ({
       id,
       epoch: position?.epoch ?? 0,
@@ -58,6 +66,7 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
   };
 }
 
+/** The time between two steps; null until both have happened. */
 function durationMs(from: number | null, to: number | null): number | null {
   return from === null || to === null ? null : to - from;
 }

@@ -32,7 +32,9 @@ export function memberPostgresToJson(
   const observation = ha.reports.observations().get(id);
   const report = observation?.report ?? null;
   const isAlive = observation?.agent === "alive";
-  const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
+  // A standby's claim to be streaming is accepted unless its upstream's report contradicts it.
+  const isContradicted = whyUnconfirmed(ha.reports.observations(), id) !== null;
+  const following = isAlive && !isContradicted ? report?.following : null;
   const trouble = troubleOf(ha, id);
   return {
     role: isAlive ? roleOf(state, member, report) : "none",
@@ -44,7 +46,7 @@ export function memberPostgresToJson(
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, report),
     replay_lag_bytes: replayLagOf(report),
-    upstream_id: isAlive && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
+    upstream_id: following?.streaming ? following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble: trouble?.text ?? null,
@@ -63,8 +65,9 @@ function serverStateOf({ node, reports }: Ha, id: number): MemberJson["state"] {
   const observations = reports.observations();
   const observation = observations.get(id);
   if (observation?.agent !== "alive") {
-    // This node is evidently up, so its agent has just not reported yet.
-    return id === node.id && node.stage !== "removed" ? "starting" : "stopped";
+    // If the member is this node, it is evidently up, and its agent has just not reported yet.
+    const isLocalMember = id === node.id && node.stage !== "removed";
+    return isLocalMember ? "starting" : "stopped";
   }
 
   // A standby counts as streaming only while the primary receives its confirmations.
@@ -78,10 +81,10 @@ export function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function cloneProgressToJson({ node }: Ha, copy: TransferProgress | undefined): MemberPostgresJson["copy"] {
-  if (!copy) return null;
+function cloneProgressToJson({ node }: Ha, progress: TransferProgress | undefined): MemberPostgresJson["copy"] {
+  if (!progress) return null;
 
-  const { source, doneBytes, totalBytes, leftMs } = copy;
+  const { source, doneBytes, totalBytes, leftMs } = progress;
   return {
     source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
     done_bytes: doneBytes,
@@ -90,16 +93,18 @@ function cloneProgressToJson({ node }: Ha, copy: TransferProgress | undefined): 
   };
 }
 
+/** Describes a task that was requested of a member, such as a restart. The API calls it `order`. */
 export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
   const task = { number, kind, at_ms: atMs };
   if (outcome === null) return { ...task, state: "under way", why: "" };
   return { ...task, state: outcome.done ? "done" : "refused", why: outcome.why ?? "" };
 }
 
+/** Describes the latest run of the `on_role_change` hook; null if it has not run. */
 export function roleChangeToJson(change: RoleChange | undefined): MemberPostgresJson["role_change"] {
   if (change === undefined) return null;
   const { role, state, exitCode, atMs, tookMs, said } = change;
-  const isGood = state === "running" || (state === "done" && exitCode === 0);
+  const isRunningOrSucceeded = state === "running" || (state === "done" && exitCode === 0);
   return {
     role,
     state,
@@ -107,7 +112,7 @@ export function roleChangeToJson(change: RoleChange | undefined): MemberPostgres
     at_ms: atMs,
     took_ms: tookMs,
     said,
-    trouble: isGood ? null : describeHookFailure(change),
+    trouble: isRunningOrSucceeded ? null : describeHookFailure(change),
   };
 }
 
@@ -119,16 +124,19 @@ export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): T
 function roleOf(state: ClusterState, { id }: DatabaseNode, report: AgentReport | null): MemberJson["role"] {
   if (!report) return "none";
 
-  const isGranted = primaryId(state) === id;
-  if (report.role === "primary") return isGranted ? "primary" : "none";
+  const isChosenPrimary = primaryId(state) === id;
+  if (report.role === "primary") return isChosenPrimary ? "primary" : "none";
   return report.role;
 }
 
-/** How far a member is behind the primary, in bytes. */
+/** How much of the primary's WAL a member has not received, in bytes; null if either position is unknown. */
 export function lagOf(ha: Ha, report: AgentReport | null): number | null {
   const primary = currentPrimary(ha.state());
-  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn;
+  if (!primary) return null;
+
+  const flushLsn = ha.reports.report(primary.id)?.primary?.flushLsn;
   if (flushLsn === undefined || !report?.position) return null;
+  // The standby's report may be newer than the primary's, and so appear to be ahead.
   return Math.max(0, flushLsn - report.position.lsn);
 }
 

@@ -19,11 +19,19 @@ interface MemberTrouble {
   readonly text: string;
 }
 
-/** Returns the most important thing that is wrong with a node; null if nothing is. */
+/**
+ * Returns what is wrong with a node, or what it is waiting for; null if there is nothing. The first match wins:
+ *
+ * 1. Its agent is unreachable, so its last report cannot be trusted.
+ * 2. Its agent reports a fault or a wait.
+ * 3. Other nodes observe a fault.
+ * 4. It works, but a failover would lose rows of a subscription.
+ */
 export function troubleOf(ha: Ha, id: number): MemberTrouble | null {
   const observations = ha.reports.observations();
   const observation = observations.get(id);
   if (observation?.agent !== "alive") {
+    // The node that answers this request cannot be unreachable. Its agent has not reported yet.
     if (id === ha.node.id) return { code: "fault", text: "It has just started, and waits for a majority" };
     return { code: "silent", text: AGENT_UNREACHABLE_TEXT };
   }
@@ -41,12 +49,19 @@ export function troubleOf(ha: Ha, id: number): MemberTrouble | null {
 }
 
 /**
- * Names the subscriptions of one database that could lose rows in a failover, and the command that fixes them (T40).
+ * Names the subscriptions that could lose rows in a failover, and the command that fixes them; null for none.
+ *
+ * A subscription has its own `synchronous_commit`, which is off by default. It then confirms rows to its publisher
+ * that only the primary has (T40 in docs/internals/rules.md).
  */
 function subscriptionTrouble({ members }: ClusterState, report: AgentReport | null): string | null {
+  const canFailOver = members.size >= 2;
+  if (!canFailOver) return null;
+
   const unsafe = report?.unsafeSubscriptions ?? [];
+  // A command connects to one database, so the others are reported once the first is fixed.
   const database = unsafe[0]?.database;
-  if (database === undefined || members.size < 2) return null;
+  if (database === undefined) return null;
 
   const names = unsafe.filter((subscription) => subscription.database === database).map(({ name }) =>
     quoteIdentifier(name)

@@ -6,7 +6,7 @@
  */
 import { type ClusterState, newestGrant, primaryId } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, currentReport } from "../../../pg/policy/mod.ts";
-import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
+import { type CollectedMetric, gaugeOf, labelledSample } from "../../platform/observe/metrics.ts";
 import { countFailoverCandidates } from "../availability/fault_tolerance.ts";
 import { layoutToJson } from "../availability/layout.ts";
 import { SERVICE_CODES } from "../availability/outage.ts";
@@ -26,6 +26,7 @@ interface PostgresSource {
   readonly report: AgentReport | null;
 }
 
+/** The gauges that only a node with PostgreSQL exports. */
 export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_epoch",
@@ -45,7 +46,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_lag_bytes",
     "How far this node is behind the primary",
-    ({ ha, state, report }) => currentReport(ha.reports.observations(), primaryId(state)) && lagOf(ha, report),
+    currentLagBytes,
   ),
   gaugeOf(
     "pgraft_postgresql_replay_lag_bytes",
@@ -91,7 +92,11 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_last_gap_seconds",
     "Write downtime of the last change of primary",
-    ({ state }) => state.history.flatMap(({ gapMs }) => gapMs === null ? [] : gapMs / 1000).at(-1) ?? [],
+    ({ state }) => {
+      const gapsMs = state.history.map(({ gapMs }) => gapMs).filter((gapMs) => gapMs !== null);
+      const lastGapMs = gapsMs.at(-1);
+      return lastGapMs === undefined ? [] : lastGapMs / 1000;
+    },
   ),
 ];
 
@@ -102,6 +107,7 @@ export interface ClusterAvailability extends ServiceJson {
   readonly layout: LayoutJson | undefined;
 }
 
+/** The gauges that every running node exports, each from its own view of the cluster. */
 export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = [
   gaugeOf(
     "pgraft_cluster_writable",
@@ -141,13 +147,20 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
   gaugeOf(
     "pgraft_cluster_site_lag_seconds",
     "How far the best copy of each site without the primary is behind at most; absent while that is unknown",
-    ({ layout }) =>
-      (layout?.sites ?? []).flatMap(({ name, active, behind_seconds: value }) =>
-        active || value === null ? [] : { labels: { site: name }, value }
-      ),
+    ({ layout }) => {
+      const remoteSites = layout?.sites.filter(({ active }) => !active) ?? [];
+      return remoteSites.flatMap((site) => labelledSample("site", site.name, site.behind_seconds));
+    },
   ),
 ];
-/** The values for the metrics of the cluster. */
+
+/** This node's lag; null while the primary does not report, because its last position would understate the lag. */
+function currentLagBytes({ ha, state, report }: PostgresSource): number | null {
+  const primaryReport = currentReport(ha.reports.observations(), primaryId(state));
+  return primaryReport ? lagOf(ha, report) : null;
+}
+
+/** Collects the input of `CLUSTER_METRICS`; null if there is no service status. */
 function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailability | null {
   return service && {
     ...service,
@@ -158,7 +171,8 @@ function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailabilit
 
 /** Registers the gauges with the node. */
 export function defineHaMetrics(ha: Ha, service: () => ServiceJson | null): void {
-  const { metrics: { collectors }, id } = ha.node;
+  const { id } = ha.node;
+  const { collectors } = ha.node.metrics;
   collectors.read(
     () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: liveReportOf(ha, id) } : null,
     POSTGRES_METRICS,

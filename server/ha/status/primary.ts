@@ -11,9 +11,10 @@ import type { RouteCall } from "../../platform/http/route.ts";
 import type { Ha } from "../ha.ts";
 import type { ClusterJson } from "../schemas.ts";
 
-/** The open primary for `/v1/cluster`; null if there is none. */
+/** The primary for `/v1/cluster`; null unless one is open, that is, promoted and accepting clients. */
 export function primaryToJson(ha: Ha): ClusterJson["primary"] {
   const state = ha.state();
+  // The grant is the Raft log entry that chose the primary. Its start LSN stands in until the primary reports.
   const grant = newestGrant(state);
   const primary = currentPrimary(state);
   if (state.phase.kind !== "open" || !grant || !primary) return null;
@@ -34,16 +35,19 @@ export async function requirePrimaryId(ha: Ha, call: Pick<RouteCall, "deadline">
   throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
 }
 
-/** The sync rule for `/v1/cluster`; null if there is none. */
+/** How many of which standbys must flush a commit, for `/v1/cluster`; null if that has not been decided yet. */
 export function syncToJson(ha: Ha): ClusterJson["sync"] {
   const state = ha.state();
   const rule = newestRule(state);
   if (!rule) return null;
+
+  // Waiting for no standby is normal in asynchronous mode, and for a primary that is alone in its site.
+  const shouldWaitForStandby = state.mode !== "off" && countLocalMembers(state) > 1;
   return {
     mode: state.mode,
     standbys: rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b),
     required: rule.required,
-    degraded: state.mode !== "off" && rule.required === 0 && countLocalMembers(state) > 1,
+    degraded: shouldWaitForStandby && rule.required === 0,
   };
 }
 

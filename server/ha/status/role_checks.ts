@@ -50,52 +50,64 @@ const CHECKS: readonly RoleCheck[] = [
   { paths: ["/standby-leader"], description: "the leader of a standby cluster, which pgraft does not have", roles: [] },
 ];
 
+/** The value of `lag` if the request has none. */
+const NO_LAG_LIMIT = Infinity;
+
 const LAG_PARAMETER: Parameter<number> = {
   ...stringParameter("How far a standby's replay may be behind the primary, such as 16MB"),
-  read: (text, refuse) => text === null ? Infinity : parseByteSize(text) ?? refuse("expected a size, such as 16MB"),
+  read: (text, refuse) => text === null ? NO_LAG_LIMIT : parseByteSize(text) ?? refuse("expected a size, such as 16MB"),
 };
 
 /** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(ha: Ha): Route[] {
-  const checks = CHECKS.flatMap(({ paths, description, roles }) =>
-    paths.map((path) =>
-      defineRoute(`GET ${path}`, {
-        access: "open",
-        summary: `Whether this node is ${description}`,
-        params: { lag: LAG_PARAMETER },
-        response: ROLE_RESPONSE,
-      }, ({ lag }, { query }) => {
-        const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
-        if (role === null || !roles.includes(role)) return { ok: false };
-        // A check for the primary alone ignores the query's filters.
-        const isOnlyForPrimary = roles.every((accepted) => accepted === "primary");
-        return { ok: isOnlyForPrimary || fitsQuery(ha.node, role, query) };
-      }, ({ ok }) => ok)
-    )
-  );
-  const readiness = defineRoute("GET /readiness", {
+  const checks = CHECKS.flatMap((check) => check.paths.map((path) => roleRoute(ha, path, check)));
+  return [...checks, readinessRoute(ha)];
+}
+
+function roleRoute(ha: Ha, path: `/${string}`, { description, roles }: RoleCheck): Route {
+  return defineRoute(`GET ${path}`, {
+    access: "open",
+    summary: `Whether this node is ${description}`,
+    params: { lag: LAG_PARAMETER },
+    response: ROLE_RESPONSE,
+  }, ({ lag }, { query }) => {
+    const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
+    if (role === null || !roles.includes(role)) return { ok: false };
+    // A check for the primary alone ignores the query's filters.
+    const isOnlyForPrimary = roles.every((accepted) => accepted === "primary");
+    return { ok: isOnlyForPrimary || fitsQuery(ha.node, role, query) };
+  }, ({ ok }) => ok);
+}
+
+function readinessRoute(ha: Ha): Route {
+  return defineRoute("GET /readiness", {
     access: "open",
     summary: "Whether this node is the primary or a standby that has caught up",
     params: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
     response: ROLE_RESPONSE,
   }, ({ lag, mode }) => {
-    const limit = lag === Infinity ? newestConfig(ha.state())?.cluster.maximumLagBytes ?? lag : lag;
+    const configuredLimit = newestConfig(ha.state())?.cluster.maximumLagBytes ?? NO_LAG_LIMIT;
+    const limit = lag === NO_LAG_LIMIT ? configuredLimit : lag;
     return { ok: isPrimary(ha) || streamsWithin(ha, limit, mode === "write" ? "write" : "apply") };
   }, ({ ok }) => ok);
-  return [...checks, readiness];
 }
 
 /**
- * Whether this node is a standby that accepts clients and lags by at most `maxLagBytes`. An unknown lag is infinite.
+ * Whether this node is a standby that accepts clients and lags by at most `maxLagBytes`. In mode `write`, WAL counts
+ * once it is received; in mode `apply`, once it is replayed.
  */
 function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
   const report = liveReportOf(ha, ha.node.id);
-  if (report?.state !== "streaming" || report.isClosed || report.loginsRefused !== undefined) return false;
+  if (report?.state !== "streaming") return false;
+  const refusesClients = report.isClosed || report.loginsRefused !== undefined;
+  if (refusesClients) return false;
+  if (maxLagBytes === NO_LAG_LIMIT) return true;
 
-  const lagBytes = lagOf(ha, report);
-  const replayLagBytes = replayLagOf(report);
-  const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
-  return (lagBytes ?? Infinity) + unapplied <= maxLagBytes;
+  const unreceivedBytes = lagOf(ha, report);
+  const unreplayedBytes = mode === "write" ? 0 : replayLagOf(report);
+  // An unknown lag might exceed any limit.
+  if (unreceivedBytes === null || unreplayedBytes === null) return false;
+  return unreceivedBytes + unreplayedBytes <= maxLagBytes;
 }
 
 /** Whether this node is the open primary. Without a Raft leader it may have been replaced, so the result is false. */
@@ -115,21 +127,23 @@ function standbyRole(ha: Ha, maxLagBytes: number): ServedRole | null {
   return streamsWithin(ha, maxLagBytes, "apply") ? syncRoleOf(ha, id) : null;
 }
 
-/** A standby's role in the sync rule. */
+/** Classifies a standby by whether commits must wait for it, may be confirmed by it, or ignore it. */
 export function syncRoleOf(ha: Ha, id: number): typeof STANDBYS[number] {
   const rule = syncToJson(ha);
   if (!rule?.standbys.includes(id) || rule.required === 0) return "async";
   return rule.required < rule.standbys.length ? "quorum" : "sync";
 }
 
-/** Checks `tag_NAME=VALUE` and `replication_state`. */
+/** Whether this node passes the filters `tag_NAME=VALUE` and `replication_state`. Other parameters are ignored. */
 function fitsQuery({ id, machine }: LocalNode, role: ServedRole, query: URLSearchParams): boolean {
   const member = machine.get(CLUSTER).members.get(id);
   const tags = new Map(
     Object.entries(member ? tagsToJson(member.tags) : {}).map(([name, value]) => [`tag_${name}`, String(value)]),
   );
   return [...query].every(([name, value]) => {
+    // A standby has a role only while it streams, so no other state can match.
     if (name === "replication_state") return role === "primary" || value === "streaming";
-    return !name.startsWith("tag_") || tags.get(name) === value.toLowerCase();
+    if (name.startsWith("tag_")) return tags.get(name) === value.toLowerCase();
+    return true;
   });
 }

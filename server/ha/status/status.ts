@@ -31,7 +31,10 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
     return divergence ? { ...REMOVED_SERVICE, text: `${REMOVED_SERVICE.text}. ${divergence}` } : REMOVED_SERVICE;
   }
   if (!ha.reports.isStarted) return null;
-  if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
+
+  const hasLeader = raft.leaderId !== 0;
+  const hasDatabaseNodes = ha.state().members.size > 0;
+  if (hasLeader && !hasDatabaseNodes) return null;
   return describeService(evidenceOf(ha, raft));
 }
 
@@ -42,7 +45,9 @@ export function liveReportOf(ha: Ha, id: number): AgentReport | null {
   const isReachable = agent === "alive" || id === ha.node.id;
   if (!report || !isReachable) return null;
 
-  const isStalled = (report.following?.silentMs ?? 0) >= MIN_STALLED_MS && whyUnconfirmed(observations, id);
+  // An idle stream is not enough, since there may be no WAL to send. The upstream must also contradict the standby.
+  const isStreamIdle = report.following && report.following.silentMs >= MIN_STALLED_MS;
+  const isStalled = isStreamIdle && whyUnconfirmed(observations, id) !== null;
   return isStalled ? { ...report, state: "running" } : report;
 }
 
@@ -54,6 +59,7 @@ export function openPrimaryOf(ha: Ha): number | null {
   const id = currentPrimary(state)?.id;
   if (id === undefined || state.phase.kind !== "open") return null;
 
+  // The replicated state says that the primary accepts clients. Its own report must agree.
   const isOpen = liveReportOf(ha, id)?.primary?.open;
   return isOpen && ha.node.raft.leadership().leaderId !== 0 ? id : null;
 }
