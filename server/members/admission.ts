@@ -63,8 +63,10 @@ export async function admit(
 
   node.requireMember();
   const ca = await requireLocalCa(node);
-  // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
-  if (await node.verifyCredential(() => members.secret.accepted()) !== secret) throw invalidToken();
+  // Rotating the secret revokes all tokens, but this node may not have applied a rotation yet. Check the current
+  // secret, so that a revoked token does not use up a node ID.
+  const currentSecret = await node.verifyCredential(() => members.secret.accepted());
+  if (currentSecret !== secret) throw invalidToken();
 
   // Run all checks before the token is used, so that the operator can fix a mistake and try again.
   const replaces = await findReplaced(members, request);
@@ -72,6 +74,7 @@ export async function admit(
   requireReadyCluster(node);
   const place = locateJoiningNode(members.ha, replaces?.id, request.place);
   const warning = checkMachine(node, request);
+
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
   // The secret may have been rotated during that commit.
@@ -101,7 +104,8 @@ export async function admit(
 function inheritedPostgresTls({ postgresql, raft }: NodeConfig): Admission["postgresTls"] {
   // A witness knows the setup only if it was given the paths when it joined.
   const isKnown = postgresql.managed || postgresql.tlsCert !== null;
-  if (!isKnown || postgresql.tlsCa === raft.tlsCa) return undefined;
+  const usesClusterCa = postgresql.tlsCa === raft.tlsCa;
+  if (!isKnown || usesClusterCa) return undefined;
   return postgresCertificatesOf(postgresql);
 }
 
@@ -125,6 +129,7 @@ async function findReplaced(
   const { id, kind } = replaced;
   const member = node.status().members.find((candidate) => candidate.id === id);
   refuseIf(await checkReplaceable(members.ha, id));
+  // A node that has already left Raft passes on only its ID. No incarnation (node directory) remains to be removed.
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {
     throw new Problem(
@@ -133,7 +138,8 @@ async function findReplaced(
     );
   }
   // A member that has never registered has no known kind.
-  if (kind !== replacesAs && node.state(MEMBER_TABLE).has(id)) {
+  const isKindKnown = node.state(MEMBER_TABLE).has(id);
+  if (isKindKnown && kind !== replacesAs) {
     throw new Problem(
       "conflict",
       `${node.nameOf(id)} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`,
@@ -192,6 +198,7 @@ async function useToken(
   deadline: CallDeadline,
 ): Promise<number> {
   const { raft, machine } = node;
+  // The member table also lists removed nodes, whose IDs are reused only by an explicit replacement.
   const takenIds = [...raft.status().members, ...machine.get(MEMBER_TABLE).values()].map(({ id }) => id);
   const result = await node.proposer.propose(
     USED_JOIN_TOKENS,

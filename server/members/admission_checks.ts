@@ -11,7 +11,7 @@ import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
 import { LEVEL, type NodeMachine } from "../platform/state/machine.ts";
 import { MEMBER_TABLE, toPlace } from "../platform/state/member_table.ts";
 
-/** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
+/** The tolerated clock skew. Failover does not use wall-clock time, but token expiry and SQL's `now()` do. */
 const MAX_CLOCK_OFFSET_MS = 300_000;
 const MINUTE_MS = 60_000;
 
@@ -20,6 +20,7 @@ export interface NodeIntroduction {
   readonly name?: string | undefined;
   /** Its wall-clock time. */
   readonly nowMs?: number;
+  /** The range of cluster feature levels that its version of pgraft supports. */
   readonly levels?: LevelRange | undefined;
 }
 
@@ -76,14 +77,18 @@ export function checkRaftAddress(address: string): string | null {
   return `raft_address: "${address}" ${why}`;
 }
 
-/** Checks a new node's version, name and clock against the cluster, as seen by `member`. */
-export function checkIntroduction({ name, nowMs, levels }: NodeIntroduction, member: {
+/** The existing member that checks a new node, with its view of the cluster. */
+interface CheckingMember {
   readonly id: number;
   readonly machine: NodeMachine;
   /** The members, without one that the new node replaces. */
   readonly others: readonly { readonly id: number }[];
-}): string | null {
-  const registered = member.others.flatMap(({ id }) => member.machine.get(MEMBER_TABLE).get(id) ?? []);
+}
+
+/** Checks a new node's version, name and clock, and returns the first failure. An omitted field is not checked. */
+export function checkIntroduction({ name, nowMs, levels }: NodeIntroduction, member: CheckingMember): string | null {
+  const table = member.machine.get(MEMBER_TABLE);
+  const registered = member.others.map(({ id }) => table.get(id)).filter((info) => info !== undefined);
   const clockSkew = nowMs === undefined ? null : checkClockSkew(nowMs - Date.now(), member.id);
   return checkNodeLevel(levels, member.machine) ?? checkNameConflict(name, registered) ?? clockSkew;
 }

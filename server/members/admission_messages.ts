@@ -9,35 +9,42 @@ import { MACHINE } from "../ha/postgres/tuning.ts";
 import { NAME_TYPE } from "../platform/config/sections/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 
-/** Root writes these into a configuration, where a line break would add a setting. */
+/** A value that `pgraft init` writes to the configuration file as root. A line break would inject a setting. */
 const SINGLE_LINE = v.pipe(v.string(), v.regex(/^.+$/));
 const PLACE_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
 const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME });
+
 /** What a new node sends, encrypted with its token. */
 export const ADMISSION_REQUEST = v.object({
   /** The same in every retry of one `pgraft init`. */
   attempt: v.pipe(v.string(), v.uuid()),
   name: v.optional(v.string()),
   raftAddress: v.string(),
+  /** Its resources, which are checked against the cluster's PostgreSQL parameters. */
   machine: v.optional(MACHINE),
   place: v.optional(PLACE),
   /** The further names that its certificate must have. */
   tlsNames: v.optional(v.array(v.string())),
   /** The kind of the new node, if it replaces the member of the same name. */
   replacesAs: v.optional(v.picklist(["data", "witness"])),
+  /** Its wall-clock time, to detect clock skew. */
   nowMs: v.number(),
+  /** The range of cluster feature levels that its version supports. */
   levels: v.optional(v.object({ min: v.number(), max: v.number() })),
 });
 
 /** What a member responds, encrypted with the token. */
 export const ADMISSION = v.object({
+  /** Echoes the request's `attempt`. */
   attempt: v.string(),
   nodeId: v.number(),
   clusterName: SINGLE_LINE,
+  /** The Raft addresses of the other members. */
   peers: v.array(SINGLE_LINE),
   superuser: SINGLE_LINE,
   /** The node's failure domains, including those that it inherits from the node that it replaces. */
   place: PLACE,
+  /** The cluster secret, with which the node authenticates when it asks to join. */
   secret: v.string(),
   caCertificates: v.string(),
   caKey: v.string(),

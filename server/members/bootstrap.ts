@@ -5,6 +5,14 @@
  * the bootstrap ID, and it bootstraps when all report the same one. A quorum would not be enough: nodes that have lost
  * their disks could then form a second, empty cluster. bootstrapper.ts does the polling.
  *
+ * An incarnation identifies one lifetime of a node's directory: a wiped node keeps its ID, but has a new incarnation.
+ * A node's response passes through three stages:
+ *
+ *     stage                    bootstrapId   bootstrapped
+ *     has not heard from all   ""            null
+ *     has heard from all       the hash      null
+ *     has bootstrapped         the hash      the initial members
+ *
  * @module
  */
 import { createHash } from "node:crypto";
@@ -38,7 +46,7 @@ export interface BootstrapResponse extends NodeIntroduction {
   /** Its public key. */
   readonly key: string;
   /**
-   * The bootstrap id that the member agrees to; empty until it knows all incarnations. A bootstrapped member returns
+   * The bootstrap ID that the member agrees to; empty until it knows all incarnations. A bootstrapped member returns
    * the id of its bootstrap.
    */
   readonly bootstrapId: string;
@@ -53,11 +61,11 @@ export type BootstrapDecision =
   | { readonly kind: "bootstrap"; readonly initialMembers: readonly InitialMember[] }
   /** The cluster exists and does not know this directory: the member's disk was wiped. */
   | { readonly kind: "wiped" }
-  /** Some members have not responded, or report another bootstrap id. */
+  /** Some members have not responded, or report another bootstrap ID. */
   | { readonly kind: "wait"; readonly unreachable: readonly NodeId[]; readonly disagreeing: readonly NodeId[] };
 
 /**
- * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
+ * Computes the bootstrap ID, which is equal on nodes that know the same incarnations at the same addresses. Each
  * initial member writes the first log entry without a vote, so the entries must be byte-identical.
  */
 export function bootstrapIdOf(clusterId: string, initialMembers: readonly InitialMember[]): string {
@@ -68,8 +76,8 @@ export function bootstrapIdOf(clusterId: string, initialMembers: readonly Initia
 }
 
 /**
- * Decides whether an empty node may bootstrap the cluster (R34 in docs/internals/rules.md). Every initial member must
- * have answered "empty" with the same bootstrap id, or one that had all those responses must have bootstrapped already.
+ * Decides whether an empty node may bootstrap the cluster. Every initial member must have answered "empty" with the
+ * same bootstrap ID, or one that had all those responses must have bootstrapped already.
  *
  * @param members All initial members, as this node's configuration has them.
  * @param responses The other members' responses; null for no response.
@@ -80,7 +88,8 @@ export function decideRaftBootstrap(
   members: readonly BootstrapPeer[],
   responses: ReadonlyMap<NodeId, BootstrapResponse | null>,
 ): BootstrapDecision {
-  // If the cluster exists, this node is either a late initial member, or has a new directory and must join.
+  // If the cluster exists, this node is either a late initial member, or has a new directory and must join. This is
+  // checked first, because one such response decides the matter even while other members are unreachable.
   for (const response of responses.values()) {
     const initialMembers = response?.bootstrapped;
     if (!initialMembers) continue;
@@ -132,6 +141,7 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
   if (bootstrapFile === null || members.length !== 1) return;
   if (await pathExists(bootstrapFile)) return;
 
+  // The member list is saved before the first log entry, so it alone does not prove that a cluster exists.
   const hasBootstrapped = await loadInitialMembers(node.dataDir) !== null &&
     (await listNames(join(node.dataDir, RAFT_DIRECTORY))).length > 0;
   if (hasBootstrapped) return;
@@ -141,8 +151,9 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
   );
 }
 
-/** Deletes the permission to bootstrap, once the node has a cluster. */
-export async function removeBootstrapFile({ cluster: { bootstrapFile } }: NodeConfig): Promise<void> {
+/** Durably deletes `bootstrap_file`, the marker that permits one bootstrap. Call it once the node has a cluster. */
+export async function removeBootstrapFile({ cluster }: NodeConfig): Promise<void> {
+  const { bootstrapFile } = cluster;
   if (bootstrapFile === null || !await pathExists(bootstrapFile)) return;
   await Deno.remove(bootstrapFile);
   await syncPath(dirname(bootstrapFile));

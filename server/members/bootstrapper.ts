@@ -16,7 +16,6 @@ import {
   type BootstrapPeer,
   type BootstrapResponse,
   decideRaftBootstrap,
-  type InitialMember,
   initialMembersOf,
   loadInitialMembers,
   saveInitialMembers,
@@ -50,9 +49,12 @@ export class Bootstrapper {
   async open({ clusterId, isEmpty }: { readonly clusterId: string; readonly isEmpty: boolean }): Promise<void> {
     const { cluster, node } = this.members.node.config;
     this.#clusterKey = cluster.adopt ? `${clusterId}, adopting` : clusterId;
-    if (isEmpty) return this.#publish(NO_BOOTSTRAP_ID, null);
+    if (isEmpty) return this.#publish({ bootstrapId: NO_BOOTSTRAP_ID, bootstrapped: null });
+
+    // A node that joined later has no list. An empty one still tells peers that the cluster exists, and peers ignore
+    // the bootstrap ID of any response that has a list.
     const initialMembers = await loadInitialMembers(node.dataDir) ?? [];
-    this.#publish(bootstrapIdOf(clusterId, initialMembers), initialMembers);
+    this.#publish({ bootstrapId: bootstrapIdOf(clusterId, initialMembers), bootstrapped: initialMembers });
   }
 
   /** Polls until all initial members agree, or one of them reports an existing cluster. The Raft log must be empty. */
@@ -72,21 +74,23 @@ export class Bootstrapper {
         // Save the list before the first log entry, because slower members will ask for it, even after a restart.
         await saveInitialMembers(config.node.dataDir, initialMembers);
         await raft.bootstrap(initialMembers);
-        this.#publish(bootstrapIdOf(this.#clusterKey, initialMembers), initialMembers);
+        this.#publish({ bootstrapId: bootstrapIdOf(this.#clusterKey, initialMembers), bootstrapped: initialMembers });
         return "bootstrapped";
       }
 
-      // This node can propose a bootstrap ID only when it knows every incarnation.
+      // This node can propose a bootstrap ID only when it knows every member's incarnation (directory identity).
       const known = initialMembersOf(self, others, responses);
       const knowsAll = known.length === others.length + 1;
-      this.#publish(knowsAll ? bootstrapIdOf(this.#clusterKey, known) : NO_BOOTSTRAP_ID, null);
+      const bootstrapId = knowsAll ? bootstrapIdOf(this.#clusterKey, known) : NO_BOOTSTRAP_ID;
+      this.#publish({ bootstrapId, bootstrapped: null });
       this.onWait(describeWait(decision, refusals));
       await pause(clock, POLL_INTERVAL_MS, signal);
     }
     return "stopped";
   }
 
-  #publish(bootstrapId: string, bootstrapped: readonly InitialMember[] | null): void {
+  /** Sets the response that peers get when they poll this node. */
+  #publish({ bootstrapId, bootstrapped }: Pick<BootstrapResponse, "bootstrapId" | "bootstrapped">): void {
     const { incarnation, peers } = this.members.node;
     this.members.bootstrapState = { incarnation, key: peers.publicKey, bootstrapId, bootstrapped };
   }

@@ -1,6 +1,10 @@
 /**
- * After a site is recovered, its WAL history forks from that of the lost site (R48). A member of the lost site saves
- * the fork when it is notified. It can then count the commits that only it has, and be rewound instead of cloned.
+ * When a site is lost and the cluster is recovered in another, their WAL histories fork (R48 in
+ * docs/internals/rules.md). A member of the lost site saves the fork when it is notified. It can then count the commits
+ * that only it has, and be rewound instead of cloned.
+ *
+ *     shared WAL ---- fork ---- WAL of the recovered cluster
+ *                       `------ WAL of the lost site, which a rewind discards
  *
  * @module
  */
@@ -16,6 +20,7 @@ import { readWalEnd } from "./recovery_report.ts";
 
 /** The point at which the cluster's WAL diverges from the lost site's. */
 export interface Fork {
+  /** The last epoch, or primary's term of office, that both histories share. */
   readonly epoch: Epoch;
   readonly timeline: Timeline;
   readonly lsn: Lsn;
@@ -36,7 +41,7 @@ export async function readFork({ node }: NodeConfig): Promise<Fork | null> {
   return text === null ? null : JSON.parse(text);
 }
 
-/** Throws unless the node has been told of the fork. Root calls this too, so it opens no file. */
+/** Throws unless the node has been notified of the fork. This may run as root, so it does not open the file. */
 export async function requireFork({ node }: NodeConfig): Promise<void> {
   if (await pathExists(join(node.dataDir, FORK_FILE))) return;
   throw new Error(
@@ -45,7 +50,7 @@ export async function requireFork({ node }: NodeConfig): Promise<void> {
 }
 
 /**
- * Copies the WAL of a stopped server to `walCopy`, and returns the state with which its next agent rewinds it (R48).
+ * Copies the WAL of a stopped server to `walCopy`, and returns the state with which its next agent rewinds it.
  * Returns a reason instead if the data directory cannot be rewound, and must be preserved.
  */
 export async function prepareRewind(
@@ -60,17 +65,24 @@ export async function prepareRewind(
   }
 
   const end = await readWalEnd(config);
-  const endsBeforeFork = (end?.lsn ?? 0) < fork.lsn;
+  const endsBeforeFork = end === null || end.lsn < fork.lsn;
+  const wasPrimary = fork.writer === incarnation;
   // The former primary wrote the WAL up to the fork. If it now has less, its tables may have changes that its WAL no
   // longer describes, and that pg_rewind would therefore miss (R38).
-  if (endsBeforeFork && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
+  if (endsBeforeFork && wasPrimary) return { ok: false, reason: "its disk may have lost WAL" };
 
   await wal.copyTo(walCopy);
 
-  // Epochs and timelines that the lost site began on its own mean nothing to the cluster, so they give no position.
-  const isOnForkTimeline = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
-  const position = isOnForkTimeline ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };
-  return { ok: true, value: { incarnation, ...position } };
+  const hasReachedForkEpoch = epoch >= fork.epoch;
+  // `rewound` is the target epoch of a rewind after which the server has not become consistent yet, or 0.
+  const hasUnfinishedRewind = rewound !== 0;
+  const isOnForkTimeline = hasReachedForkEpoch && !hasUnfinishedRewind && await wal.newestTimeline() === fork.timeline;
+  // The cluster knows where the fork's epoch ends, so the epoch is all that the agent needs.
+  if (isOnForkTimeline) return { ok: true, value: { incarnation, epoch: fork.epoch } };
+
+  // The lost site may have begun epochs and timelines whose numbers collide with the cluster's. Mark the WAL as
+  // belonging to no known epoch, and record the LSN at or before which it diverges.
+  return { ok: true, value: { incarnation, epoch: UNGRANTED, forkLsn: fork.lsn } };
 }
 
 /** Counts the local commits after the fork; null if the local WAL does not descend from it, or has been removed. */
@@ -82,11 +94,17 @@ export async function countCommitsAfterFork(
   const end = await readWalEnd(config);
   if (!end) return null;
 
-  // Walk back through the timelines that the lost site began after the fork.
+  // Walk back through the timelines that the lost site began after the fork. An unknown timeline is taken as 0,
+  // which has no history file and so ends the walk.
   let timeline = await wal.timelineAt(end.lsn) ?? 0;
   while (timeline !== fork.timeline) {
     const start = await wal.history(timeline);
-    if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
+    if (!start) return null;
+
+    const divergedBeforeFork = start.switchLsn < fork.lsn;
+    // A parent always has a lower number. Following a corrupt history could loop forever.
+    const isHistoryCorrupt = start.parent >= timeline;
+    if (divergedBeforeFork || isHistoryCorrupt) return null;
     timeline = start.parent;
   }
 

@@ -55,11 +55,13 @@ export async function executeMembershipRequest(
   validateRequest(raft, request);
   switch (request.kind) {
     case "transfer":
-      // Use the full timeout. The leader aborts a transfer sooner, and only then is it certain to stay leader.
+      // Ignore the client's deadline. Raft aborts a stalled transfer within the full timeout, and until it has done
+      // so the outcome is unknown.
       return await raft.transferLeadership(request.target, { timeoutMs: MEMBERSHIP_TIMEOUT_MS });
     case "remove": {
       const { id, force } = request;
-      // Without force, `Members.remove()` has waited until the member has left the sync rules.
+      // Without force, `Members.remove()` has waited until commits no longer rely on this standby.
+      // `destroy` logs that justification before it runs the removal.
       const reason: Expendable = force ? { kind: "operator", command: "a forced removal" } : { kind: "left_rules" };
       return await destroy(
         `Removing node ${id} from the cluster`,
@@ -101,7 +103,10 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   }
 }
 
-/** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */
+/**
+ * Adds a joining node. An incarnation identifies a node's directory, so a known ID with a new incarnation is a node
+ * that lost its disk. It replaces the former incarnation, unless that is still alive.
+ */
 async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<void> {
   const timeoutMs = MEMBERSHIP_TIMEOUT_MS;
   const status = raft.status();
@@ -115,7 +120,9 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
 
   const { kind: _, place: _place, ...member } = request;
   if (existing) {
-    if (status.role === "leader" && existing.active === true) {
+    // Only the leader knows which members are active. On any other node, Raft rejects the removal below.
+    const isFormerAlive = status.role === "leader" && existing.active === true;
+    if (isFormerAlive) {
       throw new Problem(
         "conflict",
         `Node ${request.id} at ${existing.address} is alive with another data directory; ` +
@@ -131,7 +138,7 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
   await raft.addMember(member, { timeoutMs });
 }
 
-/** A node that authenticated with the secret may request only its own join. */
+/** Throws unless the caller is a member, or is a new node that has the cluster secret and requests its own join. */
 export function authorizeRequest(request: MembershipRequest, caller: CallingNode): void {
   const isOwnJoin = request.kind === "join" && request.id === caller.id && request.incarnation === caller.incarnation;
   if (caller.isMember || isOwnJoin) return;

@@ -1,6 +1,7 @@
 /**
- * Notifies the members of a lost site that another site was recovered without them (R48). The notice says where the two
- * WAL histories fork; fork.ts has what a lost member does with that.
+ * Notifies the members of a lost site that another site was recovered without them (R48 in docs/internals/rules.md).
+ * The notice says where the two WAL histories fork. With it, a lost member can count the commits that the cluster
+ * lacks, and be rewound: see fork.ts. An epoch is the increasing number of an attempt to install a primary.
  *
  * @module
  */
@@ -26,6 +27,7 @@ interface LostSite {
   readonly members: readonly Pick<Member, "id" | "address" | "incarnation">[];
 }
 
+/** The part of the replicated state that holds the last site recovery; null if there was none. */
 export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "done" }>({
   id: 17,
   name: "lost_site",
@@ -34,12 +36,18 @@ export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "
 });
 
 /** Finds where the current history leaves the last epoch before the recovery; null while there is no open primary. */
-function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
+function forkBefore(state: ClusterState, recoveryEpoch: Epoch): Fork | null {
   if (state.phase.kind !== "open") return null;
-  const branchPoints = [...branchesOf(state, state.phase.epoch)];
-  const [parent = 0, lsn = 0] = branchPoints.find(([ancestor]) => ancestor < epoch) ?? [];
-  const grant = grantOf(state, parent);
-  return grant ? { epoch: parent, timeline: grant.timeline, lsn, writer: grant.winner.incarnation } : null;
+
+  // The ancestors come newest first, each with the LSN at which its successor branches off.
+  for (const [epoch, lsn] of branchesOf(state, state.phase.epoch)) {
+    if (epoch >= recoveryEpoch) continue;
+
+    // A grant records an epoch's timeline and its primary (`winner`). Old grants are eventually discarded.
+    const grant = grantOf(state, epoch);
+    return grant ? { epoch, timeline: grant.timeline, lsn, writer: grant.winner.incarnation } : null;
+  }
+  return null;
 }
 
 /**
@@ -59,6 +67,7 @@ export class ForkNotice {
 
   async #receiveNotice(fork: Fork): Promise<void> {
     const { node, local } = this.#ha;
+    // The notice concerns only a node that knows of its removal, and has a PostgreSQL instance (`local`).
     if (node.stage !== "removed" || !local) return;
     // A running server could add commits after they are counted. The notice is repeated, so wait for a later one.
     if (local.instance.processes.isOccupied()) return;
@@ -77,8 +86,11 @@ export class ForkNotice {
       if (saved) await this.#reportDivergence(saved);
     }
     while (!signal.aborted) {
-      if (!await node.waitFor(() => this.#lostMembers().length > 0, IDLE_MS)) continue;
-      const fork = forkBefore(this.#ha.state(), node.state(LOST_SITE)?.epoch ?? 0);
+      const hasLostMembers = await node.waitFor(() => this.#lostMembers().length > 0, IDLE_MS);
+      if (!hasLostMembers) continue;
+
+      const recovery = node.state(LOST_SITE);
+      const fork = recovery && forkBefore(this.#ha.state(), recovery.epoch);
       if (fork) await this.#notifyLostMembers(fork);
       await pause(node.clock, NOTICE.everyMs, signal);
     }
@@ -95,7 +107,10 @@ export class ForkNotice {
   #lostMembers(): LostSite["members"] {
     const { node } = this.#ha;
     const lost = node.state(LOST_SITE);
-    if (!lost || node.stage !== "running" || Date.now() - lost.atMs > NOTICE.forMs) return [];
+    if (!lost || node.stage !== "running") return [];
+
+    const hasNoticeExpired = Date.now() - lost.atMs > NOTICE.forMs;
+    if (hasNoticeExpired) return [];
     return lost.members.filter(({ id }) => !node.peers.membership.memberOf(id));
   }
 

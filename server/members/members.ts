@@ -4,6 +4,9 @@
  * Raft only changes its configuration. This module does what must surround that: it checks new nodes, takes a leaving
  * node out of the sync rule first, invalidates the secret that it knows, and forwards requests to the leader.
  *
+ * The sync rule says which standbys must confirm a commit. An incarnation identifies a node's directory, and changes
+ * when that is wiped. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { messageOf, present } from "../../base/mod.ts";
@@ -54,6 +57,9 @@ const LEADER_WAIT_MS = 5000;
 
 /** As the target of a transfer, lets the leader choose its successor. */
 const ANY_MEMBER = 0;
+
+/** Raft's leader ID while no leader is known. */
+const NO_LEADER = 0;
 
 /** The errors after which a step is known to have changed nothing. */
 const REFUSALS: ReadonlySet<ProblemCode | RaftErrorCode> = new Set([
@@ -116,12 +122,13 @@ export class Members {
   #bootstrapResponse(): BootstrapResponse {
     const { name, config, hasJoined } = this.node;
     const response = { ...this.bootstrapState, ...introduce(name), place: namedPlace(config) };
-    // A member that joined later knows no initial members. The empty list still says that the cluster exists (R34).
+    // A member that joined later knows no initial members. The empty list still says that the cluster exists, which
+    // keeps wiped nodes from bootstrapping a second one (R34).
     if (hasJoined) response.bootstrapped ??= [];
     return response;
   }
 
-  /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no response. */
+  /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that it did not respond. */
   queryBootstrap(peer: BootstrapPeer): Promise<BootstrapResponse> {
     return this.#queryBootstrap(peer, null, { timeoutMs: QUERY_TIMEOUT_MS, signal: this.node.signal });
   }
@@ -163,6 +170,7 @@ export class Members {
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
     });
     refuseIf(checkNodeLevel(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
+    // Only nodes in the primary's site vote, so a node elsewhere becomes a learner.
     if (role === "voter") role = joiningRole(this.ha, place);
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
@@ -175,10 +183,12 @@ export class Members {
     });
     checkRemoval(ha, id, { force });
     try {
-      // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
+      // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft. Otherwise it
+      // could still confirm commits, although a failover would no longer consult it (R18).
       if (!force) await removeFromSyncRules(ha, id);
       // An interrupted replacement has already removed the member from Raft.
       const member = this.node.status().members.find((candidate) => candidate.id === id);
+      // Record that a departing node knows the secret. This needs no undoing if the member stays.
       await recordDeparture(this.node.internal, member ?? UNLISTED_MEMBER, "removal", deadline);
       if (member) await this.change({ kind: "remove", id, force }, deadline);
     } catch (error) {
@@ -233,13 +243,19 @@ export class Members {
 
     // A non-member has authenticated with the secret that this node knew, which may have been rotated since.
     const acceptedSecret = this.secret.accepted();
-    if (!caller.isMember && await node.verifyCredential(() => this.secret.accepted()) !== acceptedSecret) {
-      throw new Problem("no_quorum", "The cluster's secret has changed; try again");
+    if (!caller.isMember) {
+      const currentSecret = await node.verifyCredential(() => this.secret.accepted());
+      if (currentSecret !== acceptedSecret) {
+        throw new Problem("no_quorum", "The cluster's secret has changed; try again");
+      }
     }
 
     const { members, leaderId } = node.raft.status();
     if (request.kind === "join") await this.#prepareJoin(request, call, members);
-    if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, decodeDeadline(call));
+
+    // Forwarding twice could loop. If this node has lost the leadership, Raft rejects the request instead.
+    const mustExecuteHere = leaderId === node.id || !mayForward;
+    if (mustExecuteHere) await executeMembershipRequest(node.raft, request, decodeDeadline(call));
     else await this.executeOnLeader(request, decodeDeadline(call));
     return request.kind === "join" ? node.peers.committedMembers() : null;
   }
@@ -252,6 +268,7 @@ export class Members {
   ): Promise<void> {
     const { id, machine } = this.node;
     const former = members.find((member) => member.id === request.id);
+    // An existing member is repeating its request or reporting a new address, and needs no checks.
     if (former?.incarnation === request.incarnation) return;
 
     const others = members.filter((member) => member !== former);
@@ -261,9 +278,12 @@ export class Members {
   }
 
   /** Waits until this node knows a leader other than `formerId`, until the deadline at most. */
-  async #awaitLeader(deadline: CallDeadline, formerId = 0): Promise<NodeId> {
+  async #awaitLeader(deadline: CallDeadline, formerId: NodeId = NO_LEADER): Promise<NodeId> {
     const { node } = this;
-    const isKnown = (): boolean => ![0, formerId].includes(node.raft.leadership().leaderId);
+    const isKnown = (): boolean => {
+      const { leaderId } = node.raft.leadership();
+      return leaderId !== NO_LEADER && leaderId !== formerId;
+    };
     requireTimeLeft(deadline);
     await node.waitFor(isKnown, Math.min(LEADER_WAIT_MS, deadline.remainingMs()));
     requireTimeLeft(deadline);

@@ -1,6 +1,11 @@
 /**
- * This node's own membership, from its first start to its removal. `Node` calls the steps of {@linkcode LocalMembership}
- * in order: `open`, `startRaft` and `join`. They move the node through its `NodeStage`s.
+ * This node's own membership, from its first start to its removal. `Node` calls `open`, `startRaft` and `join` in that
+ * order. They move the node through these stages:
+ *
+ *     empty Raft log:     bootstrapping --+--> (joining) --> running --> removed
+ *     existing Raft log:  starting -------+
+ *
+ * A node is `joining` only if its log lists no members. One that has recorded its removal starts as `removed`.
  *
  * @module
  */
@@ -31,7 +36,9 @@ export const REMOVAL_FILE = "removed.json";
  */
 export const WEBHOOK_FILE = "webhook.json";
 
+/** The content of `REMOVAL_FILE`. */
 interface Removal {
+  /** Identifies the Raft log of the removed member. The record does not apply to a node with a new log. */
   readonly incarnation: number;
 }
 
@@ -66,7 +73,8 @@ export class LocalMembership {
   async open(): Promise<void> {
     const node = this.#node;
     const { dataDir } = node.config.node;
-    const { identity: { clusterId, incarnation }, isEmpty } = await node.raft.initialize();
+    const { identity, isEmpty } = await node.raft.initialize();
+    const { clusterId, incarnation } = identity;
     node.lifecycle.logOpened(incarnation);
     this.#startedEmpty = isEmpty;
     await node.peers.loadKeys();
@@ -113,6 +121,7 @@ export class LocalMembership {
 
     // The list is also empty on a node that stopped after it was added, but before it received the membership.
     if (raft.status().members.length === 0) await this.#requestJoinUntilListed();
+    // Once the node is a member, a later change of `secret_file` must not replace its certificate authority.
     if (this.#isListed()) await confirmCa(config);
     if (signal.aborted) return false;
     // The node may already know that it was removed.
@@ -161,6 +170,7 @@ export class LocalMembership {
 
     for (let attempt = 0; !signal.aborted && !this.#isListed(); attempt++) {
       const address = addresses[attempt % addresses.length];
+      // With no peer configured there is nobody to ask. An operator can still add this node from a member.
       if (!address) return;
       try {
         node.peers.learnMembers(await this.#members.requestJoin(address, introduce(node.name)));

@@ -19,10 +19,11 @@ export const REACH_TIMEOUT_MS = 3000;
 
 /** A member's state, as it reports it to a node that is about to recover a site. */
 export interface RecoveryReport {
+  /** The term and index of the last entry in its Raft log. */
   readonly lastTerm: Term;
   readonly lastIndex: Index;
   readonly isLeader: boolean;
-  /** A member that was fenced no longer votes. */
+  /** Whether it knows that it was removed from the cluster, and therefore no longer votes. */
   readonly isRemoved?: boolean;
   /** Whether it may be accepting writes. True if that is unknown. */
   readonly isOpenPrimary: boolean;
@@ -31,8 +32,12 @@ export interface RecoveryReport {
 }
 
 /**
- * Reads the epoch that the data directory followed last, and the end of its WAL, from the files (R13). Returns null if
- * the node has no usable position: it is a witness, is being rewound, has no valid control file, or is in no epoch.
+ * Reads the end of the local WAL, and the epoch (the numbered tenure of a primary) that the data directory followed
+ * last. It scans the files, because PostgreSQL's own positions can omit unreplayed WAL or include a partial record
+ * (R13).
+ *
+ * Returns null if the node has no usable position: it is a witness, is being rewound, has no valid control file, or has
+ * not followed any primary yet.
  */
 export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Position | null> {
   if (!postgresql.managed || await pathExists(rewindMarker(postgresql.dataDir))) return null;
@@ -59,6 +64,7 @@ export function serveRecoveryReport(ha: Ha): void {
   });
 }
 
+/** Errs towards true: a wrong "no" could let the recovery create a second primary. */
 function mayAcceptWrites({ node, local, reports }: Ha): boolean {
   const report = node.stage === "removed" ? null : reports.report(node.id);
   if (report?.primary) return report.primary.open;

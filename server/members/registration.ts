@@ -2,6 +2,8 @@
  * After each start, a member publishes what may have changed while it was down: its Raft address in the Raft
  * configuration, and its name, version and other addresses in the member table.
  *
+ * An incarnation identifies a node's data directory. It distinguishes a member from a replacement with the same ID.
+ *
  * @module
  */
 import { isDeepStrictEqual } from "node:util";
@@ -25,9 +27,10 @@ const LOG = logger("node");
 /** Publishes this node's addresses, name and version, unless the cluster has them. */
 export async function registerMember(members: Members): Promise<void> {
   const { node } = members;
-  const { id, raft, clock, signal } = node;
+  const { id, raft, signal } = node;
   while (!signal.aborted && node.stage === "running") {
     try {
+      // The order matters: announcing needs a leader, and the read needs that leader to reach this node.
       await findMovedMembers(members);
       await announceAddress(members);
       // Catch up with the leader, so that the comparison sees the current entry.
@@ -38,25 +41,30 @@ export async function registerMember(members: Members): Promise<void> {
       return;
     } catch (error) {
       LOG.debug("Could not publish this node's member info yet", { reason: messageOf(error) });
-      // Retry after any failure, and sooner if Raft's state changes, as when a leader is elected.
-      const { promise, resolve } = Promise.withResolvers<void>();
-      const unsubscribe = raft.onChange(() => resolve());
-      await withTimeout(promise, { clock, timeoutMs: PUBLISH_RETRY_MS, signal });
-      unsubscribe();
+      await waitBeforeRetry(node);
     }
   }
 }
 
+/** Waits for the retry interval, or less if Raft's state changes, as when a leader is elected. */
+async function waitBeforeRetry({ raft, clock, signal }: LocalNode): Promise<void> {
+  const { promise, resolve } = Promise.withResolvers<void>();
+  const unsubscribe = raft.onChange(() => resolve());
+  await withTimeout(promise, { clock, timeoutMs: PUBLISH_RETRY_MS, signal });
+  unsubscribe();
+}
+
 /** Builds this node's entry for the member table. It has no undefined fields, so that it equals a stored one. */
 function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): MemberInfo {
-  const { id, incarnation, kind, version, apiAddress: api, place, config } = node;
-  // A member keeps its site. Otherwise an edit of a witness's file could take its vote away (R46).
+  const { id, incarnation, kind, version, apiAddress, place, config } = node;
+  // A member keeps the site with which it joined. The site decides whether a witness votes, and an edit of its
+  // configuration file must not change that (R46 in docs/internals/rules.md).
   const { site } = registered?.incarnation === incarnation ? registered : place;
   const info: MemberInfo = {
     id,
     incarnation,
     name: nameToPublish(node),
-    api,
+    api: apiAddress,
     kind,
     version,
     ...toPlace({ zone: place.zone, site }),
@@ -72,10 +80,9 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
 
 /** The configured name, unless another member has it. A member must keep serving, so it only warns. */
 function nameToPublish(node: LocalNode): string {
-  const conflict = checkNameConflict(
-    node.name,
-    node.otherMembers().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []),
-  );
+  const table = node.state(MEMBER_TABLE);
+  const others = node.otherMembers().map(({ id }) => table.get(id)).filter((info) => info !== undefined);
+  const conflict = checkNameConflict(node.name, others);
   if (conflict === null) return node.name;
   LOG.warning(conflict, { listedAs: node.nameOf(node.id) });
   return node.nameOf(node.id);
@@ -91,7 +98,9 @@ async function findMovedMembers(members: Members): Promise<void> {
   await Promise.all(
     otherInitialMembers(members.node.config).map(async ({ id, address }) => {
       const member = peers.membership.memberOf(id);
-      if (!member || address === (peers.movedTo(id) ?? member.address)) return;
+      if (!member) return;
+      const knownAddress = peers.movedTo(id) ?? member.address;
+      if (address === knownAddress) return;
       try {
         const { incarnation } = await members.queryBootstrap({ id, address });
         if (incarnation !== member.incarnation) return;
@@ -106,11 +115,13 @@ async function findMovedMembers(members: Members): Promise<void> {
 
 /** After an address change the leader cannot reach this node, so the node reports its new address. */
 async function announceAddress(members: Members): Promise<void> {
-  const { id, raft, peers, raftAddress: address } = members.node;
+  const { id, raft, peers } = members.node;
+  const address = members.node.raftAddress;
   const self = raft.status().members.find((member) => member.id === id);
   if (!self || self.address === address) return;
 
-  // A join request from an existing member only updates its address.
+  // A join request from an existing member only updates its address. If the leader has moved too, the Raft
+  // configuration has its old address, so send the request directly to the new one.
   const newLeaderAddress = peers.movedTo(raft.leadership().leaderId);
   if (newLeaderAddress === null) await members.executeOnLeader(members.joinRequest(), NO_CALL_DEADLINE);
   else await members.requestJoin(newLeaderAddress);

@@ -2,6 +2,8 @@
  * Guards the replacement of a member by a node with the same ID and an empty directory (R34 in
  * docs/internals/rules.md). The cluster gives up the member's data with that step, so it must not be needed any more.
  *
+ * The old and the new node differ in their incarnation, the number that identifies a data directory.
+ *
  * @module
  */
 import { pollUntil } from "../../base/mod.ts";
@@ -22,23 +24,28 @@ const NEXT_REPORT = { timeoutMs: 3000, everyMs: 20 };
 export async function checkReplaceable(ha: Ha, id: number): Promise<string | null> {
   const { clock } = ha.node;
   await ha.confirm();
-  const primaryId = currentPrimary(ha.state())?.id ?? id;
+  const primaryId = currentPrimary(ha.state())?.id;
+  // Only a primary on another node can show that the member's data is not needed.
+  if (primaryId === undefined || primaryId === id) return whyIrreplaceable(ha.state(), id, null);
 
   // Wait for a new report. The primary may have lost power together with that member, and its last one would still
   // look recent.
   const last = ha.reports.report(primaryId);
   const newerReport = (): typeof last => {
     const report = ha.reports.report(primaryId);
+    // Each report is a new object, so identity shows whether another one has arrived.
     return report === last ? null : report;
   };
 
-  const next = primaryId === id ? null : await pollUntil(newerReport, { clock, ...NEXT_REPORT });
+  const next = await pollUntil(newerReport, { clock, ...NEXT_REPORT });
   return whyIrreplaceable(ha.state(), id, next);
 }
 
 /**
- * Checks and records the replacement of a member. Every node with a member's ID and a new directory passes here
- * (R34).
+ * Checks and records the replacement of a member. It must be called for every node that has a member's ID and a new
+ * directory. Otherwise a boot without the data volume could discard the only copy of the latest commits.
+ *
+ * @throws {Problem} If another node has replaced the member already, or its data may still be needed.
  */
 export async function beginReplacement(
   ha: Ha,
@@ -47,10 +54,11 @@ export async function beginReplacement(
 ): Promise<void> {
   const { node } = ha;
   const used = await node.read(() => node.state(USED_JOIN_TOKENS));
-  const claim = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
-  // If the token was for an earlier incarnation, another node has won this replacement. The loser must be refused, or
-  // it would take the winner's place as soon as that restarts.
-  if (claim && claim.incarnation !== incarnation && newAddress !== address) {
+  const tokenTarget = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
+  // If the last token was for an earlier incarnation, a node has completed this replacement already. Refuse a
+  // competitor at another address, or it would displace that node as soon as it restarts.
+  const isAlreadyReplaced = tokenTarget && tokenTarget.incarnation !== incarnation;
+  if (isAlreadyReplaced && newAddress !== address) {
     throw new Problem(
       "conflict",
       `${node.nameOf(id)} has been replaced by the one at ${address}: ` +
@@ -67,7 +75,8 @@ export async function beginReplacement(
     );
   }
 
-  // A rejected node repeats its request indefinitely, which must not fill the log.
+  // The old node knows the cluster secret, so record its departure. Do so only once: a rejected node repeats its
+  // request indefinitely, which must not fill the Raft log.
   const recorded = node.state(CLUSTER_SECRET).departures.find((departure) => departure.incarnation === incarnation);
   if (recorded?.cause !== "replacement") {
     await recordDeparture(node.internal, { id, incarnation }, "replacement");
@@ -75,7 +84,7 @@ export async function beginReplacement(
   await setReplaced(node, id, { isReplaced: true });
 }
 
-/** Sets `MemberInfo.isReplaced`, unless it has that value already. */
+/** Records whether a new node is taking over a member's ID. Does nothing if the member never registered. */
 export async function setReplaced(
   node: LocalNode,
   id: number,

@@ -66,8 +66,8 @@ export async function markRestored(
   keyCommands: Iterable<Uint8Array>,
 ): Promise<void> {
   const { dataDir } = config.node;
-  // The secret in the node's file may have been rotated since. This cannot wait for the start, because the restore
-  // prints join tokens.
+  // The former cluster may have revoked the secret in the node's file, so replace it. This cannot wait for the start,
+  // because the restore prints join tokens that are derived from the secret.
   await rotateLocalSecret(config);
   await writePrivateFile(join(dataDir, RESTORED_FILE), JSON.stringify(cluster));
   await writePrivateFile(join(dataDir, RESTORED_KEYS_FILE), joinCommands(keyCommands));
@@ -109,27 +109,34 @@ export async function commitRestored(
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_KEYS_FILE);
   const restored = await readRestored(node.config);
-  if (restored === null || !node.isRaftRunning || !await pathExists(path)) return;
+  if (restored === null) return;
+  // Nothing can be committed without Raft. The files remain for the next start.
+  if (!node.isRaftRunning) return;
+  const isCommitted = !await pathExists(path);
+  if (isCommitted) return;
 
   node.lifecycle.setWaitingFor("The node is loading the restored tokens and keys");
+  // A timeout needs no handling here: without a leader, the proposals below fail.
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
 
   // An operator's secret was not rotated by the restore, so the former cluster's machines still know it.
   const isSecretUnchanged = isOperatorSupplied(await readLocalSecret(node.config));
   if (isSecretUnchanged) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");
+  // A token that an interrupted run has created is refused as a duplicate, so the result is ignored.
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
   for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);
   await Deno.remove(path);
   await syncPath(dataDir);
 }
 
-/** Removes the mark, so that a node which later loses its Raft log joins instead of bootstrapping again. */
+/** Removes `RESTORED_FILE`, so that a node which later loses its Raft log joins instead of bootstrapping again. */
 export async function forgetRestoreOnceBootstrapped(node: LocalNode): Promise<void> {
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_FILE);
   if (!await pathExists(path)) return;
-  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, BOOTSTRAP_WAIT_MS)) {
+  const hasOpenedPrimary = (): boolean => openEpochOf(node.machine) !== 0;
+  while (!await node.waitFor(hasOpenedPrimary, BOOTSTRAP_WAIT_MS)) {
     if (node.signal.aborted) return;
   }
   await Deno.remove(path);

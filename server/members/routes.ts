@@ -19,6 +19,8 @@ import { MEMBERS_API, type NEW_LEADER_RESPONSE } from "./schemas.ts";
 
 /** How long a requested election may take. */
 const ELECTION_WAIT_MS = 5000;
+/** The transfer target that lets Raft choose the next leader. */
+const ANY_MEMBER = 0;
 
 /** The routes that change members and leadership. */
 export function membershipRoutes(members: Members): Route[] {
@@ -52,12 +54,16 @@ export function membershipRoutes(members: Members): Route[] {
       await members.change({ kind: "promote", id }, deadline);
       return { id, promoted: true };
     },
-    "POST /v1/transfer": async ({ body: { target = 0 } }, { deadline }) => {
+    "POST /v1/transfer": async ({ body }, { deadline }) => {
+      const target = body.target ?? ANY_MEMBER;
       node.requireJoined();
       const { term } = node.raft.leadership();
       await members.change({ kind: "transfer", target }, deadline);
       // A follower still reports the former leader for a moment after the transfer.
-      return await waitForNewLeader(node, (leader) => target === 0 ? leader.term > term : leader.id === target);
+      return await waitForNewLeader(
+        node,
+        (leader) => target === ANY_MEMBER ? leader.term > term : leader.id === target,
+      );
     },
     "POST /v1/election": async () => {
       node.requireMember();
@@ -69,21 +75,25 @@ export function membershipRoutes(members: Members): Route[] {
       node.raft.takeSnapshot();
       return { started: true };
     },
-    "POST /v1/join-tokens": async ({ body: { expires_in_ms: lifetimeMs } }) => {
-      await requireLocalCa(node);
-      const pin = present(await readApiPin(node.config), "the API's certificate");
-      // Catch up first, so that the token is not derived from a secret that has been rotated.
-      await node.read(() => {});
-      const secret = await members.secret.issue();
-      const address = present(parseHostPort(node.apiAddress), "the API's address");
-      const expiresAtMs = Date.now() + lifetimeMs;
-      const token = createJoinToken({ secret, pin, address, expiresAtMs });
-      return { token, expires_at_ms: expiresAtMs };
-    },
-    "POST /v1/join": async ({ token_id: tokenId, message }, { deadline }) => ({
-      message: await admit(members, tokenId, message, deadline),
+    "POST /v1/join-tokens": ({ body }) => issueJoinToken(members, body.expires_in_ms),
+    "POST /v1/join": async (params, { deadline }) => ({
+      message: await admit(members, params.token_id, params.message, deadline),
     }),
   });
+}
+
+/** Creates a join token that names this node's API address, and pins the public key of its certificate. */
+async function issueJoinToken(members: Members, lifetimeMs: number): Promise<{ token: string; expires_at_ms: number }> {
+  const { node } = members;
+  await requireLocalCa(node);
+  const pin = present(await readApiPin(node.config), "the API's certificate");
+  // Catch up first, so that the token is not derived from a secret that has been rotated.
+  await node.read(() => {});
+  const secret = await members.secret.issue();
+  const address = present(parseHostPort(node.apiAddress), "the API's address");
+  const expiresAtMs = Date.now() + lifetimeMs;
+  const token = createJoinToken({ secret, pin, address, expiresAtMs });
+  return { token, expires_at_ms: expiresAtMs };
 }
 
 /**

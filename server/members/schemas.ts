@@ -14,9 +14,9 @@ import {
 } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-/** How long a token is valid by default. */
+/** How long a join token is valid by default. */
 export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
-const MAX_LIFETIME_MS = 7 * 86_400_000;
+const MAX_JOIN_TOKEN_LIFETIME_MS = 7 * 86_400_000;
 
 export const NEW_LEADER_RESPONSE = responseSchema("The new leader", { leader_id: UINT, term: UINT });
 export const SECRET_RESPONSE = responseSchema("The secret", { secret: v.string() });
@@ -24,6 +24,7 @@ export const JOIN_RESPONSE = responseSchema("The new node's ID and secrets, encr
   message: v.string(),
 });
 
+/** The contracts by method and path. platform/http/contract.ts explains their fields. */
 export const MEMBERS_API = {
   "POST /v1/nodes": {
     access: "administer",
@@ -98,7 +99,7 @@ export const MEMBERS_API = {
     summary: "Create a token that admits one new node",
     body: v.strictObject({
       expires_in_ms: v.optional(
-        v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS)),
+        v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_JOIN_TOKEN_LIFETIME_MS)),
         JOIN_TOKEN_LIFETIME_MS,
       ),
     }),
@@ -110,6 +111,7 @@ export const MEMBERS_API = {
     isIdempotent: true,
   },
   "POST /v1/join": {
+    // A new node has no API token. It authenticates by encrypting its message with the join token.
     access: "open",
     summary: "Use a join token up; the request must be encrypted with that token",
     params: {

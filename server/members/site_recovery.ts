@@ -11,7 +11,7 @@ import { type ClusterState, dataDirIdOf, type MemberPosition, positionOf } from 
 import type { Member, NodeId } from "../../raft/mod.ts";
 import type { RecoveryReport } from "./recovery_report.ts";
 
-/** The facts from which the recovery of a site is planned (R48). */
+/** The facts from which the recovery of a site is planned. */
 export interface SiteFacts {
   readonly name: string;
   /** All members of the site. */
@@ -26,11 +26,15 @@ export interface SiteFacts {
 
 /** Returns the WAL positions of the survivors that have a usable data directory. */
 export function survivorPositions(state: ClusterState, { survivorIds, reports }: SiteFacts): MemberPosition[] {
-  return survivorIds.flatMap((id) => {
+  const positions: MemberPosition[] = [];
+  for (const id of survivorIds) {
     const end = reports.get(id)?.walEnd;
-    const isUsable = end && dataDirIdOf(state, id) !== null && !state.members.get(id)?.leaving;
-    return isUsable ? [{ id, position: positionOf(state, end.epoch, end.lsn) }] : [];
-  });
+    if (!end || dataDirIdOf(state, id) === null) continue;
+    // The data of a member that was being removed may be outdated.
+    if (state.members.get(id)?.leaving) continue;
+    positions.push({ id, position: positionOf(state, end.epoch, end.lsn) });
+  }
+  return positions;
 }
 
 /** What a survivor knows of its cluster. */
@@ -55,6 +59,7 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteFacts): string |
     return `All members are in site ${name} already: start them, or leave --site out`;
   }
 
+  // Check this before the survivors: the advice below is safe only if the rest of the cluster is down.
   const signOfLife = findSignOfLife(view, site);
   if (signOfLife !== null) return signOfLife;
   const unreachable = survivorIds.filter((memberId) => !reports.has(memberId));
@@ -73,8 +78,11 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteFacts): string |
 }
 
 /**
- * Chooses the member that must run the command: the one with the newest Raft log, which knows every epoch that any
- * survivor has pledged (R15). All members rank alike, so only one of two concurrent commands proceeds.
+ * Chooses the member that must run the command: the one with the newest Raft log. A survivor never follows a primary
+ * older than the newest failover that it took part in (R15), and only that log is sure to contain all of those.
+ *
+ * Ties go to a member with a database, then to the lowest ID. All members compute the same ranking, so only one of two
+ * concurrent commands proceeds.
  */
 function recoveringMemberOf({ reports, survivorIds }: SiteFacts): NodeId | undefined {
   const candidates = [...reports]
@@ -87,12 +95,17 @@ function recoveringMemberOf({ reports, survivorIds }: SiteFacts): NodeId | undef
 }
 
 /** Returns evidence that the rest of the cluster may still be running, or null if there is none. */
-function findSignOfLife(
-  { members, peerPortOpen, nameOf }: SurvivorView,
-  { siteMembers, survivorIds, reports, postgresPortOpen }: SiteFacts,
-): string | null {
+function findSignOfLife(view: SurvivorView, site: SiteFacts): string | null {
+  // Any one of these forbids the recovery. The order only selects the most specific message.
+  return findActiveMember(view, site) ?? findReachableMajority(view, site) ?? findSilentListener(view, site);
+}
+
+/** Describes a member whose own report forbids the recovery; null if there is none. */
+function findActiveMember({ members, nameOf }: SurvivorView, site: SiteFacts): string | null {
+  const { siteMembers, survivorIds, reports } = site;
   for (const [id, { isLeader, isOpenPrimary }] of reports) {
     if (isLeader) return `The cluster has a majority: ${nameOf(id)} is its leader`;
+    // Survivors are expected to run. The remaining cases concern members that would be declared lost.
     if (survivorIds.includes(id)) continue;
     if (isOpenPrimary) return `${nameOf(id)} may be an open primary: run pgraft stop --postgres there first`;
     if (siteMembers.includes(id)) return `${nameOf(id)} answers, so it is not lost: take it out of --lost`;
@@ -101,19 +114,32 @@ function findSignOfLife(
     }
   }
 
-  // Refuse if most voters are reachable, either of all or of those outside of this site.
+  return null;
+}
+
+/** Describes a reachable majority, either of all voters or of those outside this site; null if there is none. */
+function findReachableMajority(view: SurvivorView, { siteMembers, reports }: SiteFacts): string | null {
+  const { members, peerPortOpen, nameOf } = view;
+  const mayVote = (id: NodeId): boolean => {
+    const report = reports.get(id);
+    return report ? !report.isRemoved : peerPortOpen.includes(id);
+  };
   const voters = members.filter(({ role }) => role !== "learner").map(({ id }) => id);
   const outsideVoters = voters.filter((id) => !siteMembers.includes(id));
   for (const group of [voters, outsideVoters]) {
-    const reached = group.filter((id) => (peerPortOpen.includes(id) || reports.has(id)) && !reports.get(id)?.isRemoved);
+    const reached = group.filter(mayVote);
     if (reached.length <= group.length / 2) continue;
     return `A majority of the voters answers (${reached.map(nameOf).join(", ")}): let them go on, and nothing is lost`;
   }
 
-  // A member that accepts connections but does not report its state cannot be ruled out as a primary.
-  const unclear = [...new Set([...peerPortOpen, ...postgresPortOpen])].filter((id) =>
-    !survivorIds.includes(id) && !reports.has(id)
-  );
+  return null;
+}
+
+/** Describes the lost members that accept connections but sent no report, and so may be primaries; null if none. */
+function findSilentListener({ peerPortOpen, nameOf }: SurvivorView, site: SiteFacts): string | null {
+  const { survivorIds, reports, postgresPortOpen } = site;
+  const listening = new Set([...peerPortOpen, ...postgresPortOpen]);
+  const unclear = [...listening].filter((id) => !survivorIds.includes(id) && !reports.has(id));
   if (unclear.length === 0) return null;
   return `Something listens for ${unclear.map(nameOf).join(", ")}, and may be an open primary: ` +
     "run pgraft stop --postgres there first";

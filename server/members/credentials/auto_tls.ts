@@ -27,7 +27,7 @@ function isAutomatic(config: NodeConfig, setting: keyof typeof AUTO_TLS_FILES): 
   return config.raft[setting] === autoTlsPath(config, AUTO_TLS_FILES[setting]);
 }
 
-/** Creates the node's key and the CA, as far as they are automatic and missing. */
+/** Creates the node's key and the CA, unless they exist or the operator supplies them. */
 export async function createAutoTlsFiles(config: NodeConfig): Promise<void> {
   if (!isAutomatic(config, "tlsCert")) return;
   await Deno.mkdir(autoTlsPath(config, ""), { recursive: true, mode: 0o700 });
@@ -41,10 +41,13 @@ async function deriveCa(config: NodeConfig): Promise<void> {
   const keyFile = autoTlsPath(config, AUTO_TLS_FILES.tlsCaKey);
   const provisionalMarker = autoTlsPath(config, PROVISIONAL_FILE);
   const existingKey = await readTextFileIfExists(keyFile);
-  if (existingKey !== null && !await pathExists(provisionalMarker)) return;
+  const isConfirmed = existingKey !== null && !await pathExists(provisionalMarker);
+  if (isConfirmed) return;
 
   const key = deriveCaKey(await readLocalSecret(config));
   if (key === existingKey) return;
+  // The order matters after a crash. The marker is first, because a key without it counts as confirmed. The key is
+  // last, because a matching key means that the certificate has been written.
   await writePrivateFile(provisionalMarker, "");
   const { certificate } = generateCa(key);
   await writePrivateFile(autoTlsPath(config, AUTO_TLS_FILES.tlsCa), certificate.toString());

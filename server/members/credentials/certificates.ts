@@ -62,10 +62,12 @@ const SIGNS_DATA = der(DER_TAG.bits, Uint8Array.of(7, 0x80));
 /** Forbids intermediate CAs. */
 const PATH_LENGTH_ZERO = der(DER_TAG.integer, Uint8Array.of(0));
 
+/** Returns the public curve point of a PEM key. It is the last field of the encoded public key. */
 function pointOf(key: string): Buffer {
   return publicKeyOf(key).subarray(-POINT_BYTES);
 }
 
+/** Computes the key identifier of RFC 5280, 4.2.1.2. SHA-1 only names the key, and protects nothing. */
 function keyIdOf(key: string): Buffer {
   return createHash("sha1").update(pointOf(key)).digest();
 }
@@ -128,7 +130,9 @@ export function deriveCaKey(secret: string): string {
  * derived, so the secret is then returned unchanged.
  */
 export function secretWithCaKey(secret: string, { certificate, key }: ClusterCa): string {
-  if (certificate.subject !== `CN=${caNameOf(key)}`) return secret;
+  const isGeneratedCa = certificate.subject === `CN=${caNameOf(key)}`;
+  if (!isGeneratedCa) return secret;
+  // `d` is the private scalar, which the JWK of a private key always has.
   const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
   return `${secret}.ca.${Buffer.from(d, "base64url").toString("hex")}`;
 }

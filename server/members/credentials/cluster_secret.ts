@@ -32,7 +32,7 @@ export class ClusterSecret {
     return this.#isInvalid() ? this.#unmatchableSecret : this.stored();
   }
 
-  /** The last secret, valid or not. */
+  /** The most recent secret, even if it is invalid. Verify credentials against `accepted()` instead. */
   stored(): string {
     const latest = this.node.state(CLUSTER_SECRET).secret ?? this.#fileSecret;
     // An empty secret must not admit anybody.
@@ -41,7 +41,7 @@ export class ClusterSecret {
 
   /** The secret to show or to sign with. An invalid one is rotated first. */
   async issue(): Promise<string> {
-    // This node may not have applied another node's rotation yet.
+    // Check again after a linearizable read: another node may have rotated the secret already.
     const isInvalid = this.#isInvalid() && await this.node.read(() => this.#isInvalid());
     if (isInvalid) await this.#commitNextSecret(NO_CALL_DEADLINE);
     return this.stored();
@@ -53,6 +53,7 @@ export class ClusterSecret {
     return !this.#isInvalid() && formerHolders(machine, peers.membership.current().members).length > 0;
   }
 
+  /** Whether a member's departure has invalidated the stored secret. An operator's secret stays valid until rotated. */
   #isInvalid(): boolean {
     const { machine, peers } = this.node;
     return !isOperatorSupplied(this.stored()) &&
@@ -63,6 +64,7 @@ export class ClusterSecret {
    * Replaces the secret, so that no node can join with the old one. Members authenticate by key, and are unaffected.
    */
   async rotate(deadline: CallDeadline): Promise<void> {
+    // Catch up with the leader, so that the rotation sees the current secret and all recorded departures.
     await this.node.raft.read(() => {}, proposeLimitsFor(deadline));
     await this.#commitNextSecret(deadline);
   }

@@ -4,6 +4,10 @@
  * The text is `pgraft_join_BYTES@HOST:PORT`, where the bytes are the ID, the key and the pin in base64url. The key is
  * derived from the cluster secret, so rotating that revokes all tokens.
  *
+ * ```text
+ * | ID: expiry (6 bytes), random (8) | key (16) | pin: SHA-256 of the member's public key (32) |
+ * ```
+ *
  * @module
  */
 import { Buffer } from "node:buffer";
@@ -16,6 +20,7 @@ const KEY_BYTES = 16;
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 const CIPHER = "aes-128-gcm";
+/** The 62 bytes of a token take 83 characters in base64url. */
 const TOKEN_TEXT = /^pgraft_join_([\w-]{83})@(\S+)$/;
 
 /** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
@@ -62,8 +67,9 @@ export function createJoinToken(
   return `pgraft_join_${bytes.toString("base64url")}@${formatHostPort(address)}`;
 }
 
-/** Parses the text of a token. The error does not quote it. */
+/** Parses the text of a token. The error does not quote the text, which may contain a valid key. */
 export function parseJoinToken(text: string): JoinToken {
+  // Text that does not match yields an empty address, which is rejected below.
   const [, encoded = "", hostPort = ""] = TOKEN_TEXT.exec(text) ?? [];
   const address = parseHostPort(hostPort);
   if (address === null) {

@@ -14,7 +14,7 @@ interface UsedJoinToken {
   /** The run of `pgraft init` that used it. Its retries get the same result. */
   readonly attempt: string;
   readonly nodeId: number;
-  /** The node whose ID the new one takes. Its incarnation is null if it is no longer a member. */
+  /** The node whose ID the new one takes. `incarnation` identifies its data directory; null if it has left. */
   readonly replaces: { readonly id: number; readonly incarnation: number | null } | null;
 }
 
@@ -31,6 +31,7 @@ type JoinTokenResult =
   /** No node ID is left. */
   | { readonly kind: "full" };
 
+/** The redeemed tokens, oldest first. Entries are never removed, so they also reserve the assigned node IDs. */
 export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken, JoinTokenResult>({
   id: 8,
   name: "joins",
@@ -39,6 +40,7 @@ export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken
   apply: (state, { tokenId, attempt, replaces, takenIds }) => {
     const earlier = state.find((used) => used.tokenId === tokenId);
     if (earlier) {
+      // The same attempt is a retry after a lost response. Any other is a second use of the token.
       const kind = earlier.attempt === attempt ? "admitted" : "used";
       return { state, result: { kind, nodeId: earlier.nodeId } };
     }

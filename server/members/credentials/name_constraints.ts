@@ -16,7 +16,9 @@ export function encodeNameConstraint(constraint: string): Buffer {
   const [host = "", length] = constraint.split("/");
   const ip = ipBytes(host);
   if (!ip) return sequence(der(DER_TAG.dnsName, Buffer.from(host)));
-  const mask = netmaskOf(ip.length, Number(length ?? 8 * ip.length));
+  // An address without a prefix length stands for that single host.
+  const prefixBits = length === undefined ? 8 * ip.length : Number(length);
+  const mask = netmaskOf(ip.length, prefixBits);
   const network = ip.map((byte, index) => byte & (mask[index] ?? 0));
   return sequence(der(DER_TAG.ipAddress, network, mask));
 }
@@ -30,6 +32,7 @@ export function checkNameConstraints(
   const excluded = hosts.find((host) => {
     const kind = ipBytes(host) ? DER_TAG.ipAddress : DER_TAG.dnsName;
     const constraints = allConstraints.filter(([tag]) => tag === kind).map(derContent);
+    // Names and addresses are constrained separately. A kind without any constraint is unrestricted.
     return constraints.length > 0 && !constraints.some((constraint) => isWithin(host, constraint));
   });
   if (excluded === undefined) return null;
@@ -40,13 +43,17 @@ export function checkNameConstraints(
 /** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */
 function nameConstraintsOf(certificate: X509Certificate): Buffer[] {
   const permitted = derElements(extensionOf(certificate, "nameConstraints")).find(([tag]) => tag === DER_TAG.permitted);
-  return derElements(permitted).flatMap((entry) => derElements(entry).slice(0, 1));
+  // Each entry is a GeneralSubtree, whose first element is the domain or network.
+  return derElements(permitted).map((subtree) => derElements(subtree)[0]).filter((base) => base !== undefined);
 }
 
 /** Whether a host satisfies a name constraint: a domain, or an address followed by its netmask. */
 function isWithin(host: string, constraint: Buffer): boolean {
   const ip = ipBytes(host);
-  if (!ip) return `.${host}`.endsWith(`.${constraint.toString().replace(/^\./, "")}`);
+  if (!ip) {
+    const domain = constraint.toString().replace(/^\./, "");
+    return host === domain || host.endsWith(`.${domain}`);
+  }
   const half = constraint.length / 2;
   return isInNetwork(ip, constraint.subarray(0, half), constraint.subarray(half));
 }

@@ -22,19 +22,28 @@ export interface LocalCa extends ClusterCa {
 }
 
 /** Reads the CA of `tls_ca_key`; null if that is not set. */
-export async function readLocalCa({ raft: { tlsCa, tlsCaKey } }: NodeConfig): Promise<LocalCa | null> {
+export async function readLocalCa(config: NodeConfig): Promise<LocalCa | null> {
+  const { tlsCa, tlsCaKey } = config.raft;
   if (tlsCaKey === null || tlsCa === null) return null;
   const key = await readSecretFile(tlsCaKey);
   const trusted = await Deno.readTextFile(tlsCa);
-  const parsed = createPrivateKey(key);
-  const certificate = parseCertificates(trusted).find((candidate) => candidate.ca && candidate.checkPrivateKey(parsed));
-  if (certificate && parsed.asymmetricKeyDetails?.namedCurve === KEY_CURVE) return { certificate, key, trusted };
+  const privateKey = createPrivateKey(key);
+  const certificate = parseCertificates(trusted).find((candidate) =>
+    candidate.ca && candidate.checkPrivateKey(privateKey)
+  );
+  if (certificate && privateKey.asymmetricKeyDetails?.namedCurve === KEY_CURVE) return { certificate, key, trusted };
   throw new Error(
-    `${tlsCaKey} is not the P-256 key of an authority in ${tlsCa}: correct tls_ca_key in [raft], or add its certificate`,
+    `${tlsCaKey} is not the P-256 key of an authority in ${tlsCa}: ` +
+      "correct tls_ca_key in [raft], or add its certificate",
   );
 }
 
-/** Returns the certificate that should replace the node's; null if none is due. Writes nothing. */
+/**
+ * Returns a new certificate as PEM if the node's is missing, past half of its lifetime, or no longer matches its CA,
+ * key or hosts. Returns null otherwise, and if the node has no CA key. Writes nothing.
+ *
+ * @throws {Error} If the CA is unusable, or may not sign for one of the node's hosts.
+ */
 export async function dueCertificate(config: NodeConfig): Promise<string | null> {
   const { raft } = config;
   const ca = await readLocalCa(config);
@@ -86,7 +95,10 @@ export async function ensureNodeCertificate(config: NodeConfig): Promise<void> {
   await renewOwnCertificate(config);
 }
 
-/** Returns why a due certificate could not be issued, or null. The current one may still be valid. */
+/**
+ * Renews the certificate if it is due. Returns the reason for a failure, or null. It does not throw, because the
+ * current certificate may still be valid.
+ */
 export async function tryToRenewCertificate(config: NodeConfig): Promise<string | null> {
   if (config.raft.tlsCaKey === null) return null;
   try {

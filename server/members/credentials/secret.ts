@@ -24,6 +24,7 @@ export function generatePassword(): string {
   return randomHex(SECRET_BYTES);
 }
 
+/** Generates a secret that pgraft manages, and invalidates when a member leaves. */
 export function generateClusterSecret(): string {
   return MANAGED_PREFIX + generatePassword();
 }

@@ -19,10 +19,14 @@ import {
 } from "./secret.ts";
 import { ensureNodeCertificate, readLocalCa } from "./node_certificate.ts";
 
-/** Generates the successor of a secret, of the same kind. A node that joins with it derives the members' CA. */
+/**
+ * Generates the successor of a secret. If the operator manages the current one, the same holds for its successor. A
+ * node that joins with it derives the members' CA.
+ */
 export async function generateNextSecret(config: NodeConfig, current: string): Promise<string> {
   const secret = isOperatorSupplied(current) ? generatePassword() : generateClusterSecret();
-  // No failure to read the CA may keep the old secret valid. The periodic certificate renewal reports it.
+  // Rotate even if the CA is unreadable, because the old secret must be revoked. The periodic certificate renewal
+  // reports that failure.
   const ca = await readLocalCa(config).catch(logAtDebug("The new secret does not embed the CA's key"));
   return ca ? secretWithCaKey(secret, ca) : secret;
 }
@@ -33,8 +37,9 @@ export async function rotateLocalSecret(config: NodeConfig): Promise<void> {
   if (isOperatorSupplied(current)) return;
   // Derive the CA from the previous secret first, because clients trust it.
   await ensureNodeCertificate(config);
+  // Write the file that `readLocalSecret()` will read. `secret_file` may be read-only, so the join file overrides it.
   const joinFile = join(config.node.dataDir, JOIN_SECRET_FILE);
-  const usesOwnFile = config.cluster.secretFile === null && !await pathExists(joinFile);
-  const path = usesOwnFile ? join(config.node.dataDir, GENERATED_SECRET_FILE) : joinFile;
+  const usesGeneratedFile = config.cluster.secretFile === null && !await pathExists(joinFile);
+  const path = usesGeneratedFile ? join(config.node.dataDir, GENERATED_SECRET_FILE) : joinFile;
   await writePrivateFile(path, `${await generateNextSecret(config, current)}\n`);
 }

@@ -6,6 +6,10 @@
  * from the membership: the entry that removes the member also invalidates the secret. The next secret is generated when
  * it is first needed.
  *
+ * ```text
+ * valid --"depart"--> still valid --member leaves--> invalid --"rotate"--> valid, with a new secret
+ * ```
+ *
  * @module
  */
 import type { Incarnation, Member } from "../../../raft/mod.ts";
@@ -14,6 +18,7 @@ import { DONE, type NodeMachine, valuePart } from "../../platform/state/machine.
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import type { Proposer } from "../../platform/state/propose.ts";
 
+/** A replacement reuses a member's ID, so members are compared by incarnation, which identifies a data directory. */
 type MemberIdentity = Pick<Member, "id" | "incarnation">;
 
 /** A member that knows the secret, and has left or is about to. */
@@ -42,7 +47,8 @@ function applySecretCommand(state: SecretState, command: SecretCommand): SecretS
   }
   const { secret, unknownTo } = command;
   const departures = state.departures.filter(({ incarnation }) => !unknownTo.includes(incarnation));
-  // Of two concurrent rotations for one departure, the second must not revoke what was signed after the first.
+  // Two nodes may rotate concurrently for the same departure. The second finds it cleared and is ignored, because it
+  // would revoke tokens signed after the first. A rotation that names no departure always applies.
   const isDuplicate = unknownTo.length > 0 && departures.length === state.departures.length;
   return isDuplicate ? state : { secret, departures };
 }
@@ -76,10 +82,8 @@ export function formerHolders(machine: NodeMachine, members: readonly MemberIden
  * because the successor needs the secret while it joins.
  */
 export function hasCompletedDeparture(machine: NodeMachine, members: readonly MemberIdentity[]): boolean {
-  const registered = members.filter(({ id, incarnation }) =>
-    machine.get(MEMBER_TABLE).get(id)?.incarnation === incarnation
-  );
-  return formerHolders(machine, members).some(({ id, cause }) =>
-    cause !== "replacement" || registered.some((member) => member.id === id)
-  );
+  const table = machine.get(MEMBER_TABLE);
+  const hasRegisteredSuccessor = (id: Member["id"]): boolean =>
+    members.some((member) => member.id === id && table.get(id)?.incarnation === member.incarnation);
+  return formerHolders(machine, members).some(({ id, cause }) => cause !== "replacement" || hasRegisteredSuccessor(id));
 }

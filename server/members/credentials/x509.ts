@@ -2,6 +2,11 @@
  * The structure of an X.509 certificate (RFC 5280). `node:crypto` can neither create certificates nor read arbitrary
  * extensions, so this module does both on top of der.ts.
  *
+ * ```text
+ * Certificate    = TBSCertificate ("to be signed"), algorithm, signature
+ * TBSCertificate = version, serial, algorithm, issuer, validity, subject, public key, extensions
+ * ```
+ *
  * @module
  */
 import { Buffer } from "node:buffer";
@@ -33,20 +38,24 @@ const OID = {
 export const TRUE = der(DER_TAG.boolean, Uint8Array.of(0xff));
 const VERSION_3 = der(DER_TAG.version, der(DER_TAG.integer, Uint8Array.of(2)));
 
+/** Encodes an object identifier. */
 export function oid(name: keyof typeof OID): Buffer {
   return der(DER_TAG.oid, Uint8Array.fromHex(OID[name]));
 }
 
+/** Encodes an extension. Those that restrict the key are critical: a verifier must enforce them or reject it. */
 export function extension(name: keyof typeof OID, value: Buffer): Buffer {
   const isCritical = name === "basicConstraints" || name === "nameConstraints" || name === "keyUsage";
   const content = der(DER_TAG.octets, value);
   return isCritical ? sequence(oid(name), TRUE, content) : sequence(oid(name), content);
 }
 
+/** Encodes the distinguished name `CN=name`. */
 export function commonName(name: string): Buffer {
   return sequence(der(DER_TAG.set, sequence(oid("commonName"), der(DER_TAG.text, Buffer.from(name)))));
 }
 
+/** Encodes the public half of a PEM private key as a `SubjectPublicKeyInfo`. */
 export function publicKeyOf(key: string): Buffer {
   return createPublicKey(key).export({ type: "spki", format: "der" });
 }
@@ -72,6 +81,7 @@ export function signCertificate(issuer: Party, subject: Party, notAfter: Date, e
     der(DER_TAG.extensions, sequence(...extensions)),
   );
   const signature = sign("sha256", content, issuer.key);
+  // The first byte of a bit string counts its unused bits.
   return new X509Certificate(sequence(content, algorithm, der(DER_TAG.bits, Uint8Array.of(0), signature)));
 }
 

@@ -17,6 +17,7 @@ export type EjectionStage = "begun" | "done";
 export async function readEjectionStage({ node }: NodeConfig): Promise<EjectionStage | null> {
   const text = await readTextFileIfExists(join(node.dataDir, EJECTED_FILE));
   if (text === null) return null;
+  // Unrecognized content counts as done, the stage in which pgraft leaves the database alone.
   return text.trim() === "begun" ? "begun" : "done";
 }
 
@@ -31,7 +32,8 @@ function rejoinHint({ postgresql }: NodeConfig): string {
 
 /** Refuses to act as the member that an ejected node was. */
 export async function refuseEjectedNode(config: NodeConfig): Promise<void> {
-  const { node: { name }, postgresql: { dataDir } } = config;
+  const { name } = config.node;
+  const { dataDir } = config.postgresql;
   const stage = await readEjectionStage(config);
   if (stage === null) return;
   if (stage === "begun") throw new Error(`The ejection of ${name} did not finish: run pgraft eject again`);
@@ -43,7 +45,9 @@ export async function refuseEjectedNode(config: NodeConfig): Promise<void> {
 
 /** Refuses to create a new member where an ejected database is. It opens no file, so root may call it. */
 export async function refuseEjectedDatabase(config: NodeConfig): Promise<void> {
-  const { node, postgresql: { dataDir } } = config;
-  if (!await pathExists(join(node.dataDir, EJECTED_FILE)) || !await pathExists(join(dataDir, "PG_VERSION"))) return;
+  const { dataDir } = config.postgresql;
+  if (!await pathExists(join(config.node.dataDir, EJECTED_FILE))) return;
+  // Once the operator has moved the database away, the machine can be reused.
+  if (!await pathExists(join(dataDir, "PG_VERSION"))) return;
   throw new Error(`The database in ${dataDir} was ejected, and may be in use. ${rejoinHint(config)}`);
 }

@@ -36,6 +36,7 @@ export async function checkHost(
     for (const { setting, message } of await contentProblems(config)) errors.push(problemOf(loaded, setting, message));
   }
 
+  // Only root and the current user should be able to change the configuration. The IDs are null only on Windows.
   const untrusted = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
   const warnings = [...loaded.warnings];
   if (untrusted !== null) warnings.push({ origin: null, message: untrusted });
@@ -46,7 +47,8 @@ export async function checkHost(
 function opensslProblems(loaded: ValidConfig): ConfigProblem[] {
   const { postgresql, router } = loaded.config;
   const hasRouter = postgresql.managed && (router.readWrite ?? router.readOnly) !== null;
-  if (!hasRouter || postgresql.tlsCert === null || router.tls === "passthrough") return [];
+  const terminatesTls = hasRouter && postgresql.tlsCert !== null && router.tls !== "passthrough";
+  if (!terminatesTls) return [];
   try {
     Deno.dlopen("libssl.so.3", {}).close();
     return [];
@@ -77,13 +79,16 @@ function problemOf({ sources }: ValidConfig, name: string, message: string): Con
 /** Reports the privileged ports that this process may not bind. */
 function portProblems(loaded: ValidConfig): ConfigProblem[] {
   const status = Deno.readTextFileSync("/proc/thread-self/status");
-  const capabilities = BigInt(`0x${/^CapEff:\s*(\w+)/m.exec(status)?.[1] ?? 0}`);
-  if ((capabilities & CAP_NET_BIND_SERVICE) !== 0n) return [];
+  // The effective capabilities are a bit mask in hex. If the kernel does not list them, assume that there are none.
+  const effectiveHex = /^CapEff:\s*(\w+)/m.exec(status)?.[1];
+  const mayBindAnyPort = effectiveHex !== undefined && (BigInt(`0x${effectiveHex}`) & CAP_NET_BIND_SERVICE) !== 0n;
+  if (mayBindAnyPort) return [];
   return privilegedPortSettings(loaded.config).map((name) =>
     problemOf(
       loaded,
       name,
-      `${name} has a port on which ${currentUserAndGroup().user} may not listen: choose a higher one, or give the service AmbientCapabilities=CAP_NET_BIND_SERVICE`,
+      `${name} has a port on which ${currentUserAndGroup().user} may not listen: ` +
+        "choose a higher one, or give the service AmbientCapabilities=CAP_NET_BIND_SERVICE",
     )
   );
 }

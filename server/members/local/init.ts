@@ -41,14 +41,16 @@ function caNameConstraints(
 ): string[] {
   const advertised = [raft, postgresql, api].map(({ advertise }) => advertise.host);
   const ownHosts = [...advertised, ...raft.tlsNames, "localhost"];
-  const hasNetworks = !networks.includes("all");
+  const restrictsAddresses = !networks.includes("all");
 
-  // If nodes are addressed by host name, the names of later nodes can't be allowed without a domain.
-  const hasDomains = domains.length > 0 || (hasNetworks && ipBytes(raft.advertise.host) !== null);
+  // Without a listed domain, names can be restricted only if the nodes use IP addresses. Otherwise the CA could not
+  // sign for the host names of later nodes.
+  const usesIpAddresses = ipBytes(raft.advertise.host) !== null;
+  const restrictsNames = domains.length > 0 || (restrictsAddresses && usesIpAddresses);
 
-  const allowedNetworks = hasNetworks ? [...networks, "127.0.0.0/8"] : [];
+  const allowedNetworks = restrictsAddresses ? [...networks, "127.0.0.0/8"] : [];
   // One constraint excludes all other names of its kind, so add a host only if its kind is constrained anyway.
-  const allowedHosts = ownHosts.filter((host) => ipBytes(host) ? hasNetworks : hasDomains);
+  const allowedHosts = ownHosts.filter((host) => ipBytes(host) ? restrictsAddresses : restrictsNames);
   return [...new Set([...allowedNetworks, ...domains, ...allowedHosts])];
 }
 
@@ -101,7 +103,7 @@ export async function initJoiningNode(
   const former = await findReplacedNode(requested);
   const isInPlace = former !== null;
 
-  // A node that is replaced on the same machine keeps its failure domains.
+  // A node that is replaced on the same machine keeps its zone and site.
   const place = former && placeSettings(namedPlace(former));
   const choices: NodeChoices = { ...requested, settings: { ...place, ...requested.settings } };
   // A mistake must not use up the token, so check the settings with placeholders for the cluster's values.
@@ -117,6 +119,7 @@ export async function initJoiningNode(
   // Import this before root privileges are dropped: the node's user may be unable to read the module.
   const rejoin = isInPlace ? await import("./rejoin.ts") : null;
 
+  // This uses up the token, so every check that can run without the cluster must come before it.
   const admission = await requestAdmission(token, choices, config, onNote);
   for (const warning of await admissionWarnings(admission, config)) await onNote(`Warning: ${warning}`);
 
@@ -127,6 +130,7 @@ export async function initJoiningNode(
   );
   if (aside) await onNote(`The former configuration is kept in ${aside}: copy settings of your own from there`);
   const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
+  // Move the former data aside. `force` is safe, because the cluster has just accepted the replacement.
   if (rejoin !== null) {
     const { lines } = await rejoin.resetLocalNode(node.config, { secret: null, force: true, rewind });
     for (const line of lines) await onNote(line);

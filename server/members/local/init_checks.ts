@@ -25,7 +25,8 @@ export async function checkInitDirectory(directory: string, { isReplacement = fa
     const path = join(directory, name);
     if (!await pathExists(path)) continue;
     throw new Error(
-      `${path} exists, and pgraft init overwrites nothing: move it away, or give another --dir, or --replace with this node's name`,
+      `${path} exists, and pgraft init overwrites nothing: ` +
+        "move it away, or give another --dir, or --replace with this node's name",
     );
   }
 }
@@ -67,6 +68,7 @@ export async function findReplacedNode({ directory, replaces }: NodeChoices): Pr
   return config;
 }
 
+/** Throws unless this user can write to the directory or, if it is missing, to its nearest existing ancestor. */
 async function refuseUnwritable(directory: string): Promise<void> {
   let nearest = directory;
   while (!await mayExist(nearest)) nearest = dirname(nearest);
@@ -74,6 +76,7 @@ async function refuseUnwritable(directory: string): Promise<void> {
   throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
 }
 
+/** Throws if there is a Raft log, or a database that the node is not configured to adopt. */
 async function refuseExistingData({ node, postgresql, cluster }: NodeConfig): Promise<void> {
   const markers = [join(node.dataDir, RAFT_DIRECTORY)];
   if (!cluster.adopt) markers.push(join(postgresql.dataDir, "PG_VERSION"));

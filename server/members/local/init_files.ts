@@ -25,7 +25,10 @@ export interface InitializedNode {
   readonly tokens: readonly string[];
 }
 
-/** Writes a node's configuration directory, and prepares its data directory. */
+/**
+ * Writes a node's configuration directory, and prepares its data directory. It drops root privileges permanently. The
+ * result has no join tokens; the caller adds them for a cluster's first node.
+ */
 export async function writeNode(
   directory: string,
   { postgresql }: NodeConfig,
@@ -63,6 +66,7 @@ export async function prepareDataDirectory(configFile: string): Promise<NodeConf
   const { config } = loaded;
   if (Deno.uid() === 0) await dropRootPrivileges(loaded, { runs: true });
   await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
+  // The existence of this file permits the node to bootstrap a new cluster.
   const { bootstrapFile } = config.cluster;
   if (bootstrapFile !== null) await writePrivateFile(bootstrapFile, "");
   await ensureNodeCertificate(config);

@@ -47,6 +47,7 @@ export const INIT_FILES = {
 
 function hasPostgres({ settings }: NodeChoices): boolean {
   const parsed = BOOLEAN_TYPE.parse(settings["postgresql.managed"] ?? "true");
+  // An invalid value counts as the default here. It is reported when the settings are validated.
   return !parsed.ok || parsed.value;
 }
 
@@ -59,7 +60,10 @@ function raftAddressOf({ host, settings }: NodeChoices): string {
   return settings["raft.advertise"] ?? formatHostPort({ host, port });
 }
 
-/** A node on a further loopback address has the port of the one on 127.0.0.1, so their sockets would collide. */
+/**
+ * Whether the host is an additional loopback address, such as 127.0.0.2. Its PostgreSQL has the same port number as the
+ * one on 127.0.0.1, so their Unix sockets would collide.
+ */
 function sharesMachine(host: string): boolean {
   return host.startsWith("127.") && host !== "127.0.0.1";
 }
@@ -126,18 +130,15 @@ function merge(choices: NodeChoices, defaults: SettingTexts, identity: SettingTe
 /** The settings of the node that bootstraps a cluster, which clients of `networks` may log in to. */
 export function firstNodeSettings(choices: NodeChoices, networks: readonly string[]): SettingTexts {
   const user = choices.settings["postgresql.first_user"] ?? "app";
-  const database = {
+  const database: Record<string, string> = {
     "postgresql.tune": "true",
     "postgresql.first_user": user,
     "postgresql.first_database": user,
     "postgresql.first_user_password_file": join(choices.directory, INIT_FILES.password),
-    ...Object.fromEntries(
-      networks.map((
-        network,
-        index,
-      ) => [`postgresql.hba.clients${index + 1}`, `hostssl all all ${network} scram-sha-256`]),
-    ),
   };
+  for (const [index, network] of networks.entries()) {
+    database[`postgresql.hba.clients${index + 1}`] = `hostssl all all ${network} scram-sha-256`;
+  }
 
   const createsDatabase = hasPostgres(choices) && !choices.isRestored;
   return merge(choices, createsDatabase ? database : {}, {
@@ -147,6 +148,7 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
   });
 }
 
+/** Converts a node's zone and site to settings, omitting those that are not set. */
 export function placeSettings({ zone, site }: Locality): SettingTexts {
   const settings: Record<string, string> = {};
   if (zone) settings["node.zone"] = zone;
@@ -160,9 +162,7 @@ export function joiningNodeSettings(
   cluster: Omit<Admission, keyof ClusterSecrets | "attempt">,
 ): SettingTexts {
   const { superuser, place, tlsNames, postgresTls } = cluster;
-  const tls: Record<string, string> = postgresTls === null ? { "postgresql.auto_tls": "false" } : {};
-  for (const [kind, path] of Object.entries(postgresTls ?? {})) tls[`postgresql.tls_${kind}`] = path;
-  const settings = { ...tls, ...choices.settings, ...placeSettings(place) };
+  const settings = { ...postgresTlsSettings(postgresTls), ...choices.settings, ...placeSettings(place) };
 
   const defaults: Record<string, string> = {};
   if (hasPostgres(choices)) defaults["postgresql.superuser"] = superuser;
@@ -173,4 +173,14 @@ export function joiningNodeSettings(
   identity["cluster.name"] = cluster.clusterName;
   identity["cluster.join"] = cluster.peers.join(", ");
   return merge({ ...choices, settings }, defaults, identity);
+}
+
+/** The settings that repeat the members' TLS setup for PostgreSQL. */
+function postgresTlsSettings(files: Admission["postgresTls"]): SettingTexts {
+  // The members use the certificates that pgraft issues, which is the default.
+  if (files === undefined) return {};
+  // The members run PostgreSQL without TLS.
+  if (files === null) return { "postgresql.auto_tls": "false" };
+  // The members use the operator's files, which this node must have at the same paths.
+  return Object.fromEntries(Object.entries(files).map(([kind, path]) => [`postgresql.tls_${kind}`, path]));
 }

@@ -1,6 +1,6 @@
 /**
  * Redeems a join token at a member's API. The new node does not have the cluster's CA yet, so it authenticates the
- * member by the key pin in the token, before it sends anything.
+ * member by the token's pin, a hash of the member's public key, before it sends anything.
  *
  * @module
  */
@@ -38,6 +38,7 @@ function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
   }
 }
 
+/** Collects the body. It may call `resolve` repeatedly; the caller must close the socket after the first call. */
 function readResponse(response: http.IncomingMessage, resolve: (outcome: CallOutcome) => void): void {
   let received = Buffer.alloc(0);
   response.on("data", (chunk: Buffer) => {
@@ -61,12 +62,13 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
   const where = formatHostPort(address);
   const { promise, resolve } = Promise.withResolvers<CallOutcome>();
   const retry = (why: string): void => resolve({ kind: "retry", why });
+  // The pin replaces CA verification. The first outcome settles the promise, and later events are ignored.
   const socket = tls.connect({ ...address, rejectUnauthorized: false }, () => {
     if (!hasPin(socket.getPeerCertificate().raw, pin)) {
       return resolve({
         kind: "refused",
-        why:
-          `${where} does not have the key that the token names, so nothing was sent: check the address, and who is in between`,
+        why: `${where} does not have the key that the token names, so nothing was sent: ` +
+          "check the address, and who is in between",
       });
     }
 
@@ -102,21 +104,23 @@ export async function redeemJoinToken(
   const attempt = crypto.randomUUID();
   const clock = systemClock();
   const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;
-  let why = "";
+  let lastReason = "";
   while (clock.nowMs() < deadlineMs) {
     const message = encryptJoinMessage(token.key, { ...node, ...introduce(node.name), attempt });
     const outcome = await callPinned(token, message);
     if (outcome.kind === "accepted") {
       const admission = decryptJoinMessage(token.key, outcome.message);
+      // The attempt ID ties the response to this run, so that an earlier response cannot be replayed.
       if (v.is(ADMISSION, admission) && admission.attempt === attempt) return admission;
       throw new Error(`${where} responded without knowing the token: check the address, and who is in between`);
     }
     if (outcome.kind === "refused") throw new Error(outcome.why);
-    if (outcome.why !== why) await onWait(`Waiting for ${where}: ${outcome.why}`);
-    why = outcome.why;
+    if (outcome.why !== lastReason) await onWait(`Waiting for ${where}: ${outcome.why}`);
+    lastReason = outcome.why;
     await pause(clock, RETRY_MS);
   }
   throw new Error(
-    `${where} did not admit this node (${why}): check that pgraft runs there and that the port is open, then try again`,
+    `${where} did not admit this node (${lastReason}): ` +
+      "check that pgraft runs there and that the port is open, then try again",
   );
 }

@@ -15,7 +15,7 @@ interface Listener {
   readonly address: HostPort;
 }
 
-/** Returns the names of the settings that use a privileged port. */
+/** Returns the names of the settings for which pgraft itself, rather than PostgreSQL, binds a privileged port. */
 export function privilegedPortSettings({ raft, api, router }: NodeConfig): string[] {
   const firstUnprivileged = Number(Deno.readTextFileSync(UNPRIVILEGED_PORT_START_FILE));
   const ports = {
@@ -33,7 +33,8 @@ export function privilegedPortSettings({ raft, api, router }: NodeConfig): strin
  * Checks that this node can bind all its ports, before anything is created. The listeners know only their addresses;
  * this check can name the setting to correct.
  *
- * @param command `init` has no file to correct yet. `serve` checks PostgreSQL's port later: its own server may run.
+ * @param command For `init`, errors name a flag, because there is no file yet. For `serve`, PostgreSQL's port may be
+ * taken, because the node's own PostgreSQL may still be running.
  * @throws {Error} When a port is taken, or an address is not this machine's.
  */
 export function checkPortsAvailable(

@@ -76,10 +76,12 @@ export function nodeAccount(name: string): OsAccount {
   }
   if (account.uid !== 0) return account;
   throw new Error(
-    `PostgreSQL refuses to run as "${name}", which is root, and so does pgraft: set os_user to an ordinary user, such as postgres`,
+    `PostgreSQL refuses to run as "${name}", which is root, and so does pgraft: ` +
+      "set os_user to an ordinary user, such as postgres",
   );
 }
 
+/** Gives the account the node's directory, and creates the parent of PostgreSQL's data directory. */
 async function createDirectories({ node, postgresql }: NodeConfig, account: OsAccount): Promise<void> {
   await createConfiguredDirectory("data_dir in [node]", node.dataDir, async () => {
     if (await createDirectoryFor(node.dataDir, account)) return;
@@ -124,7 +126,8 @@ export async function findUntrustedFile(
     const resolved = await resolveTrustedPath(path, trusted).catch(logAtDebug("Could not resolve a configured path"));
     // A path that cannot be resolved cannot be opened either, and is reported then.
     if (!resolved || resolved.kind !== "untrusted") continue;
-    return `${path} says what pgraft runs, and others can change ${resolved.path}: chown root ${resolved.path} && chmod go-w ${resolved.path}`;
+    return `${path} says what pgraft runs, and others can change ${resolved.path}: ` +
+      `chown root ${resolved.path} && chmod go-w ${resolved.path}`;
   }
   return null;
 }
@@ -136,6 +139,6 @@ async function isConfigRootOnly({ sources }: ValidConfig): Promise<boolean> {
 }
 
 function configFilesOf(sources: ValidConfig["sources"]): string[] {
-  const files = [...sources.values()].flatMap((origin) => origin.kind === "file" ? [origin.path] : []);
+  const files = [...sources.values()].filter((origin) => origin.kind === "file").map((origin) => origin.path);
   return [...new Set(files)];
 }

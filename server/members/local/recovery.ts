@@ -86,6 +86,7 @@ export async function openQuorumRecovery(
   await using resources = new AsyncDisposableStack();
   resources.use(await lockLocalNode(config));
   await refuseEjectedNode(config);
+  // This must precede the suspension, which could itself cost a working cluster its quorum.
   await refuseBeforeSuspending(config, site);
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
 
@@ -119,6 +120,7 @@ export async function openQuorumRecovery(
     const latest = await checkBeforeCommit(context, checked);
 
     const proposer = proposerOf(singleNode.raft, machine);
+    // An archive belongs to one Raft history, and the recovery begins a new one.
     await archiveUse.close(proposer);
     await proposeRecovery(config, singleNode, proposer, latest);
     if (site) {
@@ -126,10 +128,12 @@ export async function openQuorumRecovery(
       await proposer.propose(LOST_SITE, { epoch, atMs: Date.now(), members: lostMembers });
     }
 
+    // Persist the membership last. If the command fails earlier, the node cannot start as the only voter.
     const reason = { kind: "operator", command: "pgraft recover" } as const;
     await destroy("Removing the lost nodes from the cluster", reason, () => singleNode.keep(latest.site?.survivorIds));
   }
 
+  // All checks have passed, so the caller now owns the lock and the open log. An earlier error releases them.
   const acquired = resources.move();
   return {
     wasRunning,
@@ -170,15 +174,17 @@ export async function openAsSingleMember(
 
 /** Commits the survivor's new key, the departure of the lost members, and the forced failover. */
 async function proposeRecovery(
-  { node: { id, dataDir } }: NodeConfig,
+  config: NodeConfig,
   { raft, former }: SingleMemberCluster,
   proposer: Proposer,
   facts: RecoveryFacts,
 ): Promise<void> {
+  const { id, dataDir } = config.node;
   // The old key is kept: former members need it to verify the notice of their removal.
   const keys = await openKeyRing(dataDir);
   const registeredKey = former.members.find((member) => member.id === id)?.key;
   await raft.rekeyMember(id, await keys.next(registeredKey));
+  // The lost members know the cluster secret. Recording their departure lets the removal invalidate it.
   const lost = former.members.filter((member) => lostMemberIds(facts).includes(member.id));
   for (const member of lost) await recordDeparture(proposer, member, "removal");
   for (const command of recoveryCommands(facts, Date.now())) {

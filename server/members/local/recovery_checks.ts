@@ -2,6 +2,8 @@
  * The safety checks of `pgraft recover`. From one node, a network partition looks like the loss of all others. So these
  * checks search for any sign that the rest of the cluster is alive, or has commits that the survivor lacks.
  *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -45,16 +47,17 @@ const MIN_SITE_WATCH_MS = 15_000;
 const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
   "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
 
-/** What a recovery needs from the backup feature, which is above this one. */
+/** What a recovery needs from the backup feature, which this layer may not import. */
 export interface RecoveryArchive {
   /** Reads how far the archived WAL extends, or why that is unknown. Null if the cluster has no archive. */
   readReach(config: NodeConfig, machine: NodeMachine): Promise<Result<ArchiveReach> | null>;
-  /** Makes the next primary start a new archive (R50). */
+  /** Makes the next primary start a new archive, because two Raft histories must not write to the same one (R50). */
   close(proposer: Proposer): Promise<unknown>;
 }
 
-/** How a recovery uses the archive (R43). */
+/** How a recovery uses the archive, which may hold commits that no survivor has (R43). */
 export interface ArchiveUse extends RecoveryArchive {
+  /** Whether the operator accepts the loss of such commits (`--skip-archive`). */
   readonly skipArchive: boolean;
   readonly onProgress: (line: string) => Promise<void>;
 }
@@ -88,7 +91,7 @@ export async function refuseBeforeSuspending(config: NodeConfig, site: SiteReque
   if (site !== null) return;
   const others = cluster.members
     .filter(({ id }) => id !== config.node.id)
-    .map(({ id, raft_address: address }) => ({ id, address }));
+    .map((member) => ({ id: member.id, address: member.raft_address }));
   const peerPortOpen = await filterListening(others, raftAddressOf);
   if (peerPortOpen.length > 0) throw new Error(describeReachableMembers(nameOf, peerPortOpen));
 }
@@ -98,7 +101,8 @@ export async function refuseRemoved({ node }: NodeConfig): Promise<void> {
   const file = join(node.dataDir, REMOVAL_FILE);
   if (!await pathExists(file)) return;
   throw new Error(
-    `The cluster has gone on without ${node.name}, so this would open a second primary. Only if all that went on is lost too, stop this node, delete ${file}, and try again`,
+    `The cluster has gone on without ${node.name}, so this would open a second primary. ` +
+      `Only if all that went on is lost too, stop this node, delete ${file}, and try again`,
   );
 }
 
@@ -140,12 +144,16 @@ export async function checkBeforeCommit(context: RecoveryContext, confirmed: Rec
 /** Like `checkRecoverable()`, but also throws if the archive has grown since an earlier check. */
 async function checkAgain(context: RecoveryContext, earlier: Recoverable): Promise<Recoverable> {
   const current = await checkRecoverable(context);
+  // Growth can be detected only if both checks could read the end of the archive.
   const hasGrown = earlier.archivedLsn && current.archivedLsn && earlier.archivedLsn !== current.archivedLsn;
   if (hasGrown && mustWatchArchive(context)) throw new Error(STILL_ARCHIVING);
   return current;
 }
 
-/** `--skip-archive` skips the watch, except with sites: their recovery usually needs that flag (R48). */
+/**
+ * Whether a growing archive forbids the recovery. `--skip-archive` waives this, except in a cluster with several sites:
+ * a remote site usually lags behind the archive and needs that flag, yet may only be cut off (R48).
+ */
 function mustWatchArchive(context: RecoveryContext): boolean {
   return hasSites(context) || !context.archiveUse.skipArchive;
 }
@@ -156,7 +164,8 @@ function hasSites({ machine }: RecoveryContext): boolean {
 
 /** Gathers the current facts, and throws if they forbid a recovery. */
 async function checkRecoverable(context: RecoveryContext): Promise<Recoverable> {
-  const { config, singleNode, machine, inspector, archiveUse: { readReach, skipArchive } } = context;
+  const { config, singleNode, machine, inspector } = context;
+  const { readReach, skipArchive } = context.archiveUse;
   const site = await inspector?.inspect();
   const { members } = singleNode.former;
   const { id } = config.node;
@@ -174,8 +183,9 @@ async function checkRecoverable(context: RecoveryContext): Promise<Recoverable> 
   const why = whyNotRecover(facts);
   if (why !== null) throw new Error(why);
   const survivors = site ? survivorPositions(facts.state, site) : await readLocalPosition(config, facts.state);
-  // The state still names a data directory that is missing or half rewound.
-  if (survivors.length === 0 && facts.state.members.size > 0) {
+  // The replicated state may list a data directory that is in fact missing or half rewound.
+  const clusterHasPostgres = facts.state.members.size > 0;
+  if (clusterHasPostgres && survivors.length === 0) {
     throw new Error(
       `${facts.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
         "mount its disk, or recover another node",
@@ -189,7 +199,7 @@ async function checkRecoverable(context: RecoveryContext): Promise<Recoverable> 
   return { facts: { ...facts, archive }, archivedLsn: end?.endLsn ?? null };
 }
 
-/** Throws if the archive rules out continuing from the survivor's data (R43). */
+/** Throws if the archive may have commits that the survivors lack, unless the operator accepts their loss (R43). */
 function refuseArchivedLoss({ archive, nameOf }: RecoveryFacts): void {
   if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
 }

@@ -2,12 +2,17 @@
  * The decisions of `pgraft recover`, as pure functions of the facts that recovery_checks.ts gathers: whether it may
  * proceed, what may be lost, and which commands it commits.
  *
+ * Each change of primary begins a numbered epoch. Members are first sealed: they stop following the old primary and
+ * report their WAL position. A grant then names the winner, which may promote. A sync rule says which standbys had to
+ * confirm a commit. Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import { type NameOf, nodeArgument } from "../../../base/mod.ts";
 import {
   type ArchiveFinding,
   type ClusterCommand,
+  type ClusterState,
   comparePositions,
   currentPrimary,
   dataDirIdOf,
@@ -32,6 +37,7 @@ function survivorIdsOf({ id, site }: RecoveryFacts): readonly NodeId[] {
   return site?.survivorIds ?? [id];
 }
 
+/** Lists the members that the recovery removes: all but the survivors. */
 export function lostMemberIds(facts: RecoveryFacts): NodeId[] {
   return facts.members.map(({ id }) => id).filter((id) => !survivorIdsOf(facts).includes(id));
 }
@@ -41,7 +47,8 @@ function successorOf({ id, state, site }: RecoveryFacts): NodeId {
   if (!site) return id;
   const penaltyOf = (survivor: MemberPosition): number => {
     const member = state.members.get(survivor.id);
-    return Number(member?.tags.nofailover || member?.maintenance);
+    const isIneligible = member?.tags.nofailover || member?.maintenance;
+    return isIneligible ? 1 : 0;
   };
   const [best] = survivorPositions(state, site).sort((a, b) =>
     comparePositions(b.position, a.position) || penaltyOf(a) - penaltyOf(b)
@@ -115,7 +122,8 @@ function describeSurvivorData({ id, state, archive, nameOf }: RecoveryFacts): st
   const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
   const lines = [`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`];
 
-  // Only the survivor can be sealed. A sync rule that it does not cover may have acknowledged commits elsewhere.
+  // Only the survivor can be sealed. If a sync rule could be satisfied without it, acknowledged commits may be missing.
+  // Its WAL position is not among the facts, so assume the lowest one, which can only overstate the loss.
   const sealed = [{ ...dataDirectory, position: { epoch: 0, lsn: 0 } }];
   const missing = uncoveredRules(state, sealed).map((rule) => describeRule(rule, nameOf));
   if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
@@ -148,32 +156,14 @@ function describeSiteRecovery(facts: RecoveryFacts, site: SiteFacts): string[] {
  * no lost member (R31). {@linkcode whyNotRecover} must have accepted the facts.
  */
 export function recoveryCommands(facts: RecoveryFacts, atMs: number): ClusterCommand[] {
-  const { state, archive, site } = facts;
+  const { state } = facts;
   const id = successorOf(facts);
   const { phase, members } = state;
   const successor = members.get(id);
+  // Without a database there is nothing to fail over, and only the Raft membership changes.
   if (successor === undefined || phase.kind === "unformed" || phase.kind === "bootstrapping") return [];
 
-  const commands: ClusterCommand[] = [];
-  const takeover = archive ? { target: id, archive } : { target: id };
-  if (phase.kind === "sealing" && !site) {
-    // A failover is already waiting for the lost members. Force it to finish.
-    commands.push({ type: "force", epoch: phase.epoch, ...takeover, atMs });
-  } else {
-    const attempt = { kind: "forced", ...takeover } as const;
-    commands.push({
-      type: "attempt",
-      epoch: newestEpoch(state) + 1,
-      expected: { kind: phase.kind, epoch: phase.epoch },
-      // In a site, the grant must wait for the successor: a leader that has just started would choose itself (R48).
-      attempt: site ? { ...attempt, awaitsTarget: true } : attempt,
-      reason: "forced",
-      detail: { kind: "majority_lost", member: id, site: site?.name ?? null },
-      lostAtMs: atMs,
-      atMs,
-    });
-  }
-
+  const commands = [forcedFailoverCommand(facts, { phase, target: id, atMs })];
   for (const other of members.keys()) {
     if (!survivorIdsOf(facts).includes(other)) commands.push({ type: "leave", id: other });
   }
@@ -183,6 +173,37 @@ export function recoveryCommands(facts: RecoveryFacts, atMs: number): ClusterCom
   if (tags.nofailover) commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });
   if (maintenance) commands.push({ type: "maintenance", id, maintenance: false });
   return commands;
+}
+
+interface ForcedFailover {
+  /** The current phase of a cluster that has a database. */
+  readonly phase: Exclude<ClusterState["phase"], { kind: "unformed" | "bootstrapping" }>;
+  readonly target: NodeId;
+  readonly atMs: number;
+}
+
+/** Builds the command that makes the target the primary, even if acknowledged commits are lost. */
+function forcedFailoverCommand(facts: RecoveryFacts, { phase, target, atMs }: ForcedFailover): ClusterCommand {
+  const { state, archive, site } = facts;
+  const takeover = archive ? { target, archive } : { target };
+  if (phase.kind === "sealing" && !site) {
+    // A failover is already waiting for the lost members. Force it to finish.
+    return { type: "force", epoch: phase.epoch, ...takeover, atMs };
+  }
+
+  // Otherwise begin a new failover. That of a site must wait until the target is sealed, or a leader that has just
+  // started would choose itself, although it may have less WAL (R48).
+  const attempt = { kind: "forced", ...takeover } as const;
+  return {
+    type: "attempt",
+    epoch: newestEpoch(state) + 1,
+    expected: { kind: phase.kind, epoch: phase.epoch },
+    attempt: site ? { ...attempt, awaitsTarget: true } : attempt,
+    reason: "forced",
+    detail: { kind: "majority_lost", member: target, site: site?.name ?? null },
+    lostAtMs: atMs,
+    atMs,
+  };
 }
 
 /** Says why a recovery is refused while other members answer. */

@@ -51,7 +51,10 @@ export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions
   ].join(". "));
 }
 
-/** Moves a former member's data aside. The lines say where to. */
+/**
+ * Moves a former member's data aside, and returns messages that say where to. A running node is suspended meanwhile,
+ * and starts again when this function releases the lock.
+ */
 export async function resetLocalNode(
   config: NodeConfig,
   { secret, force, rewind }: RejoinOptions,
@@ -78,23 +81,28 @@ export async function resetLocalNode(
 
 /** Throws if the node has no cluster to join, or if the cluster may still need its data. */
 async function checkMayRejoin(config: NodeConfig, { force }: Pick<RejoinOptions, "force">): Promise<void> {
-  const { node: { id, name, dataDir }, cluster } = config;
-  if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
+  const { cluster } = config;
+  const { id, name, dataDir } = config.node;
+  const knowsOtherNodes = cluster.join.length > 0 || cluster.members.some((member) => member.id !== id);
+  if (!knowsOtherNodes) {
     throw new Error(
       `${name} knows no other node, and would bootstrap a new cluster: replace members in [cluster] by join`,
     );
   }
+  // The cluster no longer relies on a removed or ejected node.
   if (await wasRemoved(dataDir) || await pathExists(join(dataDir, EJECTED_FILE))) return;
 
   const status = await queryStatus(config);
   const isNew = status === null ? !await pathExists(join(dataDir, RAFT_DIRECTORY)) : isAwaitingMembership(status);
-  // A new node may hold a database that waits to be adopted.
+  // A node that never joined has nothing to lose, unless it holds a database that waits to be adopted.
   if (isNew && !await pathExists(join(config.postgresql.dataDir, "PG_VERSION"))) return;
+  // A node that sees a leader is still a member. This is checked before `force`, which must not override it.
   if (status?.raft?.leader_id) {
     throw new Error(
       `${name} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
     );
   }
+  // The node may have been removed while it was down, or may only be cut off. The operator must decide.
   if (force) return;
   throw new Error(`${name} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
 }
@@ -127,6 +135,7 @@ async function moveMemberAside(config: NodeConfig, { rewind }: Pick<RejoinOption
   for (const name of MEMBER_FILES) {
     if (await pathExists(join(dataDir, name))) await Deno.rename(join(dataDir, name), join(aside, name));
   }
+  // This must follow the loop, which moves the agent's former directory away.
   if (rewindState) await createDurableState(join(dataDir, AGENT_DIRECTORY), rewindState);
   return [...messages, ...lines, `The node's former files are kept in ${aside}`];
 }

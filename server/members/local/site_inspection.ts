@@ -23,7 +23,7 @@ const WAL_TIMEOUT_MS = 60_000;
 const RETRY = { timeoutMs: 5000, everyMs: 250 };
 const LOG = logger("node");
 
-/** Queries all members for the recovery of one site. */
+/** Queries all members for the recovery of one site. Call `listen()` once, then `inspect()` as often as needed. */
 export class SiteInspector implements AsyncDisposable {
   readonly #resources = new AsyncDisposableStack();
   readonly #peers: Peers;
@@ -37,8 +37,10 @@ export class SiteInspector implements AsyncDisposable {
     machine: NodeMachine,
     { name, lostIds }: { readonly name: string; readonly lostIds: readonly NodeId[] },
   ) {
-    // A peer is told of its removal only from a committed member list. With a commit index of 0, none is.
-    this.#peers = new Peers(config, new Scope(AbortSignal.abort()), () => 0);
+    // `Peers` tells a node of its removal only if the member list is committed. Reporting a commit index below that of
+    // the list (see `listen()`) ensures that an inspection never does so.
+    const commitIndex = (): number => 0;
+    this.#peers = new Peers(config, new Scope(AbortSignal.abort()), commitIndex);
     // Serve the query too, so that two concurrent commands agree on which one proceeds.
     this.#requestReport = this.#peers.define(RECOVERY_REPORT_CALL, () => this.#localReport());
     this.#state = machine.get(CLUSTER);
@@ -82,6 +84,10 @@ export class SiteInspector implements AsyncDisposable {
     return this.#resources.disposeAsync();
   }
 
+  /**
+   * Returns null if the member does not respond. A survivor must report its WAL position, so it is retried. A lost
+   * member is expected to be down, and is tried once.
+   */
   #query(member: Member): Promise<RecoveryReport | null> {
     if (member.id === this.config.node.id) return this.#localReport();
     if (!this.#site.survivorIds.includes(member.id)) return this.#tryQuery(member, { withWal: false });
@@ -98,6 +104,7 @@ export class SiteInspector implements AsyncDisposable {
     }
   }
 
+  /** Reports the end of this node's Raft log as it was before the command opened it as the only voter. */
   async #localReport(): Promise<RecoveryReport> {
     const walEnd = await readWalEnd(this.config);
     return { ...this.singleNode.formerEnd, isLeader: false, isOpenPrimary: false, walEnd };

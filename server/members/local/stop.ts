@@ -19,7 +19,8 @@ export async function stopLocalNode(
   config: NodeConfig,
   { postgres }: { readonly postgres: boolean },
 ): Promise<string[]> {
-  const { node: { name, dataDir }, postgresql: { managed, onStop } } = config;
+  const { name, dataDir } = config.node;
+  const { managed, onStop } = config.postgresql;
   using _lock = await lockLocalNode(config);
   const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
   const lines = [wasRunning ? `${name} has stopped` : `${name} was not running`];

@@ -24,7 +24,7 @@ import { EJECTED_FILE, refuseEjectedNode } from "./ejected.ts";
 import { lockLocalNode } from "./node_access.ts";
 import { stopLocalPostgres } from "./stop.ts";
 
-/** Keeps a node from starting: after a wipe, and while only a part of its files has been moved. */
+/** Keeps a node from starting: after a wipe, and while `pgraft rejoin` is moving its files. */
 export const WIPED_FILE = "wiped";
 
 /** The files that make a node a member. Other files in its data directory may be the operator's. */
@@ -72,7 +72,8 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   if (!await wasRemoved(dataDir)) {
     // The hint gives the ID, because the name may now belong to a replacement.
     throw new Error(
-      `${name} knows of no removal, so nothing was deleted: run pgraft ctl nodes remove ${id}, and let the node hear of it`,
+      `${name} knows of no removal, so nothing was deleted: ` +
+        `run pgraft ctl nodes remove ${id}, and let the node hear of it`,
     );
   }
 
@@ -81,6 +82,7 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const { instance, messages } = await stopLocalPostgres(config);
 
+  // Collect the deletion log for the command's output. The handler is process-wide, and is not restored.
   const deletions: string[] = [];
   logDestructionTo((level, message) => {
     if (level === "info") deletions.push(message);
