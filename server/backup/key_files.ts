@@ -2,6 +2,9 @@
  * Backup keys on a node's disk. The key ring is replicated state, but a restore needs it when the cluster is lost. So
  * each database node also stores it in a file, and an operator can supply keys with `key_file`.
  *
+ * The ring is the list of all keys, oldest first. The last is the active one, and the others are kept to read older
+ * objects.
+ *
  * @module
  */
 import { createHash } from "node:crypto";
@@ -18,6 +21,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess, readConfigFileIfExists } from "../platform/config/secret_file.ts";
 
 const KEY_BYTES = 32;
+/** The length of a key's public ID, before hexadecimal encoding. */
 export const KEY_ID_BYTES = 8;
 /** Rejects keys that are obviously not random. A random key uses nearly all 16 hexadecimal digits. */
 const MIN_DIFFERENT_DIGITS = 8;
@@ -45,7 +49,9 @@ export function generateBackupKey(): BackupKey {
 export function parseBackupKeys(text: string, path: string): BackupKey[] {
   const secrets = new Set(text.trim().toLowerCase().split(/\s+/));
   return [...secrets].map((secret) => {
-    if (/^[\da-f]{64}$/.test(secret) && new Set(secret).size >= MIN_DIFFERENT_DIGITS) return keyOf(secret);
+    const isWellFormed = /^[\da-f]{64}$/.test(secret);
+    const looksRandom = new Set(secret).size >= MIN_DIFFERENT_DIGITS;
+    if (isWellFormed && looksRandom) return keyOf(secret);
     throw new Error(
       `Each line of ${path} must be a backup key, which is ${KEY_BYTES} random bytes in hexadecimal: ` +
         `use a copy of ${BACKUP_KEYS_FILE}, or make a new key with openssl rand -hex ${KEY_BYTES}`,
@@ -53,12 +59,14 @@ export function parseBackupKeys(text: string, path: string): BackupKey[] {
   });
 }
 
+/** Reads the keys that {@linkcode storeKeys} has written. Returns none if there is no file yet. */
 export async function readStoredKeys(directory: string): Promise<BackupKey[]> {
   const path = join(directory, BACKUP_KEYS_FILE);
   const text = await readConfigFileIfExists(path);
   return text === null ? [] : parseBackupKeys(text, path);
 }
 
+/** Reads the operator's `key_file`, if one is set. Throws if it is missing, malformed or insufficiently protected. */
 export async function readConfiguredKeys(keyFile: string | null): Promise<BackupKey[]> {
   if (keyFile === null) return [];
   await checkSecretAccess(keyFile);
@@ -66,8 +74,8 @@ export async function readConfiguredKeys(keyFile: string | null): Promise<Backup
 }
 
 /** Reads the keys on a node's machine. */
-export async function readLocalKeys({ node, backup: { keyFile } }: NodeConfig): Promise<LocalKeys> {
-  return { stored: await readStoredKeys(node.dataDir), configured: await readConfiguredKeys(keyFile) };
+export async function readLocalKeys({ node, backup }: NodeConfig): Promise<LocalKeys> {
+  return { stored: await readStoredKeys(node.dataDir), configured: await readConfiguredKeys(backup.keyFile) };
 }
 
 /** The keys with which a restore on this machine reads the archive, oldest first. */
@@ -87,7 +95,8 @@ export function changesForLocalKeys(ring: readonly BackupKey[], { stored, config
 /** Writes keys to a node's file, where a restore finds them without a cluster. A key that is there is never dropped. */
 export async function storeKeys(directory: string, ring: readonly BackupKey[]): Promise<void> {
   const stored = await readStoredKeys(directory);
-  // A node that replays its log knows less than its file, and must not put an old key last.
+  // While a node replays its Raft log, `ring` may be older than the file. Rewriting the file then would put a retired
+  // key last, and so make it the active one.
   if (missingKeys(stored, ring).length === 0) return;
   await writePrivateFile(
     join(directory, BACKUP_KEYS_FILE),

@@ -2,6 +2,9 @@
  * The backup code's view of a database node: the replicated archive state, the node's role, and its local PostgreSQL.
  * All loops of the backup service share one {@linkcode BackupMember}.
  *
+ * An epoch is one primary's term of office. It is open once that primary accepts clients. Its grant is the replicated
+ * record that appointed the primary and assigned its timeline.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -72,6 +75,7 @@ export class BackupMember {
     return configForBackups(this.node).backup;
   }
 
+  /** The archive's replicated state, as far as this node has applied it. */
   state(): ArchiveState {
     return this.node.state(ARCHIVE);
   }
@@ -91,14 +95,21 @@ export class BackupMember {
   /** Returns a node's role in an epoch. Null unless the epoch is open and the node is serving in it. */
   roleIn(epoch: number, id = this.node.id): ServingInstance["role"] | null {
     const { phase } = this.ha.state();
-    if (phase.kind !== "open" || phase.epoch !== epoch || this.ha.reports.isLost(id)) return null;
-    const { primary, following } = this.ha.reports.report(id) ?? {};
+    const isEpochOpen = phase.kind === "open" && phase.epoch === epoch;
+    if (!isEpochOpen) return null;
+    // The last status report of a node that has stopped reporting may be out of date.
+    if (this.ha.reports.isLost(id)) return null;
+    const report = this.ha.reports.report(id);
+    if (!report) return null;
+
+    const { primary, following } = report;
     if (primary?.epoch === epoch && primary.open) return "primary";
     return following?.epoch === epoch && following.streaming ? "standby" : null;
   }
 
   /**
-   * Whether another site is entirely unreachable. A recovery there sees this primary only through the archive (R48).
+   * Whether all nodes of some other site are unreachable. An operator might then try to recover that site, where only a
+   * growing archive shows that this primary still accepts writes (R48 in docs/internals/rules.md).
    */
   get isCutOff(): boolean {
     const { reports } = this.ha;
@@ -123,6 +134,7 @@ export class BackupMember {
     const historyText = hasAncestors ? await Deno.readTextFile(this.walPath(historyFileName(timeline))) : "";
     const history = parseWalHistory(timeline, historyText);
     const isHistoryIncomplete = hasAncestors && history.length < 2;
+    // Nothing is cached in this case, so the next call reads both files again.
     if (!control.ok || isHistoryIncomplete) return null;
 
     const { systemId, segmentBytes } = control.value;
@@ -140,11 +152,12 @@ export class BackupMember {
     };
   }
 
+  /** Returns a path inside the local pg_wal. */
   walPath(...names: string[]): string {
     return join(this.node.config.postgresql.dataDir, "pg_wal", ...names);
   }
 
-  /** Runs a short statement, on a connection that the agent does not wait for. */
+  /** Runs a short statement on the auxiliary connection, so that it cannot delay the failover agent's queries. */
   query<T>(text: string, ...params: string[]): Promise<T[]> {
     return this.local.instance.query(text, params, { connection: "auxiliary" });
   }

@@ -9,7 +9,7 @@ import { BACKUP_HEALTH_SCHEMA } from "../ha/schemas.ts";
 import { booleanParameter, type Contracts, type JsonOf, requiredStringParameter } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-/** A backup's name must start with a letter, so that it can't be mistaken for a time or an ID. */
+/** A backup's name starts with a letter, so that it can't be mistaken for a time or an ID. `latest` is reserved. */
 const BACKUP_NAME_PATTERN = /^(?!latest$)[A-Za-z][\w.-]{0,62}$/;
 
 const BACKUP_RESPONSE = responseSchema("A base backup", {
@@ -52,6 +52,7 @@ const BACKUP_KEY_RESPONSE = responseSchema("The key that proves new objects of t
 /** The backup key in use. */
 export type BackupKeyJson = JsonOf<typeof BACKUP_KEY_RESPONSE>;
 
+/** The response of `GET /v1/backups`. */
 export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as this node knows them", {
   health: BACKUP_HEALTH_SCHEMA,
   warnings: described(v.array(v.string()), "What is wrong, though the present can be restored"),
@@ -93,13 +94,15 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
 /** The archive and its backups. */
 export type BackupsJson = JsonOf<typeof BACKUPS_RESPONSE>;
 
-const NAME = v.pipe(
+const BACKUP_NAME = v.pipe(
   v.string(),
   v.regex(BACKUP_NAME_PATTERN, "a name has up to 63 letters, digits and _ . -, and starts with a letter"),
 );
 
 function hasDryRunParameter(_body: string, query: URLSearchParams): boolean {
-  return ["true", ""].includes(query.get("dry_run") ?? "false");
+  const value = query.get("dry_run");
+  // A bare `?dry_run` has an empty value.
+  return value === "true" || value === "";
 }
 
 /** The routes for backups, jobs and keys. */
@@ -143,7 +146,7 @@ export const BACKUP_API = {
     body: v.variant("kind", [
       v.strictObject({
         kind: v.picklist(["full", "incremental"]),
-        name: v.optional(v.nullable(NAME), null),
+        name: v.optional(v.nullable(BACKUP_NAME), null),
         keep: v.optional(v.boolean(), false),
       }),
       v.strictObject({
@@ -175,6 +178,7 @@ const BACKUP_SETTINGS_RESPONSE = responseSchema("The backup settings that are in
 /** The backup settings, without secrets. */
 export type BackupSettingsJson = JsonOf<typeof BACKUP_SETTINGS_RESPONSE>;
 
+/** Printable ASCII without whitespace, because it is written into a line of a credentials file. */
 const CREDENTIAL = v.pipe(v.string(), v.regex(/^[!-~]{1,256}$/, "a credential has 1 to 256 characters, and no space"));
 
 const SETTINGS_CHANGE = v.strictObject({

@@ -11,14 +11,20 @@ import type { Binaries, Instance } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 
-/** The port numbers in the names of their Unix sockets. A new database uses 1 for its first start. */
+/**
+ * The temporary instances share a socket directory, so each needs its own port number to name its Unix socket. Number 1
+ * is taken by the first start of a new database.
+ */
 const SOCKET_NUMBERS = { test: 2, preview: 3 };
 
 /** Returns the real path from which the names of a node's temporary directories are derived. */
 async function scratchPrefix(
-  { cluster, node, backup: { scratchDir }, postgresql: { dataDir } }: NodeConfig,
+  { cluster, node, backup, postgresql }: NodeConfig,
 ): Promise<string> {
+  const { scratchDir } = backup;
+  const { dataDir } = postgresql;
   if (scratchDir === null) {
+    // The data directory may not exist yet. Then only its parent can be resolved.
     const existing = await nullIfMissing(Deno.realPath(dataDir));
     return existing ?? join(await Deno.realPath(dirname(dataDir)), basename(dataDir));
   }

@@ -6,6 +6,14 @@
  * credentials from ever being sent to the wrong service, `prepare` first stages them for the new location only. Then
  * the configuration changes, and `commit` finishes the change.
  *
+ * ```text
+ *   after            location  credentials  next      used
+ *   (start)          A         a            null      a
+ *   prepare          A         a            b for B   a
+ *   (configuration)  B         a            b for B   b
+ *   commit           B         b            null      b
+ * ```
+ *
  * @module
  */
 import { type BackupSetup, withCachedCredentials } from "../platform/config/backup_setup.ts";
@@ -15,6 +23,7 @@ import { isRepositorySetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
 
+/** The replicated credentials. The field names are persisted. */
 export interface SetupState {
   /** The text of a file with S3 credentials that an operator has given for all nodes. */
   readonly credentials: string | null;
@@ -29,7 +38,10 @@ export interface SetupState {
 
 type SetupCommand =
   | { readonly type: "share"; readonly credentials: string }
-  /** `former` are those in effect, which may be the prepared ones of a change that was interrupted. */
+  /**
+   * Stages `credentials` for the location with the key `way`. `former` holds the credentials in use now, which would
+   * otherwise be lost if an interrupted change has only staged them.
+   */
   | {
     readonly type: "prepare";
     readonly way: string;
@@ -38,6 +50,7 @@ type SetupCommand =
   }
   | { readonly type: "commit"; readonly credentials: string | null };
 
+/** Returns the state after a command. Every node applies the same commands, so this must be deterministic. */
 export function applySetup(state: SetupState, command: SetupCommand): SetupState {
   switch (command.type) {
     case "share":
@@ -51,6 +64,7 @@ export function applySetup(state: SetupState, command: SetupCommand): SetupState
   }
 }
 
+/** The credentials' part of the replicated state machine. */
 export const BACKUP_SETUP = valuePart<SetupState, SetupCommand, { readonly kind: "done" }>({
   id: 12,
   name: "backup_setup",
@@ -72,6 +86,7 @@ export function setupOf(state: SetupState, shared: SettingTexts): BackupSetup {
   return { texts, credentials };
 }
 
+/** Returns the cluster's backup settings and credentials, without the fallback that {@linkcode localSetup} adds. */
 export function currentSetup(node: LocalNode): BackupSetup {
   return setupOf(node.state(BACKUP_SETUP), node.settings.shared);
 }

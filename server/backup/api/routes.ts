@@ -50,10 +50,12 @@ async function propose(node: LocalNode, call: RouteCall, change: BackupChange | 
   return result.newestJob;
 }
 
+/** Commits a change and returns the newest job. Use it only for changes after which the archive has a job. */
 async function changeBackups(node: LocalNode, call: RouteCall, change: BackupChange): Promise<BackupJobJson> {
   return backupJobToJson(present(await propose(node, call, change), "a job"));
 }
 
+/** Commits a change of the backup keys, and returns the key that is active afterwards. */
 async function changeKeys(ha: Ha, call: RouteCall, change: KeyChange): Promise<BackupKeyJson> {
   await requireArchive(ha, call);
   await propose(ha.node, call, change);
@@ -62,37 +64,43 @@ async function changeKeys(ha: Ha, call: RouteCall, change: KeyChange): Promise<B
   return present(backupKeyToJson(ha.node), "a backup key");
 }
 
+/** Binds the handlers to {@linkcode BACKUP_API}, which declares their permissions and schemas. */
 export function backupRoutes(ha: Ha): Route[] {
   return bindRoutes(BACKUP_API, {
     "GET /v1/backups": () => backupsToJson(ha.node),
-    "DELETE /v1/backups/:backup": async ({ backup: wanted, dry_run: isDryRun }, call) => {
+    "DELETE /v1/backups/:backup": async (input, call) => {
       const archive = await requireArchive(ha, call);
-      const backup = requireBackup(archive, wanted);
+      const backup = requireBackup(archive, input.backup);
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
-      if (!isDryRun) await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
+      if (!input.dry_run) await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
       return backupSerializer(archive)(backup);
     },
-    "PUT /v1/backups/:backup/keep": async ({ backup: wanted, body: { keep: isKept } }, call) => {
+    "PUT /v1/backups/:backup/keep": async (input, call) => {
+      const isKept = input.body.keep;
       const current = await requireArchive(ha, call);
+      // The backup may be in an archive from before a major upgrade. If a name occurs in several, the newest wins.
       const archives = [...ha.node.state(ARCHIVE).former, current];
-      const archive = archives.findLast(({ backups }) => findBackup(backups, wanted)) ?? current;
-      const backup = requireBackup(archive, wanted);
+      const archive = archives.findLast(({ backups }) => findBackup(backups, input.backup)) ?? current;
+      const backup = requireBackup(archive, input.backup);
       await propose(ha.node, call, { type: "keep", id: backup.id, isKept });
+      // `backup` was read before the change.
       return { ...backupSerializer(archive)(backup), is_kept: isKept };
     },
     "POST /v1/backup-key": (_input, call) =>
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
     "PUT /v1/backup-key/copy": ({ body }, call) => changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids }),
     "POST /v1/backup-job": async ({ body }, call) => {
-      if (body.kind !== "test" && body.keep && !hasPermission(call.identity, "administer")) {
+      // Exempting a backup from expiry needs the same permission here as on the /keep route.
+      const isKept = body.kind !== "test" && body.keep;
+      if (isKept && !hasPermission(call.identity, "administer")) {
         throw new Problem(
           "forbidden",
           "Keeping a backup for good needs the right administer: leave --keep out, or use such a token",
         );
       }
       await requireArchive(ha, call);
-      const task = body.kind === "test" ? body : { kind: body.kind, name: body.name, isKept: body.keep };
+      const task = body.kind === "test" ? body : { kind: body.kind, name: body.name, isKept };
       return await changeBackups(ha.node, call, { type: "request", task, atMs: Date.now() });
     },
     "DELETE /v1/backup-job": async (_input, call) => {

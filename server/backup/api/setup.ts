@@ -23,7 +23,7 @@ import { RepositoryTrials, setupRefused, type TrialOutcome } from "./trials.ts";
 
 /** The value of the repository setting that turns backups off. */
 const BACKUPS_OFF = "";
-const BEGIN_WAIT_MS = 10_000;
+const APPLY_WAIT_MS = 10_000;
 const KEYS_POLL_MS = 50;
 const LOG = logger("backup");
 
@@ -47,6 +47,7 @@ interface CheckedSetup extends TrialOutcome {
   readonly repository: string;
   /** Whether the request names a repository, even the current one. */
   readonly setsRepository: boolean;
+  /** Whether the credentials must be committed even if they are unchanged. */
   readonly setsCredentials: boolean;
 }
 
@@ -63,10 +64,10 @@ export class BackupSettings {
   /** Commits any configuration change, after a trial if it affects the repository's location. */
   readonly commit = async (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean): Promise<ConfigVersion> => {
     const affectsRepository = change.changes.some(({ name }) => isRepositorySetting(name));
-    if (!affectsRepository) return isDryRun ? change.current : await commitConfigChange(this.#ha.forCall(call), change);
-
-    const checked = await this.check(change, { kind: "keep" });
-    return isDryRun ? change.current : await this.apply(call, change, checked);
+    const checked = affectsRepository ? await this.check(change, { kind: "keep" }) : null;
+    if (isDryRun) return change.current;
+    if (checked) return await this.apply(call, change, checked);
+    return await commitConfigChange(this.#ha.forCall(call), change);
   };
 
   /** Works out the setup after a change, and tries it on the nodes if necessary. */
@@ -74,6 +75,7 @@ export class BackupSettings {
     const { node } = this.#ha;
     const state = node.state(BACKUP_SETUP);
     const shared = next.cluster.shared ?? {};
+    // The cluster-wide setting overrides this node's file. If neither names a repository, the current one stays.
     const configured = shared[BACKUP_REPOSITORY_SETTING] ?? node.settings.own.backup.target;
     const repository = configured ?? node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
     const isBucket = repository.startsWith("s3:");
@@ -90,6 +92,8 @@ export class BackupSettings {
     const needsTrial = repository !== BACKUPS_OFF && changesAccess;
     const tried = needsTrial ? await this.#trials.run(setup) : { down: this.#trials.downNodes(), warnings: [] };
 
+    // The fallback is the credentials that one node has shared for nodes without their own. Committing credentials
+    // clears it, which is also needed when the repository is no longer a bucket.
     const dropsFallback = !isBucket && Boolean(state.fallback);
     const setsCredentials = credentialsChange.kind !== "keep" || dropsFallback;
     return {
@@ -129,14 +133,19 @@ export class BackupSettings {
   }
 }
 
-/** Commits the configuration. New credentials are staged before it and committed after it: see `setup_state.ts`. */
+/**
+ * Commits the configuration and its credentials, which takes several log entries. The credentials are first staged for
+ * the new location only, so that an interruption never causes them to be sent to the wrong service.
+ */
 async function commitWithCredentials(
   ha: Ha,
   call: RouteCall,
   change: CheckedConfigChange,
-  { setup: { credentials }, former, setsCredentials }: CheckedSetup,
+  { setup, former, setsCredentials }: CheckedSetup,
 ): Promise<ConfigVersion> {
   const { node } = ha;
+  const { credentials } = setup;
+  // An interrupted change leaves staged credentials behind, which this change must replace.
   const hasInterruptedChange = node.state(BACKUP_SETUP).next !== null;
   const changesCredentials = setsCredentials || credentials !== former.credentials;
   if (!changesCredentials && !hasInterruptedChange) return await commitConfigChange(ha, change);
@@ -149,15 +158,18 @@ async function commitWithCredentials(
   return version;
 }
 
-/** Waits a limited time for the archive to begin or end, and for the key file, which the operator copies next. */
+/**
+ * Waits for the archive to begin or end, and for the key file, which the operator copies next. A timeout is not an
+ * error: the change is already committed, and takes effect in the background.
+ */
 async function waitUntilApplied(node: LocalNode, { repository, setsRepository }: CheckedSetup): Promise<void> {
   if (setsRepository) {
     const currentRepository = (): string => node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
-    await node.waitFor(() => currentRepository() === repository, BEGIN_WAIT_MS);
+    await node.waitFor(() => currentRepository() === repository, APPLY_WAIT_MS);
   }
   if (repository === BACKUPS_OFF || node.kind !== "data") return;
 
   const keyFile = join(node.config.node.dataDir, BACKUP_KEYS_FILE);
-  const limits = { clock: node.clock, timeoutMs: BEGIN_WAIT_MS, everyMs: KEYS_POLL_MS };
+  const limits = { clock: node.clock, timeoutMs: APPLY_WAIT_MS, everyMs: KEYS_POLL_MS };
   await pollUntil(async () => await pathExists(keyFile) ? keyFile : null, limits);
 }

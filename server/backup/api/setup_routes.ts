@@ -20,6 +20,7 @@ import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } 
 import { BACKUP_SETUP, currentSetup, formatCredentials } from "../setup_state.ts";
 import type { BackupSettings, CredentialsChange } from "./setup.ts";
 
+/** Lists each setting's effective value and where it comes from. Credentials are never returned. */
 function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): BackupSettingsJson {
   const local = node.settings.own;
   const effective = withSharedSettings(local, texts);
@@ -29,9 +30,9 @@ function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): B
     return name in inFile ? "file" : "default";
   };
   return {
-    settings: SHARED_BACKUP_SETTINGS.map(({ name, property, definition: { key, type } }) => ({
-      key,
-      value: type.format(configValue(effective, "backup", property)),
+    settings: SHARED_BACKUP_SETTINGS.map(({ name, property, definition }) => ({
+      key: definition.key,
+      value: definition.type.format(configValue(effective, "backup", property)),
       source: sourceOf(name),
     })),
     has_s3_credentials: Boolean(credentials ?? node.state(BACKUP_SETUP).fallback),
@@ -41,12 +42,14 @@ function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): B
 /** Returns the shared settings that a request sets, by their full names. */
 function sharedSettingsOf(node: LocalNode, { settings }: BackupSettingsChange): Record<string, string> {
   const requested = Object.fromEntries(Object.entries(settings).map(([key, text]) => [`backup.${key}`, text]));
-  // The first shared repository takes this node's other settings with it, such as the endpoint.
+  // When the repository first becomes a cluster-wide setting, the other backup settings in this node's file, such as
+  // the endpoint, are shared along with it.
   const isFirst = BACKUP_REPOSITORY_SETTING in requested && !(BACKUP_REPOSITORY_SETTING in node.settings.shared);
   return isFirst ? { ...changedBackupTexts(node.config), ...requested } : requested;
 }
 
-function credentialsChangeOf({ s3_credentials: keys }: BackupSettingsChange): CredentialsChange {
+function credentialsChangeOf(change: BackupSettingsChange): CredentialsChange {
+  const keys = change.s3_credentials;
   if (keys === undefined) return { kind: "keep" };
   if (keys === null) return { kind: "remove" };
   return { kind: "set", credentials: formatCredentials(keys.access_key_id, keys.secret_access_key) };
@@ -56,7 +59,7 @@ export function backupSetupRoutes(ha: Ha, settings: BackupSettings): Route[] {
   const { node } = ha;
   return bindRoutes(BACKUP_SETUP_API, {
     "GET /v1/backup-settings": async (_input, call) => {
-      // Without a leader, what this node knows is still of use.
+      // Catch up with the Raft leader if there is one. Otherwise a possibly stale answer is more useful than an error.
       const hasLeader = node.status().leaderId !== 0;
       if (hasLeader) await ha.confirmedFor(call);
       return settingsToJson(node, currentSetup(node));

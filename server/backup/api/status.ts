@@ -39,6 +39,7 @@ function textsOf(health: BackupHealth | null, severity: BackupProblem["severity"
   return health?.problems.filter((problem) => problem.severity === severity).map(({ text }) => text) ?? [];
 }
 
+/** The backup health without its warnings, which are listed separately. Null if no node has a repository. */
 export function backupHealthToJson(node: LocalNode): BackupsJson["health"] {
   const health = currentBackupHealth(node);
   return health && { ...health, problems: textsOf(health, "problem") };
@@ -57,7 +58,10 @@ export function backupJobToJson({ id, task, state, member, text }: BackupJob): B
   return { id, kind: task.kind, state, member_id: member, text };
 }
 
-/** Returns a function that converts an archive's backups to JSON. The catalog is evaluated once for all of them. */
+/**
+ * Returns a function that converts an archive's backups to JSON. The catalog is evaluated once for all of them. Backups
+ * are looked up by identity, so pass only elements of `archive.backups`.
+ */
 export function backupSerializer(archive: WalArchive): (backup: BaseBackup) => BackupJson {
   const current = new Set(currentBackups(archive));
   const intact = new Set(intactBackups(archive));
@@ -85,9 +89,17 @@ export function backupSerializer(archive: WalArchive): (backup: BaseBackup) => B
   });
 }
 
+/** The earliest time from which every moment up to the present can be restored, or null if there is none. */
+function restorableFromMs(archive: WalArchive): number | null {
+  // A closed archive receives no more WAL, so it does not reach the present.
+  if (archive.closedBy) return null;
+  const [oldest] = currentBackups(archive);
+  return oldest?.endedAtMs ?? null;
+}
+
 function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
   const { id, target, position, tested } = archive;
-  // What lies before the oldest retained backup no longer matters.
+  // Omit the forks and gaps before the oldest retained backup, because they affect no restore.
   const oldestLsn = oldestNeededLsn(archive);
   const abandoned = archive.abandoned.filter(({ forkLsn }) => forkLsn > oldestLsn);
   const gaps = archive.gaps.filter(({ toLsn }) => toLsn > oldestLsn);
@@ -97,7 +109,7 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
     timeline: position.timeline,
     lsn: formatLsn(position.lsn),
     archived_at_ms: position.atMs || null,
-    restorable_from_ms: archive.closedBy ? null : currentBackups(archive)[0]?.endedAtMs ?? null,
+    restorable_from_ms: restorableFromMs(archive),
     tested_at_ms: tested?.atMs ?? null,
     test_took_ms: tested?.tookMs ?? null,
     audited_at_ms: archive.auditedAtMs,

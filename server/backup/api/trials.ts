@@ -53,6 +53,7 @@ async function serveTrialStep(node: LocalNode, trial: Trial): Promise<TrialReply
   }
 }
 
+/** Creates the API error for a settings change that was rejected before anything was committed. */
 export function setupRefused(reasons: readonly string[]): Problem {
   return new Problem("conflict", `Nothing was changed. ${reasons.join(". ")}`);
 }
@@ -90,6 +91,7 @@ export class RepositoryTrials {
     });
   }
 
+  /** Returns the IDs of the database nodes that are currently unreachable. */
   downNodes(): number[] {
     return archivingMembers(this.#ha.state()).filter(this.#isDown);
   }
@@ -107,13 +109,15 @@ export class RepositoryTrials {
       throw setupRefused(["No member has a database yet; pgraft ctl status shows what they wait for"]);
     }
 
-    // A new repository must be checked from every node. For the current one, nodes may be down.
+    // A new repository must be checked from every node. For the current one, which is recognized by the random ID in
+    // its marker object, nodes may be down.
     const { answers, missing } = await send(all, "check");
     const marker = answers[0]?.answer.found?.marker ?? null;
     const isCurrentRepository = marker === node.state(ARCHIVE).archive?.marker;
     requireSuccess({ answers, missing: isCurrentRepository ? [] : missing });
     requireSameProtection(answers);
 
+    // One node writes the probe and all must find it. This detects a path that is a separate directory on each node.
     const up = answers.map(({ member_id }) => member_id);
     const writer = up.slice(0, 1);
     try {
@@ -130,6 +134,10 @@ export class RepositoryTrials {
   /**
    * Has one node write an end notice to the former repository, so that a restore from there is not mistaken for the
    * latest state. A failure is only logged, because that repository may no longer exist.
+   *
+   * @param setup The settings with which the former repository is reached.
+   * @param ended The ID of the archive that has ended.
+   * @param next The new repository, or an empty string if backups were turned off.
    */
   async endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
     const id = archivingMembers(this.#ha.state()).find((candidate) => !this.#isDown(candidate)) ?? this.#ha.node.id;

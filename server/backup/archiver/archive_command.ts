@@ -26,9 +26,12 @@ import type { BackupMember, ServingInstance } from "../member.ts";
 import { commandProgressOf, inheritedFiles } from "./command_progress.ts";
 import type { ArchiverStats, InheritedFile } from "./inherited_file.ts";
 
+/** How many inherited files are marked as ready at a time. */
 const MAX_QUEUED = 16;
 const ARCHIVER_STATS_QUERY = `
-select archived_count::pg_catalog.float8 as archived, failed_count::pg_catalog.float8 as failed,
+select
+  archived_count::pg_catalog.float8 as archived,
+  failed_count::pg_catalog.float8 as failed,
   last_failed_wal as "lastFailed",
   (select pid from pg_catalog.pg_stat_activity where backend_type = 'archiver') as pid
 from pg_catalog.pg_stat_archiver`;
@@ -44,6 +47,7 @@ const LOG = logger("backup");
  * 4. Commits the oldest unarchived file as the progress, for the next primary.
  */
 export class ArchiveCommandFeeder {
+  /** The epoch (one primary's term) for which the fields below were initialized. 0 before the first round. */
   #epoch = 0;
   /**
    * What this epoch's primary has to do:
@@ -53,6 +57,7 @@ export class ArchiveCommandFeeder {
    * - `resumed`: also archive the inherited files.
    */
   #mode: "off" | "fresh" | "resumed" = "off";
+  /** The inherited files that are not archived yet, by name. */
   #inherited = new Map<string, InheritedFile>();
 
   constructor(
@@ -83,6 +88,7 @@ export class ArchiveCommandFeeder {
       "select pg_catalog.current_setting('archive_mode') as mode",
     );
     const { command } = this.member.state();
+    // Progress that was recorded under another system identifier, as before a major upgrade, refers to other WAL.
     const isResumed = command?.systemId === serving.systemId;
     const inherited = isResumed ? inheritedFiles(serving, command) : [];
     this.#inherited = new Map(inherited.map((file) => [file.name, file]));
@@ -108,7 +114,7 @@ export class ArchiveCommandFeeder {
     await this.#dismissStrayFiles(stray, stats);
     await this.#collectResults(serving, new Set(ready), stats);
     await this.#queueDue(serving, stats);
-    // The archiver sleeps for a minute unless it is woken.
+    // The archiver sleeps for a minute unless it is woken, so a lost signal only causes a delay.
     if (stats.pid !== null) sendSignal(stats.pid, "SIGUSR1");
     return others.filter((name) => !isStray(name));
   }
@@ -122,7 +128,8 @@ export class ArchiveCommandFeeder {
   async #dismissStrayFiles(names: readonly string[], stats: ArchiverStats): Promise<void> {
     for (const name of names) {
       // No later primary archives .partial and .backup files. Let archive_command try once.
-      if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
+      const awaitsFirstAttempt = /\.(partial|backup)$/.test(name) && name !== stats.lastFailed;
+      if (awaitsFirstAttempt) continue;
       await this.#markDone(name);
     }
   }
@@ -135,7 +142,8 @@ export class ArchiveCommandFeeder {
         if (file.isRejected(stats)) await this.#withdraw(serving, file, stats);
       } else if (file.isQueued) {
         file.markDequeued();
-        // A checkpoint that was in progress may have removed the file with its new mark.
+        // Only a .done file shows success. A checkpoint that was already running may have removed the segment along
+        // with its .ready file, and then it has to be queued again.
         if (await pathExists(this.#statusPath(`${name}.done`))) this.#inherited.delete(name);
       }
     }
@@ -150,7 +158,8 @@ export class ArchiveCommandFeeder {
     // An old segment keeps its .ready file. Otherwise a checkpoint could recycle it, and the backlog could drop its
     // copy before the retry.
     const safeLsn = await this.member.walEnd(serving) - this.backlog.limitBytes / 2;
-    if (file.segment !== null && file.segment * serving.segmentBytes < safeLsn) return;
+    const isNearBacklogLimit = file.segment !== null && file.segment * serving.segmentBytes < safeLsn;
+    if (isNearBacklogLimit) return;
 
     await this.#markDone(file.name);
     if (file.markRejected(stats, clock.nowMs()) === "retry") return;
@@ -162,7 +171,8 @@ export class ArchiveCommandFeeder {
   async #queueDue(serving: ServingInstance, stats: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
     const waiting = [...this.#inherited.values()].filter((file) => !file.isQueued);
-    const capacity = Math.max(0, MAX_QUEUED - (this.#inherited.size - waiting.length));
+    const queuedCount = this.#inherited.size - waiting.length;
+    const capacity = Math.max(0, MAX_QUEUED - queuedCount);
     const due = waiting.filter((file) => file.isDue(stats, clock.nowMs())).sort((a, b) => a.dueMs - b.dueMs);
     for (const file of due.slice(0, capacity)) {
       if (await this.#queue(serving, file)) {
@@ -189,6 +199,7 @@ export class ArchiveCommandFeeder {
       await writePrivateFile(path, bytes, `${path}.pgraft-new`);
     }
     await Deno.writeTextFile(`${status}.ready`, "", { mode: 0o600 });
+    // Check again, because a checkpoint that was already running may have removed the segment meanwhile.
     return await pathExists(path);
   }
 

@@ -1,6 +1,6 @@
 /**
  * The entry points of WAL archiving on the primary: the periodic upload, and the final one before a shutdown. Both go
- * through the current epoch's session (`upload_session.ts`).
+ * through the current session (`upload_session.ts`). There is one for each epoch, which is one primary's term.
  *
  * Uploads never wait for their position to be committed, so a primary that has lost its quorum or is shutting down
  * still archives its last WAL.
@@ -41,6 +41,7 @@ export class Archiver {
   async run(serving: ServingInstance): Promise<void> {
     const { member } = this.context;
     const { archive } = member.state();
+    // There is nothing to upload to until `lifecycle.ts` has begun or resumed the archive in this epoch.
     if (archive?.epoch !== serving.epoch) return;
     if (this.#session === null || this.#session.currentArchive() === null) {
       this.#session = new UploadSession(this.context, this.#committer, serving, archive);
@@ -54,7 +55,9 @@ export class Archiver {
       await this.#uploading.run(() => session.uploadDue(archive, { lsn, atMs }));
     } catch (error) {
       const isStopping = member.node.signal.aborted || member.node.stage === "removed";
-      if (isStopping || session.currentArchive() === null) return;
+      const hasSessionEnded = session.currentArchive() === null;
+      // Either one interrupts uploads, so the error says nothing about the repository.
+      if (isStopping || hasSessionEnded) return;
       await this.#recordFailure(archive, messageOf(error));
     }
   }
@@ -65,6 +68,7 @@ export class Archiver {
     const session = this.#session;
     const archive = session?.currentArchive();
     if (!session || !archive) {
+      // Having no session is normal on a standby, or with backups off. On a primary it means that WAL stays unarchived.
       const isPrimary = member.roleIn(newestEpoch(member.ha.state())) === "primary";
       if (isPrimary && member.state().archive) throw new Error("This primary has not claimed the archive yet");
       return;
@@ -73,14 +77,17 @@ export class Archiver {
     const atMs = Date.now();
     const lsn = await readFinalLsn(member, session.serving);
     if (lsn === null) return;
+    // The usual read distrusts pg_wal once PostgreSQL has stopped serving, because of rewinds. Here `readFinalLsn` has
+    // just verified that the data directory is still in this epoch.
     const readWal: ReadWalRange = (range) => reader.readLocalUnchecked(session.serving, range);
     await this.#uploading.run(() => session.uploadUpTo(archive, { lsn, atMs }, readWal));
   }
 
   /** Records a new failure in the replicated state, from which health checks report it. */
-  async #recordFailure({ epoch, trouble: recordedFailure }: WalArchive, why: string): Promise<void> {
+  async #recordFailure(archive: WalArchive, why: string): Promise<void> {
+    const recordedFailure = archive.trouble;
     if (why === recordedFailure) return;
-    await this.context.member.propose({ type: "trouble", epoch, why });
+    await this.context.member.propose({ type: "trouble", epoch: archive.epoch, why });
     LOG.error("WAL is not archived", { why });
   }
 }

@@ -38,6 +38,10 @@ export type RepositoryStepName =
   | "expire"
   | "job";
 
+/**
+ * Creates the guard against a second writer, such as a cluster booted from a disk snapshot. The primary periodically
+ * writes a numbered object, its claim, and verifies it before changing the archive.
+ */
 function createOwnership(member: BackupMember, monitor: RepositoryMonitor): Ownership {
   return new Ownership({
     nowMs: () => member.node.clock.nowMs(),
@@ -57,7 +61,7 @@ export class Archiving {
   readonly standbyWal: StandbyWalSource;
   readonly #member: BackupMember;
   readonly #monitor: RepositoryMonitor;
-  /** The key ring that was last written to this node's file. */
+  /** The key ring that was last written to this node's file. Rings are immutable, and are compared by identity. */
   #storedKeys = NO_ARCHIVE.keys;
   #hasCleanedScratch = false;
 
@@ -75,8 +79,10 @@ export class Archiving {
     this.archiver = archiver;
     this.standbyWal = new StandbyWalSource(member, monitor);
     this.steps = {
+      // Every node keeps its key file current, and checks that it can use the repository.
       keys: () => this.#storeNewKeys(),
       target: () => monitor.run(),
+      // The primary begins or resumes the archive, claims it, and uploads WAL and the cluster's configuration.
       archive: member.step("primary", (serving) => manageArchive(member, serving, backlog.limitBytes)),
       claim: member.step("primary", async ({ epoch }) => {
         const { archive } = member.state();
@@ -84,9 +90,11 @@ export class Archiving {
       }),
       upload: member.step("primary", (serving) => archiver.run(serving)),
       cluster: member.step("primary", (serving) => recorder.run(serving)),
+      // It also assigns jobs, cleans up and audits the archive, and deletes archives from before major upgrades.
       schedule: member.step("primary", (serving) => scheduler.run(serving)),
       tend: member.step("primary", (serving) => maintenance.run(serving)),
       expire: member.step("primary", (serving) => advanceFormerArchiveExpiry(context, serving)),
+      // Any node may be assigned a job, because test restores prefer standbys.
       job: async () => {
         await this.#cleanScratchOnce();
         await runAssignedJob(member, monitor, takeKvSnapshot);
@@ -112,6 +120,7 @@ export class Archiving {
     this.#hasCleanedScratch = true;
   }
 
+  /** Closes the connections to the repository. Call it only after the last WAL upload. */
   close(): void {
     this.#monitor.close();
   }

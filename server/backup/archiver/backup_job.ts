@@ -42,9 +42,10 @@ async function waitUntilArchived(
 
 /** Scans the backup's WAL, and throws if a concurrent change to a database has made the backup unusable. */
 async function refuseDamagedDatabase(
-  { member, archive: { id, history, segmentBytes }, repository, signal, onProgress }: JobContext,
+  { member, archive, repository, signal, onProgress }: JobContext,
   { startLsn, endLsn }: Pick<BaseBackup, "startLsn" | "endLsn">,
 ): Promise<void> {
+  const { id, history, segmentBytes } = archive;
   onProgress("Reading its WAL, since a database has changed");
   const wal = await openArchivedWal(repository.archive(id), history, segmentBytes);
   const source = async (segment: number): Promise<Uint8Array | null> =>
@@ -64,6 +65,8 @@ export async function takeBackup(
   const { member, job, archive, repository, signal, onProgress } = context;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
+  // The grant is the record that made this node the primary. Its incarnation identifies the data directory, which must
+  // be the same for an incremental backup and its parent.
   const { incarnation } = present(grantOf(member.ha.state(), job.epoch), "the job's grant").winner;
   let storedBytes = 0;
   const store = repository.archive(archive.id, (bytes) => {
@@ -90,7 +93,8 @@ export async function takeBackup(
   }).finally(() => session.end());
   const extras = await saveKvSnapshot(store, id, context.takeKvSnapshot());
 
-  // Stopping the backup has switched segments. This command wakes the uploader.
+  // Stopping the backup has switched WAL segments. Any change to a job wakes the uploader, so reporting progress gets
+  // the finished segment archived without waiting for the next tick.
   await member.propose({ type: "progress", id, text: "Copied" });
   const { atMs } = await waitUntilArchived(context, copied.endLsn);
   if (hasChangedDatabases) await refuseDamagedDatabase(context, copied);
@@ -106,10 +110,12 @@ export async function takeBackup(
     timeline: headOfHistory(archive.history).timeline,
     walFolder: archive.position.folder,
     startedAtMs: job.createdAtMs,
+    // The backup is complete only when both its files and its WAL are stored.
     endedAtMs: Math.max(copied.endedAtMs, atMs),
   };
   if (isKept) backup = { ...backup, isKept };
   await createCatalogEntry(store, archive, backup);
+  // Report success only if the repository is still mounted.
   await repository.confirm();
   const warning = backup.badPage ? `, but contains a corrupt page. ${backup.badPage}` : "";
   const text = `Backup ${id} is complete${warning}`;

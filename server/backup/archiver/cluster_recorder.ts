@@ -14,8 +14,8 @@ const CHECK_INTERVAL_MS = 3_600_000;
 /** Writes a record after each change. Without changes it checks the records once an hour, to replace lost copies. */
 export class ClusterRecorder {
   /** The inputs of the last update. Replicated state is immutable, so they are compared by identity. */
-  #recorded: readonly unknown[] = [];
-  #dueMs = 0;
+  #lastInputs: readonly unknown[] = [];
+  #nextCheckMs = 0;
 
   constructor(
     private readonly member: BackupMember,
@@ -30,20 +30,23 @@ export class ClusterRecorder {
 
     const { configs, encrypts } = this.#state();
     const inputs = [archive.id, epoch, keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
-    if (node.clock.nowMs() < this.#dueMs && inputs.every((input, index) => input === this.#recorded[index])) return;
+    const isCheckDue = node.clock.nowMs() >= this.#nextCheckMs;
+    const hasChanged = inputs.some((input, index) => input !== this.#lastInputs[index]);
+    if (!isCheckDue && !hasChanged) return;
 
     const repository = await this.monitor.require(archive);
     await this.ownership.requireForUpload(archive);
-    const starts = archive.backups.map(({ startedAtMs }) => startedAtMs);
-    // Confirming with the leader keeps a deposed primary from recording an outdated state.
-    await updateClusterRecords(repository.archive(archive.id), () => ha.confirm().then(() => this.#state()), {
-      neededFromMs: starts.length > 0 ? Math.min(...starts) : archive.beganAtMs,
-      nowMs: Date.now(),
-    });
+    // No restore can target a time before the oldest backup, so earlier records may be removed.
+    const backupStarts = archive.backups.map(({ startedAtMs }) => startedAtMs);
+    const neededFromMs = backupStarts.length > 0 ? Math.min(...backupStarts) : archive.beganAtMs;
+    // Confirming with the Raft leader keeps a deposed primary from recording an outdated state.
+    const readState = (): Promise<RecordedState> => ha.confirm().then(() => this.#state());
+    await updateClusterRecords(repository.archive(archive.id), readState, { neededFromMs, nowMs: Date.now() });
+    // The update counts only if the repository is still mounted.
     await repository.confirm();
 
-    this.#recorded = inputs;
-    this.#dueMs = node.clock.nowMs() + CHECK_INTERVAL_MS;
+    this.#lastInputs = inputs;
+    this.#nextCheckMs = node.clock.nowMs() + CHECK_INTERVAL_MS;
   }
 
   #state(): RecordedState {

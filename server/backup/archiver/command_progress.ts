@@ -16,7 +16,7 @@ const SEGMENT_NAME = /^\w{24}$/;
 /** Limits the progress to the next fork. WAL that a former primary archived beyond it is not on this history. */
 function cutAtFork({ history, segmentBytes }: ServingInstance, progress: CommandProgress): CommandProgress {
   const fork = history.find(({ timeline }) => timeline > progress.timeline);
-  const lsn = Math.min(progress.lsn, fork?.beginLsn ?? Infinity);
+  const lsn = fork ? Math.min(progress.lsn, fork.beginLsn) : progress.lsn;
   return { ...progress, lsn: lsn - lsn % segmentBytes };
 }
 
@@ -25,7 +25,8 @@ export function inheritedFiles(serving: ServingInstance, progress: CommandProgre
   const { history, segmentBytes } = serving;
   const { timeline, beginLsn } = headOfHistory(history);
   const fromLsn = cutAtFork(serving, progress).lsn;
-  // Filler timelines are included, because recovery probes for newer timelines one number at a time (R17).
+  // A promotion may skip timeline numbers, and writes placeholder history files for them. These must be archived too,
+  // because recovery tries the numbers in sequence and stops at a gap (R17 in docs/internals/rules.md).
   const histories = numbersBetween(progress.timeline + 1, timeline)
     .map((number) => new InheritedFile(historyFileName(number), null));
   const segments = numbersBetween(segmentOf(fromLsn, segmentBytes), segmentOf(beginLsn, segmentBytes))
@@ -40,6 +41,8 @@ export function commandProgressOf(
   flushedLsn: Lsn,
 ): CommandProgress {
   const { systemId, segmentBytes, history } = serving;
+  // Start as if everything were archived, and move back to just before the oldest waiting file of each kind. Other
+  // files, such as .partial and .backup, do not affect the progress.
   let { timeline } = headOfHistory(history);
   let segment = segmentOf(flushedLsn, segmentBytes);
   for (const name of names) {

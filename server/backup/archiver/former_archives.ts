@@ -21,21 +21,28 @@ export async function advanceFormerArchiveExpiry(
 ): Promise<void> {
   const { archive, former } = member.state();
   const policy = member.policy();
-  if (archive?.epoch !== epoch || policy === null || activeUpgrade(member.ha.state())) return;
+  const hasResumedArchive = archive?.epoch === epoch;
+  if (!archive || !hasResumedArchive) return;
+  // Nothing expires without a retention policy, or while a major upgrade is in progress.
+  if (policy === null || activeUpgrade(member.ha.state())) return;
+
+  // Finish a pending deletion before expiring another archive.
   const old = former.find(({ isExpired }) => isExpired) ?? dueFormerArchive(member.state(), policy, Date.now());
   if (!old) return;
 
   await ownership.requireForDeletion(archive);
   const repository = await monitor.require(archive);
   if (!old.isExpired) {
-    // This cluster may be an upgraded copy, whose original still writes to that archive. Then we only forget it.
-    const isLost = await checkClaim(repository.archive(old.id), old.claim) === "lost";
+    // This cluster may be an upgraded clone whose original still writes to that archive. The original has then
+    // superseded our claim (the object that names the writer), and we must forget the archive without deleting it.
+    const hasOtherWriter = await checkClaim(repository.archive(old.id), old.claim) === "lost";
     // After either command, nobody can mark one of its backups to keep.
-    return await member.propose({ type: isLost ? "forget" : "expire", epoch, archive: old.id });
+    return await member.propose({ type: hasOtherWriter ? "forget" : "expire", epoch, archive: old.id });
   }
 
   invariant(old.id !== archive.id, `the current archive ${old.id} is listed as a former one`);
   await removeArchive(repository.archive(old.id), old);
+  // Deletions in an unmounted directory appear to succeed, so check the mount before forgetting the archive.
   await repository.confirm();
   await member.propose({ type: "forget", epoch, archive: old.id });
   LOG.info("An archive from before a major upgrade has expired", { archive: old.id });

@@ -25,7 +25,16 @@ type QueueState =
   /** The file is marked as ready. `failedBefore` is the archiver's failure count at that time. */
   | { readonly kind: "queued"; readonly failedBefore: number };
 
-/** Decides when a file is queued again, and when to give up on it. It does no I/O. */
+/**
+ * Decides when a file is queued again, and when to give up on it. It does no I/O.
+ *
+ * ```text
+ * waiting --markQueued----> queued
+ * queued  --markDequeued--> waiting
+ * queued  --markRejected--> waiting, with a delay; gives up after MAX_REJECTIONS
+ * waiting --markMissing---> waiting, with a delay; gives up after MISSING_WAIT_MS
+ * ```
+ */
 export class InheritedFile {
   #state: QueueState = { kind: "waiting" };
   #dueMs = 0;
@@ -53,6 +62,7 @@ export class InheritedFile {
 
   /** Whether the command has failed on this file since it was queued. */
   isRejected({ lastFailed, failed }: ArchiverStats): boolean {
+    // `lastFailed` may be left over from an earlier attempt, so the failure count must have changed too.
     return this.#state.kind === "queued" && lastFailed === this.name && failed !== this.#state.failedBefore;
   }
 
@@ -61,6 +71,7 @@ export class InheritedFile {
     if (!this.isQueued) this.#state = { kind: "queued", failedBefore: failed };
   }
 
+  /** Records that the `.ready` file is gone, whether or not the file was archived. */
   markDequeued(): void {
     this.#state = { kind: "waiting" };
   }

@@ -23,12 +23,15 @@ const LOG = logger("backup");
 function whyAborted(member: BackupMember, { id, task, epoch }: BackupJob): string | null {
   const { archive } = member.state();
   if (!archive || activeBackupJob(archive)?.id !== id) return "It was ended";
-  return task.kind === "test" || newestEpoch(member.ha.state()) === epoch ? null : "The primary has changed";
+  if (task.kind === "test") return null;
+  const isSamePrimary = newestEpoch(member.ha.state()) === epoch;
+  return isSamePrimary ? null : "The primary has changed";
 }
 
 /** Runs a job, reports its progress, and ends it early when the cluster no longer wants it. */
 async function supervise(assignment: Omit<JobContext, "signal" | "onProgress">): Promise<JobOutcome> {
-  const { member, job: { id, task } } = assignment;
+  const { member, job } = assignment;
+  const { id, task } = job;
   const abort = new AbortController();
   let progress = "";
   let reported = "";
@@ -42,8 +45,9 @@ async function supervise(assignment: Omit<JobContext, "signal" | "onProgress">):
 
   const running = task.kind === "test" ? testRestore(context, task) : takeBackup(context, task);
   const settled = endOf(running);
+  // Poll until the job has settled, even after an abort, so that the caller's cleanup does not race with it.
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {
-    const why = whyAborted(member, assignment.job);
+    const why = whyAborted(member, job);
     if (why !== null) {
       abort.abort(new Error(why));
     } else if (progress !== reported) {
@@ -86,6 +90,7 @@ export async function runAssignedJob(
 
   // A job must start only once, or the parts of two runs would mix. So make sure that our state is current.
   await member.ha.confirm();
+  // Jobs are immutable, so a different object means that the job has changed. The next round looks at it again.
   if (member.state().archive?.jobs.at(-1) !== job) return;
   // A job that is already running was interrupted, and is not repeated. Nor is a backup of an earlier epoch: if this
   // machine was started from a snapshot, it would redo, and then delete, a backup that the original has completed.
@@ -100,6 +105,7 @@ export async function runAssignedJob(
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info(outcome.text);
   } catch (error) {
+    // A stopping node can't record the failure. The scheduler does, or this node after its restart.
     if (member.node.signal.aborted) return;
     LOG.warning("A backup job has failed", { job: id, why: messageOf(error) });
     await failJob(member, id, error).catch(logAtDebug("The failure of a job was not recorded"));

@@ -16,7 +16,10 @@ import { archivingMembers, type BackupMember, type ServingInstance } from "../me
 
 const LOG = logger("backup");
 
-/** Adds to a history the time of each timeline's grant, by which point-in-time recovery chooses a timeline. */
+/**
+ * Adds the time at which each timeline's primary was appointed (its grant). Point-in-time recovery chooses a timeline
+ * by these times. An entry stays without one if the cluster no longer has that record.
+ */
 function timedHistory({ ha }: BackupMember, { history }: ServingInstance): WalHistory {
   const state = ha.state();
   return history.map((entry) => {
@@ -45,7 +48,8 @@ async function beginArchive(
   const id = `${compactTime(beganAtMs)}-${randomId()}`;
   const cluster = member.node.clusterName;
   const previous = member.state().archive ?? member.state().former.at(-1);
-  // Another cluster may still need the archives that this one has inherited.
+  // `follows` lists this cluster's archives from before major upgrades. It is empty after a recovery or a takeover has
+  // closed the previous archive, because another cluster may still need those archives.
   const followed = previous?.closedBy ? [] : member.state().former.filter((former) => former.marker === marker);
   const identity = {
     origin: previous ? { id: previous.id, closedBy: previous.closedBy } : null,
@@ -96,7 +100,10 @@ async function firstPresentLsn(
   return limitLsn;
 }
 
-/** Takes the next step in the archive's life cycle, if one is due. */
+/**
+ * Takes the next step in the archive's life cycle, if one is due. The order of the cases matters: an archive that must
+ * be ended or replaced is never resumed, and WAL is skipped only after this primary has resumed the archive.
+ */
 export async function manageArchive(
   member: BackupMember,
   serving: ServingInstance,
@@ -119,6 +126,7 @@ export async function manageArchive(
   if (!archive) return;
   // A closed archive is never written to again. Its successor is in the same repository.
   if (archive.closedBy !== null) return await beginArchive(member, serving, archive);
+  // A new epoch (a primary's term) continues the same archive, with its own timeline history.
   if (archive.epoch !== epoch) {
     return await member.propose({ type: "resume", epoch, history: timedHistory(member, serving) });
   }
@@ -132,7 +140,10 @@ async function skipDroppedWal(
   archive: WalArchive,
   maxBacklogBytes: number,
 ): Promise<void> {
-  const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
+  const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn;
+  // Without a WAL position the size of the backlog is unknown, so nothing is skipped.
+  if (reportedLsn === undefined) return;
+
   const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, serving.segmentBytes);
   const firstRetainedLsn = await firstPresentLsn(member, serving, archive.position.lsn, limitLsn);
   if (firstRetainedLsn > archive.position.lsn) {

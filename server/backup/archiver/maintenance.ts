@@ -33,6 +33,7 @@ const LOG = logger("backup");
 interface WalRetention {
   readonly archiveId: string;
   readonly oldestLsn: Lsn;
+  /** The number of backups that outlive the retention period, each with only the WAL that makes it consistent. */
   readonly standaloneBackups: number;
 }
 
@@ -45,8 +46,12 @@ function lastFullAuditMs({ auditedAtMs, beganAtMs }: WalArchive): number {
   return auditedAtMs ?? beganAtMs;
 }
 
-/** Deletions in an unmounted directory appear to succeed, so each result is committed only after `confirm()`. */
+/**
+ * Cleans up and audits the current archive. Deletions in an unmounted directory appear to succeed, so each result is
+ * committed only after `repository.confirm()` has shown that the repository is still there.
+ */
 export class RepositoryMaintenance {
+  /** The last job for which this process has completed an audit. */
   #auditedJobId: string | null = null;
   /** The retention at the last complete WAL cleanup, which is repeated only when that changes. */
   #appliedRetention: WalRetention | null = null;
@@ -89,6 +94,7 @@ export class RepositoryMaintenance {
     }
   }
 
+  /** Removes expired WAL and old claims, the numbered objects by which a primary shows that it is the only writer. */
   async #removeExpiredWalAndClaims(repository: BackupRepository, archive: WalArchive): Promise<void> {
     const { member, ownership } = this.context;
     const retention = walRetentionOf(archive);
@@ -101,24 +107,25 @@ export class RepositoryMaintenance {
     await repository.confirm();
 
     // Claims expire in batches, so the cleanup is complete only when a round finds none.
-    if (lastExpired === archive.expiredClaims) this.#appliedRetention = retention;
-    else {await member.propose({
-        type: "claims_expired",
-        epoch: archive.epoch,
-        archive: archive.id,
-        number: lastExpired,
-      });}
+    if (lastExpired === archive.expiredClaims) {
+      this.#appliedRetention = retention;
+      return;
+    }
+    await member.propose({ type: "claims_expired", epoch: archive.epoch, archive: archive.id, number: lastExpired });
   }
 
   #dueAudit(archive: WalArchive, nowMs: number): AuditDepth | "none" {
     const intervalMs = this.context.member.policy()?.auditIntervalMs ?? 0;
     const hasPeriodicAudits = intervalMs > 0;
-    if (hasPeriodicAudits && Math.abs(nowMs - lastFullAuditMs(archive)) >= intervalMs) return "full";
+    // The absolute value keeps a clock that was set back from postponing audits indefinitely.
+    const isIntervalOver = Math.abs(nowMs - lastFullAuditMs(archive)) >= intervalMs;
+    if (hasPeriodicAudits && isIntervalOver) return "full";
 
     const job = this.jobAwaitingAudit(archive);
     if (job === null) return "none";
+    if (job.task.kind === "test") return "full";
     // A quick audit is enough before a backup, as long as full ones run too.
-    return job.task.kind !== "test" && hasPeriodicAudits ? "quick" : "full";
+    return hasPeriodicAudits ? "quick" : "full";
   }
 
   async #auditIfDue(repository: BackupRepository, serving: ServingInstance): Promise<void> {
@@ -133,6 +140,7 @@ export class RepositoryMaintenance {
     // Until this primary has uploaded, the repository may still describe its predecessor.
     const hasUploaded = archive.position.timeline === headOfHistory(archive.history).timeline;
     if (!hasUploaded) {
+      // Wait for the first upload, unless uploads are failing. Then a waiting job fails with the same reason.
       const uploadFailure = archive.trouble;
       if (uploadFailure !== null) throw new Error(uploadFailure);
       return;

@@ -30,14 +30,16 @@ export class MissingWalWait {
     const nowMs = member.node.clock.nowMs();
     const areAllServing = archivingMembers(member.ha.state()).every((id) => member.roleIn(archive.epoch, id) !== null);
     const sinceMs = this.#wait?.sinceMs ?? nowMs;
+    // The short wait restarts whenever a node is not serving. The long one runs from the first miss.
     const allServingSinceMs = this.#wait && areAllServing ? this.#wait.allServingSinceMs : nowMs;
     this.#wait = { sinceMs, allServingSinceMs };
 
-    const { someDown, allServing } = MISSING_WAIT_MS;
-    if (nowMs - sinceMs >= someDown || nowMs - allServingSinceMs >= allServing) {
+    const isLongWaitOver = nowMs - sinceMs >= MISSING_WAIT_MS.someDown;
+    const isShortWaitOver = nowMs - allServingSinceMs >= MISSING_WAIT_MS.allServing;
+    if (isLongWaitOver || isShortWaitOver) {
       return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
     }
-    const minutes = someDown / 60_000;
+    const minutes = MISSING_WAIT_MS.someDown / 60_000;
     throw new Error(
       `No member gives the WAL after ${formatLsn(archive.position.lsn)}: ` +
         `start any that is down within ${minutes} minutes`,

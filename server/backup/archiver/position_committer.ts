@@ -35,7 +35,8 @@ export class PositionCommitter {
       // Any failure is harmless, because a later round commits the position again.
       await this.#commit(archive, position).catch(logAtDebug("The archive's position was not committed"));
       this.#isCommitting = false;
-      // Catch up with the uploads that finished meanwhile.
+      // Catch up with the uploads that finished meanwhile. This relies on the writer returning the same object for as
+      // long as its position is unchanged.
       if (source.writer.positionIn(archive) !== position) this.schedule(source);
     });
   }

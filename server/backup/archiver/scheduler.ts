@@ -35,7 +35,9 @@ function chooseMember(member: BackupMember, archive: WalArchive, { task }: Backu
 
   // Nodes that have not failed come first, and then the one whose failure is the oldest.
   const failed = failedBackupJobs(archive, "test").map((job) => job.member);
-  const [chosen = node.id] = [...standbys, node.id].sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b));
+  const byLastFailure = (a: number, b: number): number => failed.lastIndexOf(a) - failed.lastIndexOf(b);
+  // The sort is stable, so the primary loses a tie against a standby.
+  const [chosen = node.id] = [...standbys, node.id].sort(byLastFailure);
   return chosen;
 }
 
@@ -55,6 +57,7 @@ export class Scheduler {
     const job = activeBackupJob(archive);
     if (job === null) return await this.#proposeDueWork(archive);
     if (job.state !== "waiting") return await this.#failIfUnreachable(job);
+    // The repository is audited first, so that the job does not build on a missing object.
     if (this.maintenance.jobAwaitingAudit(archive)) return;
     await member.propose({ type: "assign", epoch, id: job.id, member: chooseMember(member, archive, job) });
   }
@@ -70,10 +73,13 @@ export class Scheduler {
     if (task) await this.member.propose({ type: "request", task, atMs });
   }
 
-  async #failIfUnreachable({ id, member: nodeId }: BackupJob): Promise<void> {
+  async #failIfUnreachable(job: BackupJob): Promise<void> {
+    const { id } = job;
+    const nodeId = job.member;
     const { ha, node } = this.member;
     const isReachable = ha.state().members.has(nodeId) && ha.reports.report(nodeId) !== null &&
       !ha.reports.isLost(nodeId);
+    // The timeout also starts when this scheduler first sees a job, so its node gets the full time after a failover.
     if (isReachable || this.#lastContact?.jobId !== id) this.#lastContact = { jobId: id, atMs: node.clock.nowMs() };
     if (node.clock.nowMs() - this.#lastContact.atMs < MEMBER_WAIT_MS) return;
     await this.member.propose({ type: "fail", id, atMs: Date.now(), text: `${node.nameOf(nodeId)} has gone` });

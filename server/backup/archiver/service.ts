@@ -33,6 +33,7 @@ const JOB_STEPS: readonly string[] = ["tend", "schedule", "job", "upload"] satis
 /** What the loops react to. These values are immutable, so a change shows as a new identity. */
 interface LoopInputs {
   readonly state: ArchiveState;
+  /** The number of the current primary's term. */
   readonly epoch: number;
   readonly config: NodeConfig;
   readonly setup: SetupState;
@@ -70,6 +71,7 @@ export class BackupService {
     this.#takeKvSnapshot = takeKvSnapshot;
     this.#scope = scope;
 
+    // Let other nodes fetch the unarchived segments that they lack.
     ha.node.peers.downloads.push(async (name) => {
       const segment = await backlog.serve(name);
       return segment && ReadableStream.from([segment]);
@@ -86,7 +88,7 @@ export class BackupService {
     scope.onAbort(this.#wakeOnChange());
   }
 
-  /** The operations that the agent calls. */
+  /** The operations for the agent, which starts, stops and clones the local PostgreSQL. */
   readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal" | "archiveFinalWal"> = {
     archiveFinalWal: () => this.#flush(),
     readArchivedWal: async (epoch, fromLsn, toLsn) => {
@@ -122,6 +124,9 @@ export class BackupService {
     }
   }
 
+  /**
+   * Whether the repository code is needed. Even with backups off, there may be keys to store or a report to withdraw.
+   */
   #hasHadRepository(): boolean {
     const { node, settings } = this.#member;
     const { keys, targets } = this.#member.state();
@@ -142,6 +147,7 @@ export class BackupService {
     for (const [task, step] of Object.entries(steps)) this.#scope.spawn((signal) => this.#repeat(task, step, signal));
   }
 
+  /** Whether WAL is to be archived, either by pgraft or by the user's `archive_command`. */
   #isArchivingEnabled({ archive, command }: ArchiveState): boolean {
     return this.#member.settings.target !== null || archive !== null || command !== null;
   }
@@ -180,10 +186,12 @@ export class BackupService {
       const previous = current;
       current = loopInputsOf(this.#member);
       const hasNewSettings = current.config !== previous.config || current.setup !== previous.setup;
-      if (current.state === previous.state && current.epoch === previous.epoch && !hasNewSettings) return;
+      const hasNewState = current.state !== previous.state || current.epoch !== previous.epoch;
+      if (!hasNewState && !hasNewSettings) return;
 
-      const wakesAll = hasNewSettings || !this.#isArchivingEnabled(previous.state) ||
-        !this.#isArchivingEnabled(current.state);
+      // While archiving is off, the loops sleep without a timer and would never notice the change.
+      const areTimersRunning = this.#isArchivingEnabled(previous.state) && this.#isArchivingEnabled(current.state);
+      const wakesAll = hasNewSettings || !areTimersRunning;
       const wakesJobSteps = concernsJobs(previous.state.archive, current.state.archive);
       for (const [task, waker] of this.#wakers) {
         if (wakesAll || (wakesJobSteps && JOB_STEPS.includes(task))) waker.wake();

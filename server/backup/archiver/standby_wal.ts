@@ -1,5 +1,6 @@
 /**
- * Reads archived segments for a standby whose upstream no longer has them, which spares it a new clone (R41).
+ * Reads archived segments for a standby whose upstream no longer has them, which spares it a new clone
+ * (R41 in docs/internals/rules.md).
  *
  * @module
  */
@@ -22,12 +23,18 @@ const LOG = logger("backup");
 /** How many segments a standby fetches from the archive per call, in parallel. */
 const MAX_SEGMENTS = 4;
 
-/** Derives an epoch's history from the committed grants. It excludes what a deposed primary archived beyond a fork. */
+/**
+ * Derives the timeline history of an epoch (a primary's term) from the grants, the Raft records that appoint each
+ * primary. Following this history excludes the WAL that a deposed primary archived beyond a fork.
+ */
 function historyOfEpoch(state: ClusterState, epoch: number): WalHistory {
   const grants = [...branchesOf(state, epoch).keys()]
     .toReversed()
-    .flatMap((ancestor) => grantOf(state, ancestor) ?? [])
+    .map((ancestor) => grantOf(state, ancestor))
+    .filter((grant) => grant !== null)
+    // A clean restart begins an epoch, but no timeline.
     .filter((grant) => !continuesTimeline(state, grant));
+  // Older grants may have been discarded, so the first known timeline covers all earlier WAL.
   return grants.map(({ timeline, startLsn }, index) => ({ timeline, beginLsn: index === 0 ? 0 : startLsn }));
 }
 
@@ -44,6 +51,7 @@ function readSegmentFiles(
 /** Returns the first few segments between two positions, as far as they are archived completely and without a gap. */
 function availableSegments({ stretches, segmentBytes }: ArchivedWal, fromLsn: Lsn, toLsn: Lsn): number[] {
   const first = segmentOf(fromLsn, segmentBytes);
+  // A stretch is a contiguous range of archived WAL.
   const stretch = stretches.findLast(({ startLsn }) => startLsn <= first * segmentBytes);
   if (!stretch) return [];
 
@@ -51,6 +59,7 @@ function availableSegments({ stretches, segmentBytes }: ArchivedWal, fromLsn: Ls
   return wanted.filter((segment) => (segment + 1) * segmentBytes <= stretch.endLsn);
 }
 
+/** Serves a standby's successive requests for archived WAL, a few segments at a time. */
 export class StandbyWalSource {
   /** Listing is slow, so the last result is reused for as long as it has the requested WAL. */
   #listing: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;

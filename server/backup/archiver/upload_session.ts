@@ -5,6 +5,8 @@
  * incomplete segment, which advances the time to which the archive can be restored. If the database was idle, that time
  * advances without an upload.
  *
+ * An idle database still produces some WAL, from the probes with which pgraft tests that it accepts writes.
+ *
  * @module
  */
 import { formatByteSize, type Lsn } from "../../../base/mod.ts";
@@ -54,6 +56,7 @@ interface CatchUp {
 /** The uploads of one primary to one archive, in one epoch. The caller must not run two at the same time. */
 export class UploadSession {
   readonly writer: WalWriter;
+  /** Identifies the archive and the epoch (the primary's term) that this session belongs to. */
   readonly #tenure: string;
   readonly #missingWal: MissingWalWait;
   #rounds = 0;
@@ -86,7 +89,9 @@ export class UploadSession {
 
     // A backup ends with a segment switch and then waits for the archive, whose time only a catch-up advances.
     const mayBackupBeWaiting = activeBackupJob(archive)?.member === member.node.id && completeLsn > position.lsn;
-    if (!mayBackupBeWaiting && !this.#isIntervalOver(nowMs)) {
+    const isCatchUpDue = mayBackupBeWaiting || this.#isIntervalOver(nowMs);
+    if (!isCatchUpDue) {
+      // The incomplete segment may contain commits, so the restorable time stays as it is.
       return await this.uploadUpTo(archive, { lsn: completeLsn, atMs: position.atMs }, readWal);
     }
 
@@ -135,12 +140,16 @@ export class UploadSession {
     const { member, reader } = this.context;
     const last = this.#lastCatchUp;
     if (last === null) return false;
+    // An upload since the last catch-up means that there was activity. After a failure, only a real upload shows that
+    // archiving works again.
     const hasUploadedSince = last.rounds !== this.#rounds;
     const isFailing = archive.trouble !== null;
     if (hasUploadedSince || isFailing) return false;
-    // A site that is cut off sees from the growing archive that this primary accepts writes (R48).
+    // While another site is unreachable, probes are uploaded too. The growing archive is the only way for a recovery at
+    // that site to see that this primary still accepts writes (R48 in docs/internals/rules.md).
     if (member.isCutOff) return false;
 
+    // The new WAL is inspected only if it is short and within one segment. When in doubt, uploading is always safe.
     const isSameSegment = segmentOf(endLsn, archive.segmentBytes) === segmentOf(last.lsn, archive.segmentBytes);
     if (!isSameSegment || endLsn - last.lsn > MAX_PROBE_BYTES) return false;
     const { timeline } = headOfHistory(this.serving.history);

@@ -79,6 +79,7 @@ async function findAndRecordDefects(context: JobContext): Promise<Defect[]> {
   const mayHaveOldKey = keysWithReplacedKey(current, after);
   const damage = new Map<string, string>();
   for (const [key, error] of errors) {
+    // A retired key is legitimate on objects from before the key rotation. On any other it counts as damage.
     const isExpected = error instanceof ReplacedKey && mayHaveOldKey.has(key);
     if (listed.has(key) && !isExpected) damage.set(key, error.message);
   }
@@ -89,6 +90,7 @@ async function findAndRecordDefects(context: JobContext): Promise<Defect[]> {
   return damaged;
 }
 
+/** Plans a random restore for a scheduled test, and otherwise one of the named backup or the latest state. */
 async function planForTask(
   content: ArchiveContent,
   archive: WalArchive,
@@ -107,7 +109,9 @@ async function planTest(
   const content = await readArchiveContent(repository.archive(archive.id));
   const wanted = task.backup === null ? newestBackup(current) : findBackup(current.backups, task.backup);
   const plan = content && await planForTask(content, current, task);
-  if (!plan || (!task.isScheduled && plan.backup.id !== wanted?.id)) {
+  // A scheduled test may use any backup. An operator's test must not pass by falling back to an older one.
+  const isAcceptableBackup = task.isScheduled || plan?.backup.id === wanted?.id;
+  if (!plan || !isAcceptableBackup) {
     const refusal = content?.refused.findLast(({ id }) => wanted === null || id >= wanted.id);
     throw new ArchiveDamage(
       refusal?.why ?? "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
@@ -129,6 +133,7 @@ function requireAgreement(plan: RestorePlan, current: WalArchive): void {
   }
 
   const { endLsn } = plan.stretch;
+  // The plan must reach the committed archive position, or the point at which its history forks from the cluster's.
   const expectedLsn = Math.min(current.position.lsn, sharedWalEnd(plan.wal.history, current.history));
   if (plan.stop.kind === "latest" && endLsn < expectedLsn) {
     throw new ArchiveDamage(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
@@ -180,12 +185,15 @@ export async function testRestore(context: JobContext, task: TestTask): Promise<
     const text = await restoreAsTest(context, plan);
     return { text, result: { kind: "test", passed, isRestored: true } };
   } catch (error) {
+    // A full test has already verified every object, which is worth recording even without a restore.
     if (error instanceof InsufficientSpace && isFullTest) {
       const text = `Every object was read and checked, but no backup was restored. ${error.message}`;
       return { text, result: { kind: "test", passed, isRestored: false } };
     }
+    // Both of these show that a restore would fail, but only damage is attributed to the backup.
     if (error instanceof ArchiveDamage) throw new TestRestoreFailure(error.message, { damaged: [plan.backup.id] });
     if (error instanceof ReplayFailure) throw new TestRestoreFailure(error.message, { damaged: [] });
+    // Other errors, such as an outage, fail the job without marking the backups as unhealthy.
     throw error;
   }
 }

@@ -22,7 +22,7 @@ import { WalReader } from "./wal_reader.ts";
 const MAX_SAVES_PER_ROUND = 16;
 
 interface BacklogSpace {
-  /** The free space on the disk of `pg_wal`, plus the WAL and saved segments that are already there (R41). */
+  /** The free space on the disk of `pg_wal`, plus the WAL and saved segments that are already there. */
   readonly availableBytes: number;
   /** The size of the saved segments that are on another disk. */
   readonly otherDiskBytes: number;
@@ -30,6 +30,10 @@ interface BacklogSpace {
 
 /**
  * Returns the finished segments that pgraft's archive or the user's `archive_command` still needs, within the limit.
+ * That is the union of two ranges, without the segments before `oldestAllowed`:
+ *
+ * - The archive needs [archiveStart, current).
+ * - The command needs [commandStart, commandEnd).
  */
 function wantedSegments(member: BackupMember, serving: ServingInstance, endLsn: Lsn, limitBytes: number): number[] {
   const { archive, command } = member.state();
@@ -55,7 +59,7 @@ export class WalBacklog {
   readonly #unsaved = new SaveQueue();
   /** The instance as of the last round, and the segment that it was writing. */
   #lastRound: { readonly serving: ServingInstance; readonly currentSegment: number } | null = null;
-  /** Measured only while more than one segment is waiting. */
+  /** Measured only while more than one segment is waiting. Until then the space counts as unlimited. */
   #space: BacklogSpace = { availableBytes: Infinity, otherDiskBytes: 0 };
   /** Whether a slot or saved segments may exist, which must be removed when archiving is turned off. */
   #needsCleanup = true;
@@ -66,7 +70,7 @@ export class WalBacklog {
     this.reader = new WalReader(member, this.#saved);
   }
 
-  /** How much unarchived WAL is retained before the oldest is dropped. */
+  /** How much unarchived WAL is retained before the oldest is dropped. The default is half of the available space. */
   get limitBytes(): number {
     return this.#member.settings.maxBacklogBytes ?? this.#space.availableBytes / 2;
   }
@@ -131,6 +135,7 @@ export class WalBacklog {
     try {
       await advanceArchiveSlot(member, heldSegment * serving.segmentBytes);
     } finally {
+      // Save even if the slot could not be updated, since it may then no longer protect the segments.
       await this.#saveDue(serving);
     }
   }
@@ -139,12 +144,17 @@ export class WalBacklog {
     const isSameDisk = await this.#saved.sharesDiskWith(this.#member.walPath());
     const savedBytes = await this.#saved.count() * segmentBytes;
     const measuredBytes = await measureWalSpace(this.#member.local.instance.data);
+    // The measurement fails if pg_control is invalid, which is no reason to drop WAL.
     const walSpaceBytes = measuredBytes ?? Infinity;
     if (isSameDisk) return { availableBytes: walSpaceBytes + savedBytes, otherDiskBytes: 0 };
     return { availableBytes: walSpaceBytes, otherDiskBytes: savedBytes };
   }
 
-  /** Returns the oldest segment that the slot should hold in `pg_wal`. On a nearly full disk it holds nothing back. */
+  /**
+   * Returns the oldest segment that the slot should hold in `pg_wal`. On a nearly full disk it holds nothing back.
+   *
+   * @param wanted Must be in ascending order.
+   */
   async #oldestToHold(wanted: ReadonlySet<number>, currentSegment: number): Promise<number> {
     const [oldestWanted = null] = wanted;
     // Copies on another disk are not relied on: it may be much smaller, and they are deleted when it fills.
@@ -155,6 +165,7 @@ export class WalBacklog {
     return hasSpace ? oldest : currentSegment;
   }
 
+  /** Copies the segments that have waited too long. Those for which there is no space stay queued for a later round. */
   async #saveDue(serving: ServingInstance): Promise<void> {
     const { clock } = this.#member.node;
     // On a separate disk, the backlog leaves at least as much space free as it occupies.

@@ -54,6 +54,8 @@ export class SavedSegments {
   /** Deletes unwanted files, and the oldest wanted segments while space is short. Returns the remaining segments. */
   async prune(serving: ServingInstance, isWanted: (segment: number) => boolean): Promise<Set<number>> {
     const remaining = new Set<number>();
+    // The names are sorted, so the oldest segment comes first. Once one is kept, all later wanted ones are kept too, so
+    // that a lack of space never leaves a hole in the middle.
     for (const name of await listNames(this.directory)) {
       const path = join(this.directory, name);
       const segment = segmentOfSavedName(serving, name);
@@ -80,6 +82,7 @@ export class SavedSegments {
     return freeBytesAt(this.directory);
   }
 
+  /** Whether the directory is on the same file system as `path`. False while the directory does not exist. */
   async sharesDiskWith(path: string): Promise<boolean> {
     const directory = await nullIfMissing(Deno.stat(this.directory));
     const other = await Deno.stat(path);

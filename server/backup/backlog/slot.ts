@@ -8,9 +8,12 @@ import { formatLsn, type Lsn } from "../../../base/mod.ts";
 import { ARCHIVE_SLOT, requireLsn } from "../../../pg/instance/mod.ts";
 import type { BackupMember } from "../member.ts";
 
+/** Returns no row if the slot is missing, and a null LSN if PostgreSQL has invalidated it. */
 const READ_SLOT = `
 select case when wal_status <> 'lost' then restart_lsn::pg_catalog.text end as lsn
-from pg_catalog.pg_replication_slots where slot_name = $1`;
+from pg_catalog.pg_replication_slots
+where slot_name = $1`;
+/** The second argument reserves WAL immediately, rather than when a client first connects. */
 const CREATE_SLOT = "select pg_catalog.pg_create_physical_replication_slot($1, true)";
 const ADVANCE_SLOT = "select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)";
 const DROP_SLOT = "select pg_catalog.pg_drop_replication_slot($1)";
@@ -20,6 +23,7 @@ export async function ensureArchiveSlot(member: BackupMember): Promise<Lsn | nul
   const [slot] = await member.query<{ lsn: string | null }>(READ_SLOT, ARCHIVE_SLOT);
   if (slot?.lsn) return requireLsn(slot.lsn);
 
+  // An invalidated slot no longer retains WAL, so it is replaced.
   if (slot) await member.query(DROP_SLOT, ARCHIVE_SLOT);
   await member.query(CREATE_SLOT, ARCHIVE_SLOT);
   return null;

@@ -9,7 +9,10 @@ import { archivingMembers, type BackupMember, type ServingInstance } from "../me
 import { savedNameOf, type SavedSegments } from "./saved_segments.ts";
 import { readSegmentRange, walFileOf } from "./segment_files.ts";
 
-/** Each method returns null if none of the places that it tries has the range. */
+/**
+ * Reads WAL ranges, each of which must lie within one segment. Every method returns null if none of the places that it
+ * tries has the range.
+ */
 export class WalReader {
   constructor(private readonly member: BackupMember, private readonly saved: SavedSegments) {}
 
@@ -33,7 +36,9 @@ export class WalReader {
   /** Reads from this node's disk. */
   async readLocal(serving: ServingInstance, range: WalRange): Promise<Bytes | null> {
     const bytes = await this.readLocalUnchecked(serving, range);
-    if (this.member.roleIn(serving.epoch) !== null) return bytes;
+    // This must be checked after the read.
+    const isStillServing = this.member.roleIn(serving.epoch) !== null;
+    if (isStillServing) return bytes;
     // PostgreSQL has stopped serving, so a rewind may have been replacing the files in pg_wal during the read.
     return await this.saved.read(serving, range);
   }
@@ -64,6 +69,8 @@ export class WalReader {
       // Whether that node lacks the segment, is unreachable or sends too much, the next node must still be tried.
       logAtDebug("A WAL segment was not downloaded")(error);
     }
-    return length === bytes.length && hasOwnWalPages(bytes, range.endLsn - serving.segmentBytes) ? bytes : null;
+    if (length !== bytes.length) return null;
+    // A recycled file has the right size too, but its pages carry the addresses of another segment.
+    return hasOwnWalPages(bytes, range.endLsn - serving.segmentBytes) ? bytes : null;
   }
 }

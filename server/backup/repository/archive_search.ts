@@ -71,10 +71,15 @@ async function planChoice(content: ArchiveContent, choice: RestoreChoice): Promi
   if (plan) return plan;
 
   // A time after the last upload is still reachable if the cluster confirms that it has been idle since.
-  if (to.kind !== "time" || known?.archive !== content.identity.id || to.atMs > known.atMs) return null;
+  if (to.kind !== "time" || known?.archive !== content.identity.id) return null;
+  const isTimeConfirmed = to.atMs <= known.atMs;
+  if (!isTimeConfirmed) return null;
+
   const latest = await planRestore(usable, { kind: "latest" });
-  const isIdleSince = latest && latest.stretch.endLsn >= known.lsn && latest.backup.endedAtMs <= to.atMs;
-  return isIdleSince ? { ...latest, stop: to } : null;
+  if (!latest) return null;
+  const hasAllArchivedWal = latest.stretch.endLsn >= known.lsn;
+  const isBackupOldEnough = latest.backup.endedAtMs <= to.atMs;
+  return hasAllArchivedWal && isBackupOldEnough ? { ...latest, stop: to } : null;
 }
 
 /** Reads an archive and plans the restore. Returns null if it can't reach the recovery target. */
@@ -88,6 +93,7 @@ async function planInArchive(store: ObjectStore, choice: RestoreChoice): Promise
   if (partial === null) return null;
   if (likely !== null) {
     const plan = await planChoice(partial, choice);
+    // Only that backup was checked for missing objects, so a plan with any other needs the full listing.
     if (plan !== null && plan.backup === likely) return { content: partial, plan };
   }
 
@@ -137,8 +143,10 @@ export async function chooseArchive(
     const store = repository.archive(id);
     const isFormer = current !== null && id !== current.id;
     if (isFormer) {
-      // If it has grown since the upgrade, only a copy of its cluster was upgraded.
+      // If the old archive has grown since the upgrade, a clone was upgraded while the original kept running. Either
+      // could be the cluster that the operator means.
       if (await hasWalAfter(store, current.beganAtMs)) throw await ambiguityError();
+      // The latest state is in the current archive, unless the operator names a backup to start from.
       if (to.kind === "latest" && from === null) continue;
     }
 

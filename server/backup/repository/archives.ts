@@ -17,11 +17,13 @@ import {
 import { requireKnownFormat } from "./marker.ts";
 import type { BackupRepository, RepositoryAccess } from "./repository.ts";
 
-/** The IDs of a repository's archives, oldest first. */
+const LEADING_ARCHIVE_ID = /^[\da-f-]+(?=\.|$)/;
+
+/** Returns the IDs of a repository's archives. An ID starts with its creation time, so the oldest comes first. */
 export async function listArchives({ store }: Pick<BackupRepository, "store">): Promise<string[]> {
   // The folder has `ID` for an archive's identity, and `ID.BACKUP` for its catalog entries. Either one reveals it.
   const names = await store.list(ARCHIVES_FOLDER);
-  const ids = names.flatMap((name) => /^[\da-f-]+(?=\.|$)/.exec(name)?.[0] ?? []);
+  const ids = names.map((name) => LEADING_ARCHIVE_ID.exec(name)?.[0]).filter((id) => id !== undefined);
   return [...new Set(ids)];
 }
 
@@ -67,8 +69,9 @@ export async function describeArchives(repository: BackupRepository, ids: readon
 }
 
 /**
- * The archive that follows all others through major upgrades; null if there is none. Any other archive may belong to a
- * rehearsal or a copy, and nothing in the repository tells which cluster is the real one (R50).
+ * Returns the archive that succeeds all the others through major upgrades, or null if there is none. Without that link,
+ * an archive may belong to a trial restore or a cloned cluster, and nothing in the repository tells which cluster is
+ * the real one (R50 in docs/internals/rules.md).
  */
 export async function findLastOfUpgrades(
   repository: BackupRepository,

@@ -56,15 +56,18 @@ interface ListedRecord {
   readonly keys: readonly string[];
 }
 
+/** Returns the keys of both copies of a record, such as `cluster/0000000007-1700000000000.a` and `.b`. */
 function keysOf({ number, atMs }: Omit<ListedRecord, "keys">): string[] {
   return COPIES.map((copy) =>
     `${CLUSTER_RECORDS_FOLDER}/${String(number).padStart(NUMBER_DIGITS, "0")}-${atMs}.${copy}`
   );
 }
 
+/** Lists the records, oldest first: the store sorts by name, and the numbers are zero-padded. */
 async function listRecords(store: ObjectStore): Promise<ListedRecord[]> {
   const names = (await store.list(CLUSTER_RECORDS_FOLDER)).filter((name) => /^\d+-\d+\.\w$/.test(name));
-  return [...Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")))].map(([stem, copies]) => {
+  const copiesByStem = Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")));
+  return [...copiesByStem].map(([stem, copies]) => {
     const [number, atMs] = stem.split("-");
     return {
       number: Number(number),
@@ -110,13 +113,17 @@ function recordsAfter(
 
   // Tokens created before the first new configuration need a record of their own.
   const firstTokenAtMs = Math.min(...newTokens.map(({ createdAtMs }) => createdAtMs));
-  if (last && firstTokenAtMs < (records[0]?.atMs ?? Infinity)) {
+  const [firstRecord] = records;
+  const isTokenFirst = newTokens.length > 0 && (firstRecord === undefined || firstTokenAtMs < firstRecord.atMs);
+  if (last && isTokenFirst) {
     records.unshift({ ...last, atMs: firstTokenAtMs, tokens: allTokens });
   }
 
+  // The records so far only add tokens. A final one captures any remaining difference, such as a revocation.
   const current = { config: recordedConfig(present(configs.at(-1), "a configuration")), tokens, encrypts };
   const newest = records.at(-1) ?? last;
-  if (!isDeepStrictEqual(newest, { ...current, atMs: newest?.atMs })) records.push({ ...current, atMs: nowMs });
+  const isUpToDate = newest !== null && isDeepStrictEqual(newest, { ...current, atMs: newest.atMs });
+  if (!isUpToDate) records.push({ ...current, atMs: nowMs });
   return records;
 }
 
@@ -174,6 +181,7 @@ async function appendRecords(
   }
 }
 
+/** Rewrites missing copies from an intact one. If there is none, a restore that needs the record reports the damage. */
 async function replaceLostCopies(store: ObjectStore, entry: ListedRecord): Promise<void> {
   const lostKeys = keysOf(entry).filter((key) => !entry.keys.includes(key));
   for (const key of lostKeys) {
@@ -182,7 +190,7 @@ async function replaceLostCopies(store: ObjectStore, entry: ListedRecord): Promi
   }
 }
 
-/** Reads what was in effect at a time. */
+/** Reads the configuration and tokens that were in effect at a time. Pass `Infinity` for the latest. */
 export async function readClusterPast(store: ObjectStore, atMs: number): Promise<ClusterPast> {
   const listed = await listRecords(store);
   const newest = await readIfIntact(store, listed.at(-1));
@@ -196,7 +204,9 @@ export async function readClusterPast(store: ObjectStore, atMs: number): Promise
   // A token replaces an earlier one of its name.
   const existing = record.tokens.filter(({ createdAtMs }) => createdAtMs <= atMs);
   const tokens = [...new Map(existing.map((token) => [token.name, token])).values()];
-  const doubts = next && next.number > chosen.number + 1
+  // A skipped number is a lost record, which may have taken effect before the requested time.
+  const isSuccessorLost = next !== undefined && next.number > chosen.number + 1;
+  const doubts = isSuccessorLost
     ? [`The archive has lost a change of the configuration or the tokens after ${new Date(chosen.atMs).toISOString()}`]
     : [];
   return { record: { ...record, tokens }, newest, doubts };

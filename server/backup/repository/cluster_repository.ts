@@ -62,15 +62,20 @@ export async function verifyMarker(
         `${name} belongs to the cluster ${marker.cluster}: give this one a directory or prefix of its own`,
       );
     }
-    if (archive?.target === name && marker.id !== archive.marker) throw missingMarkerError(name);
+    // Another ID at the archive's location means that different storage is mounted there, or the marker was forged.
+    const isReplaced = archive?.target === name && marker.id !== archive.marker;
+    if (isReplaced) throw missingMarkerError(name);
     return marker.id;
   }
 
+  // There is no marker to state the format, so rule out the old one before treating the repository as new.
   for (const id of await listArchives({ store: access.raw })) {
     // Only format 1 has objects directly in this folder.
     if ((await access.raw.list(`${id}/wal`)).length > 0) throw oldFormatError(name);
   }
+  // If the cluster has no archive at this location, the repository is new.
   if (archive?.target !== name) return null;
+  // If the archive is still there, only the marker was lost. Otherwise the directory is unmounted or was emptied.
   if (await holdsArchive(openForRestore(access, keys), archive.id)) return archive.marker;
   throw missingMarkerError(name);
 }
@@ -85,6 +90,7 @@ async function writeMarker(member: BackupMember, access: RepositoryAccess): Prom
   await probeRepository(access);
 
   const { archive } = member.state();
+  // In the remaining case another node has just marked the repository, and there is nothing to write.
   if (marker === null) {
     await createRepositoryMarker(access, clusterName);
   } else if (marker === archive?.marker) {

@@ -21,6 +21,7 @@ const CRC_OFFSET = 1;
 const CONTENT_LENGTH_OFFSET = 5;
 const FRAME_HEADER_BYTES = 9;
 const UINT32_BYTES = 4;
+/** Limits the allocation that a corrupt header can cause. */
 const MAX_CONTENT_BYTES = 512 * 1024 * 1024;
 
 /** How objects are stored. */
@@ -49,6 +50,7 @@ function uint32(value: number): Buffer {
   return bytes;
 }
 
+/** Decodes a frame. Throws if it is malformed, or was written under another name. */
 async function unpack(name: string, packed: Bytes): Promise<Bytes> {
   const view = dataViewOf(packed);
   const length = view.getUint32(CONTENT_LENGTH_OFFSET);
@@ -56,13 +58,16 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
 
   const content = new Uint8Array(length);
   let crc = crc32(name);
-  let from = FRAME_HEADER_BYTES;
-  for (let to = 0; to < content.length; to += BLOCK_BYTES) {
-    if (to > 0) await setImmediate();
-    const start = from + UINT32_BYTES;
-    from = start + view.getUint32(from);
-    const stored = packed.subarray(start, from);
-    const block = content.subarray(to, to + BLOCK_BYTES);
+  let frameOffset = FRAME_HEADER_BYTES;
+  for (let contentOffset = 0; contentOffset < content.length; contentOffset += BLOCK_BYTES) {
+    if (contentOffset > 0) await setImmediate();
+    const storedLength = view.getUint32(frameOffset);
+    frameOffset += UINT32_BYTES;
+    const stored = packed.subarray(frameOffset, frameOffset + storedLength);
+    frameOffset += storedLength;
+
+    const block = content.subarray(contentOffset, contentOffset + BLOCK_BYTES);
+    // A block is stored compressed only if that made it shorter, so its length tells which form it has.
     const plain = stored.length === block.length
       ? stored
       : zstdDecompressSync(stored, { chunkSize: block.length + 64, maxOutputLength: block.length });
@@ -71,7 +76,7 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
     if (plain !== stored && plain.length === BLOCK_BYTES) freeNow(plain as Bytes);
     crc = crc32(block, crc);
   }
-  if (from !== packed.length) throw new RangeError("Its length is wrong");
+  if (frameOffset !== packed.length) throw new RangeError("Its length is wrong");
   if (crc !== view.getUint32(CRC_OFFSET)) throw new RangeError("Its checksum is wrong");
   return content;
 }

@@ -56,10 +56,10 @@ export function damagedObject(name: string, cause?: unknown): Error {
   );
 }
 
-function whyUnknown(id: string, mode: number, waivers: Waivers | null): string {
+function whyUnknown(id: string, isPlain: boolean, waivers: Waivers | null): string {
   const problem = `has the unknown key ${id}, so it may be forged`;
   if (waivers === null) return `${problem}. Find out who writes to the target`;
-  const advice = mode === MODES.plain
+  const advice = isPlain
     ? "The object is not encrypted: if that is as you set it up, all copies are lost, and you trust everybody who could write to the target, add --unverified"
     : "The object is encrypted, and can't be read without that key";
   return `${problem}. Give a copy of the members' file ${BACKUP_KEYS_FILE} with --backup-key-file. ${advice}`;
@@ -83,6 +83,7 @@ export class Envelopes {
   async wrap(name: string, body: Bytes): Promise<Bytes> {
     const { keys, encrypts } = this.#protection();
     const key = present(keys.at(-1), "a backup key");
+    // The random bytes that the mode and the key ID do not overwrite are the nonce.
     const header = crypto.getRandomValues(new Uint8Array(HEADER_BYTES));
     header[0] = encrypts ? MODES.encrypted : MODES.plain;
     header.set(Uint8Array.fromHex(key.id), 1);
@@ -96,7 +97,7 @@ export class Envelopes {
   /** Returns an object's body, or throws why it is not trusted. */
   async open(name: string, bytes: Bytes): Promise<Bytes> {
     const { keys, waivers } = this.#protection();
-    const mode = bytes[0] ?? 0;
+    const mode = bytes[0];
     const isPlain = mode === MODES.plain;
     const isKnownMode = isPlain || mode === MODES.encrypted;
     if (!isKnownMode || bytes.length < HEADER_BYTES + TAG_BYTES) throw damagedObject(name);
@@ -106,7 +107,7 @@ export class Envelopes {
     const key = keys.find((candidate) => candidate.id === id);
     if (!key) {
       if (isPlain && waivers?.unverified) return plain;
-      throw new ArchiveDamage(`The object ${name} ${whyUnknown(id, mode, waivers)}`);
+      throw new ArchiveDamage(`The object ${name} ${whyUnknown(id, isPlain, waivers)}`);
     }
 
     const decrypted = await crypto.subtle.decrypt(
@@ -116,7 +117,12 @@ export class Envelopes {
     ).catch((cause) => {
       throw damagedObject(name, cause);
     });
-    if (key !== keys.at(-1) && !waivers?.oldKeys && !OUTLIVES_KEY.test(name)) {
+
+    // A retired key may have leaked, so its tag does not rule out a forgery. This check follows the authentication, so
+    // that a damaged object is never reported as merely old.
+    const isRetired = key !== keys.at(-1);
+    const acceptsRetiredKey = waivers?.oldKeys || OUTLIVES_KEY.test(name);
+    if (isRetired && !acceptsRetiredKey) {
       throw new ReplacedKey(`The object ${name} ${whyRetired(id, waivers)}`);
     }
     return isPlain ? plain : new Uint8Array(decrypted);

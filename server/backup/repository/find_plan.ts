@@ -31,10 +31,15 @@ export interface FoundPlan {
 /** Why a plan for the latest state ends before the archive did; null if nothing shows that. */
 function findShortfall(content: ArchiveContent, plan: RestorePlan, choice: RestoreChoice): string | null {
   const { known, timeline = null } = choice;
+  // The operator has chosen a timeline, so the WAL of other timelines does not count as missing.
   if (timeline !== null) return whyShort({ ...content, wal: plan.wal, abandoned: [] }, plan);
-  if (known?.archive !== content.identity.id || plan.stretch.endLsn >= known.lsn) return whyShort(content, plan);
-  return `The cluster has archived WAL up to ${formatLsn(known.lsn)}, ` +
-    `but the target lacks it after ${formatLsn(plan.stretch.endLsn)}`;
+
+  // A running cluster knows how far it has archived, which also reveals the loss of the newest objects.
+  if (known?.archive === content.identity.id && plan.stretch.endLsn < known.lsn) {
+    return `The cluster has archived WAL up to ${formatLsn(known.lsn)}, ` +
+      `but the target lacks it after ${formatLsn(plan.stretch.endLsn)}`;
+  }
+  return whyShort(content, plan);
 }
 
 /**
@@ -87,6 +92,7 @@ async function authenticatedEndTime({ wal, stretch }: RestorePlan, { to, allowSh
   return new Date(stretch.atMs).toISOString();
 }
 
+/** Tells the operator what is restored, why newer backups were passed over, and what to try if the restore fails. */
 function* notesOn(
   { backup, chain, wal }: RestorePlan,
   { identity, backups, refused, abandoned }: ArchiveContent,
@@ -98,8 +104,11 @@ function* notesOn(
   const followed = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
   if (followed) yield `This follows ${describeAbandoned(followed)}, which a failover has left behind`;
 
+  // An alternative must precede the whole chain of incremental backups, and lie on the history that is restored.
+  const [fullBackup] = chain;
+  if (!fullBackup) return;
   const older = backups.findLast(({ endLsn, timeline }) =>
-    endLsn < (chain[0]?.endLsn ?? 0) && endLsn <= timelineEndLsn(wal.history, timeline)
+    endLsn < fullBackup.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
   );
   if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
 }

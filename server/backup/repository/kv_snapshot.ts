@@ -5,10 +5,10 @@
  * @module
  */
 import { setImmediate } from "node:timers/promises";
-import { numbersBetween } from "../../../base/mod.ts";
 import {
   ArchiveDamage,
   backupKeys,
+  type Bytes,
   createJsonObject,
   damageOf,
   type ObjectStore,
@@ -25,12 +25,13 @@ const FORMAT = 2;
 /** The key-value store at one revision. Backups may not import that feature, so the node passes snapshots in. */
 export interface KvSnapshot {
   readonly revision: number;
+  /** The number of keys. */
   readonly count: number;
   /** The encoded commands that rebuild the store from empty. */
   readonly commands: Iterable<Uint8Array>;
 }
 
-interface KeyIndex {
+interface SnapshotIndex {
   readonly format?: number;
   readonly revision: number;
   readonly count: number;
@@ -46,39 +47,47 @@ function partKey(backup: string, revision: number, part: number): string {
   return `${indexKey(backup)}-${revision}-${part}`;
 }
 
+/** Joins commands into parts of about {@linkcode PART_BYTES}, one part at a time. */
+async function* joinIntoParts(commands: Iterable<Uint8Array>): AsyncGenerator<Bytes> {
+  let pending: Uint8Array[] = [];
+  let pendingBytes = 0;
+  for (const command of commands) {
+    pending.push(command);
+    pendingBytes += command.length;
+    // A large store must not block the node's event loop.
+    await setImmediate();
+    if (pendingBytes >= PART_BYTES) {
+      yield joinCommands(pending);
+      pending = [];
+      pendingBytes = 0;
+    }
+  }
+  if (pending.length > 0) yield joinCommands(pending);
+}
+
 /** Stores a snapshot, and returns the keys of the objects that it wrote. */
 export async function saveKvSnapshot(
   store: ObjectStore,
   backup: string,
   { revision, count, commands }: KvSnapshot,
 ): Promise<string[]> {
-  let parts = 0;
-  let pending: Uint8Array[] = [];
-  let pendingBytes = 0;
-  async function flush(): Promise<void> {
-    await store.create(partKey(backup, revision, parts), joinCommands(pending));
-    parts += 1;
-    pending = [];
-    pendingBytes = 0;
+  const partKeys: string[] = [];
+  for await (const part of joinIntoParts(commands)) {
+    const key = partKey(backup, revision, partKeys.length);
+    await store.create(key, part);
+    partKeys.push(key);
   }
 
-  for (const command of commands) {
-    pending.push(command);
-    pendingBytes += command.length;
-    // A large store must not block the node's event loop.
-    await setImmediate();
-    if (pendingBytes >= PART_BYTES) await flush();
-  }
-  if (pending.length > 0) await flush();
-
-  await createJsonObject(store, indexKey(backup), { format: FORMAT, revision, count, parts } satisfies KeyIndex);
-  return [indexKey(backup), ...numbersBetween(0, parts).map((part) => partKey(backup, revision, part))];
+  // The index is written last, so that it never refers to a part that does not exist yet.
+  const index: SnapshotIndex = { format: FORMAT, revision, count, parts: partKeys.length };
+  await createJsonObject(store, indexKey(backup), index);
+  return [indexKey(backup), ...partKeys];
 }
 
 /** Reads a backup's snapshot. Damage is returned rather than thrown, so that the database can still be restored. */
 export async function readKvSnapshot(store: ObjectStore, backup: string): Promise<KvSnapshot | ArchiveDamage> {
   try {
-    const { format, revision, count, parts } = await readJsonObject<KeyIndex>(store, indexKey(backup));
+    const { format, revision, count, parts } = await readJsonObject<SnapshotIndex>(store, indexKey(backup));
     if (format !== FORMAT) {
       return new ArchiveDamage("Another version of pgraft has saved them: restore with that one to get them");
     }

@@ -42,6 +42,7 @@ async function readMarkerText({ raw }: RawRepository): Promise<string | null> {
   return bytes === null ? null : new TextDecoder().decode(bytes);
 }
 
+/** Throws for a valid marker of an older or newer format. A malformed marker is left to the caller. */
 function refuseOtherFormat(name: string, markerText: string): void {
   const known = v.safeParse(MARKER, markerText);
   if (known.success && known.output.format < REPOSITORY_FORMAT) throw oldFormatError(name);
@@ -79,7 +80,9 @@ export async function writeEndNotice({ raw }: RawRepository, archive: string, ne
 /** Reads an archive's end notice, if any. It needs no authentication: a forged one only makes a restore need a flag. */
 export async function readEndNotice({ raw }: RawRepository, archive: string): Promise<string | null> {
   const bytes = await raw.read(`${END_NOTICES_FOLDER}/${archive}`);
-  return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_END_NOTICE_BYTES)).replace(/[^ -~]/g, "?");
+  if (bytes === null) return null;
+  // The text is untrusted and is shown to the operator, so limit it to a short line of printable ASCII.
+  return new TextDecoder().decode(bytes.subarray(0, MAX_END_NOTICE_BYTES)).replace(/[^ -~]/g, "?");
 }
 
 /** The error for a repository whose marker has disappeared or changed. */

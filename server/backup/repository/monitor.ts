@@ -1,7 +1,7 @@
 /**
  * Keeps a running node connected to its backup repository. The monitor reopens the repository when the settings change,
  * checks it periodically, and reports the result to the cluster. The primary begins an archive only once all nodes
- * report the same marker.
+ * report the same marker, the random ID that is stored in a repository to identify it.
  *
  * @module
  */
@@ -34,9 +34,13 @@ const LOG = logger("backup");
 
 /** Shares permanent S3 credentials from a restore, a file or the environment, so that nodes that join need none. */
 async function shareCredentials({ node, settings }: BackupMember, file: string | null): Promise<void> {
-  if (node.state(BACKUP_SETUP).fallback !== undefined || !settings.target?.startsWith("s3:")) return;
+  // Only the first offer counts, and none after an operator has set or removed the cluster's credentials.
+  const isAlreadyDecided = node.state(BACKUP_SETUP).fallback !== undefined;
+  if (isAlreadyDecided || !settings.target?.startsWith("s3:")) return;
+
   const { readS3Credentials } = await import("../storage/s3_credentials.ts");
   const local = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
+  // Credentials with a session token expire, so they are not shared.
   if (!local || local.sessionToken !== null) return;
   const credentials = formatCredentials(local.accessKeyId, local.secretAccessKey);
   await node.internal.propose(BACKUP_SETUP, { type: "share", credentials });
@@ -60,9 +64,9 @@ function protectionOf(member: BackupMember, settings: NodeConfig["backup"]): Pro
 
 /** The result of inspecting a repository. */
 interface Inspection {
-  /** Says whether it is writable. */
+  /** Says whether the repository is writable. */
   readonly report: RepositoryReport;
-  /** Set if it is at least readable. */
+  /** Set if the repository is at least readable. */
   readonly repository: BackupRepository | null;
 }
 
@@ -98,9 +102,11 @@ export class RepositoryMonitor {
     // Share local keys before reporting, so that the primary generates a key only if no node has one.
     for (const change of changesForLocalKeys(member.state().keys, this.#localKeys)) await member.propose(change);
 
-    if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
+    const committedReport = member.state().targets[id] ?? null;
+    if (JSON.stringify(committedReport) === JSON.stringify(this.#report)) return;
     // A node that is still replaying its log must not report on outdated settings.
     await member.ha.confirm();
+    // If the settings changed or another check began during that wait, leave the report to the next round.
     if (!this.#hasCheckedSettings() || this.#checking) return;
     await member.propose({ type: "target", member: id, report: this.#report });
   }
@@ -123,6 +129,7 @@ export class RepositoryMonitor {
     for (const access of this.#accesses) access[Symbol.dispose]();
   }
 
+  /** The result of the last check. Null before the first one, and while backups are off. */
   get #report(): RepositoryReport | null {
     return this.#lastCheck?.inspection?.report ?? null;
   }
@@ -192,6 +199,7 @@ export class RepositoryMonitor {
     }
   }
 
+  /** Reuses the newest connection if its settings are unchanged, and otherwise opens another. */
   async #connect(name: string, settings: NodeConfig["backup"]): Promise<RepositoryAccess> {
     const last = this.#accesses.at(-1);
     if (last && JSON.stringify(last.settings) === JSON.stringify(settings)) return last;

@@ -3,6 +3,8 @@
  * the raw objects. {@linkcode openRepository} or {@linkcode openForRestore} then adds compression, authentication and
  * the workers.
  *
+ * A repository's marker is a small object with a random ID and the name of the owning cluster (`marker.ts`).
+ *
  * @module
  */
 import { forEachInParallel } from "../../../base/mod.ts";
@@ -79,6 +81,7 @@ export async function accessRepository(
   return { name, settings, raw, retry, workers, [Symbol.dispose]: () => owned.dispose() };
 }
 
+/** Opens the driver for an absolute path, an `s3:` URL or an `rclone:` remote. Its cleanup is added to `stack`. */
 async function openStore(
   name: string,
   settings: NodeConfig["backup"],
@@ -87,7 +90,8 @@ async function openStore(
 ): Promise<ObjectStore> {
   if (name.startsWith("/")) {
     // Objects written to an empty mount point would be lost, so all but the marker and probes require the marker.
-    return createDirectoryStore(name, signal, (top) => [MARKER_KEY, PROBES_FOLDER].includes(top) ? [] : [MARKER_KEY]);
+    const mountGuard = (top: string): string[] => [MARKER_KEY, PROBES_FOLDER].includes(top) ? [] : [MARKER_KEY];
+    return createDirectoryStore(name, signal, mountGuard);
   }
   if (name.startsWith("s3:")) {
     const { openS3Repository } = await import("../storage/s3.ts");
@@ -111,7 +115,10 @@ export async function openRepository(
   return marker && repositoryWith(marker, access, protection);
 }
 
-/** Opens a repository to read from it, which needs no marker. */
+/**
+ * Opens a repository for reading, even if it has lost its marker. The result has an empty `marker` and `cluster`, so
+ * its `confirm` must not be used.
+ */
 export function openForRestore(
   access: RepositoryAccess,
   keys: readonly BackupKey[],
@@ -125,7 +132,8 @@ function repositoryWith(
   access: RepositoryAccess,
   protection: () => Protection,
 ): BackupRepository {
-  const { name, retry, settings: { compress } } = access;
+  const { name, retry } = access;
+  const { compress } = access.settings;
   const raw = retry ? withRetries(access.raw, retry) : access.raw;
   const { id, cluster } = marker;
   const envelopes = new Envelopes(protection);
@@ -139,6 +147,7 @@ function repositoryWith(
     },
     async verify(archive, keys, signal): Promise<Map<string, ArchiveDamage>> {
       const damaged = new Map<string, ArchiveDamage>();
+      // Verification always retries during an outage, until the caller's signal aborts it.
       const onProgress = retry?.onProgress ?? (() => {});
       const store = repositoryWith(marker, { ...access, retry: { signal, onProgress } }, protection).archive(archive);
       await forEachInParallel(keys, concurrencyOf(store), async (key) => {
@@ -165,6 +174,7 @@ export async function createRepositoryMarker(
   cluster: string,
   lost?: Pick<ArchiveIdentity, "id" | "marker">,
 ): Promise<void> {
+  // The usual store writes a marker even into an empty mount point. This one first looks for the archive's folders.
   const store = lost && name.startsWith("/")
     ? createDirectoryStore(name, new AbortController().signal, () => [lost.id, ARCHIVES_FOLDER])
     : raw;

@@ -1,6 +1,6 @@
 /**
  * Tries out new backup settings on one node before they are committed. The node that handles the request
- * (`api/setup.ts`) sends each step to the database nodes.
+ * (`api/trials.ts`) sends each step to the database nodes.
  *
  * @module
  */
@@ -32,15 +32,18 @@ import { accessRepository, type RepositoryAccess } from "./repository.ts";
  */
 export interface Trial {
   readonly setup: BackupSetup;
+  /** The name of the probe object, which is the same in all steps of one trial. */
   readonly probe: string;
   readonly step: "check" | "put" | "find" | "remove" | { readonly ended: string; readonly next: string };
 }
 
 /** What the step `check` has found. */
 export interface TrialResult {
+  /** The repository's ID, or null if the repository is new. */
   readonly marker: string | null;
   /** The node's encryption and retention settings that differ from the defaults. */
   readonly protection: string;
+  /** Whether the storage supports an atomic create-if-absent. */
   readonly hasAtomicCreate: boolean;
 }
 
@@ -87,6 +90,7 @@ async function connectForTrial(
   const { credentials } = localSetup(node, setup);
   if (credentials === null) return stack.use(await accessRepository(name, settings, signal));
 
+  // The S3 driver reads credentials from a file. The node's own must stay unchanged until the settings are committed.
   const s3CredentialsFile = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
   stack.defer(() => removeIfExists(s3CredentialsFile));
   await writePrivateFile(s3CredentialsFile, credentials);

@@ -13,7 +13,10 @@ import type { Protection } from "./envelope.ts";
 import { type OpenRequest, type WorkerPriority, WorkerProcess } from "./worker_process.ts";
 import { performWorkerTask, type WorkerTask } from "./worker_protocol.ts";
 
-/** Backups and restores yield to PostgreSQL. WAL archiving must keep up with it, and soon needs its worker again. */
+/**
+ * Backups and restores run at low CPU priority, so that they do not slow PostgreSQL down. WAL archiving has to keep up
+ * with PostgreSQL, so it runs at normal priority, and its workers stay alive longer between tasks.
+ */
 const PRIORITIES = { low: { nice: 10, idleMs: 5000 }, normal: { nice: 0, idleMs: 60_000 } };
 /** One task computes while the other waits for the disk or the repository. */
 const TASKS_PER_WORKER = 2;
@@ -39,9 +42,11 @@ interface Delegation {
 export class WorkerPool {
   readonly #openRequest: OpenRequest;
   readonly #signal: AbortSignal;
+  /** The command that starts a worker, or null to run all tasks in this process. */
   readonly #command: readonly string[] | null;
   readonly #clock = systemClock();
   #workers: WorkerProcess[] = [];
+  /** No worker is used before this time. A failed start moves it ahead, and `close` sets it to infinity. */
   #disabledUntilMs = -Infinity;
 
   constructor(name: string, settings: NodeConfig["backup"], signal: AbortSignal, command = backupWorkerCommand()) {
@@ -102,6 +107,7 @@ export class WorkerPool {
       throw error;
     });
     if (outcome.kind === "not_started") {
+      // The task was never sent to the worker, so running it here does not repeat it.
       worker.kill();
       this.#disableWorkers(outcome.why);
       return await performWorkerTask(inProcess, task, bytes, signal);
@@ -120,7 +126,9 @@ export class WorkerPool {
     const maxWorkers = this.#openRequest.settings.workers;
     const candidates = this.#workers.filter((worker) => worker.priority === priority);
     const [leastLoaded] = candidates.sort((a, b) => a.load - b.load);
-    if (leastLoaded && (leastLoaded.load === 0 || candidates.length >= maxWorkers)) return leastLoaded;
+    // The limit applies to each priority separately, so a backup can't take the workers that WAL archiving needs.
+    const isAtLimit = candidates.length >= maxWorkers;
+    if (leastLoaded && (leastLoaded.load === 0 || isAtLimit)) return leastLoaded;
 
     try {
       const worker = new WorkerProcess(this.#command, this.#openRequest, priority);
@@ -133,6 +141,7 @@ export class WorkerPool {
   }
 
   #disableWorkers(why: string): void {
+    // Warn only once when several tasks see the same failure, and never re-enable a closed pool.
     if (this.#clock.nowMs() < this.#disabledUntilMs) return;
     this.#disabledUntilMs = this.#clock.nowMs() + RESTART_AFTER_MS;
     LOG.warning(

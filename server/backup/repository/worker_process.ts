@@ -23,6 +23,7 @@ const START_TIMEOUT_MS = 60_000;
 
 /** A worker is killed if a task takes this long. The repository's own limits end every task sooner. */
 const TASK_TIMEOUT_MS = 2 * 3_600_000;
+/** A worker is killed if a cancelled task has not ended after this long. */
 const CANCEL_TIMEOUT_MS = 60_000;
 const MAX_STDERR_CHARACTERS = 300;
 const STDERR_TIMEOUT_MS = 1000;
@@ -37,11 +38,13 @@ const ERROR_CLASSES: Readonly<Record<string, new (message: string) => Error>> = 
 export type OpenRequest = Extract<WorkerRequest, { type: "open" }>;
 
 export interface WorkerPriority {
+  /** How much is added to the normal nice value. A higher value means a lower CPU priority. */
   readonly nice: number;
   /** The worker exits after this long without a task. */
   readonly idleMs: number;
 }
 
+/** The worker never became ready. It has received no task, so the caller may run the task elsewhere. */
 interface StartFailure {
   readonly kind: "not_started";
   readonly why: string;
@@ -137,7 +140,7 @@ export class WorkerProcess {
       this.#tasks.set(id, task);
       signal.addEventListener("abort", cancel);
       sendFrame(this.#writer, { ...request, id }, bytes);
-      // The supervisor fails only the tasks that were pending at the exit.
+      // `#supervise` fails only the tasks that were pending at the exit. One that is added later would wait forever.
       if (this.#state === "exited") this.#failTasks(await this.ended);
       return await task.promise;
     } finally {
@@ -158,6 +161,7 @@ export class WorkerProcess {
     queueWrite(this.#writer, null);
   }
 
+  /** Kills the worker, which fails all of its pending tasks. Never throws. */
   kill(): void {
     this.close();
     try {
@@ -194,7 +198,8 @@ export class WorkerProcess {
 
     this.close();
     const { code, signal } = await this.#child.status;
-    const output = (await stderr.text({ clock: this.#clock, timeoutMs: STDERR_TIMEOUT_MS })).replace(/\s+/g, " ");
+    const stderrTail = await stderr.text({ clock: this.#clock, timeoutMs: STDERR_TIMEOUT_MS });
+    const output = stderrTail.replace(/\s+/g, " ");
     const status = signal ?? `exit code ${code}`;
     const why = output === "" ? status : `${status}, "${output}"`;
     this.#state = "exited";

@@ -4,6 +4,9 @@
  * A frame is two 32-bit lengths in native byte order, a JSON message, and an optional binary payload. The parent sends
  * `open`, and the worker replies `ready`. Each `run` then gets one `done` or `failed` with the same ID.
  *
+ * Tasks run concurrently, so their replies may arrive in any order, each after any number of `progress` messages. A
+ * `cancel` has no reply of its own: the cancelled task still ends with `done` or `failed`.
+ *
  * @module
  */
 import { decodeJson, encodeJson, present, queueWrite } from "../../../base/mod.ts";
@@ -30,8 +33,10 @@ export type WorkerTask =
 export interface TaskRequest {
   readonly type: "run";
   readonly id: number;
+  /** The ID of the archive to which the task's object keys are relative. */
   readonly archive: string;
   readonly protection: Protection;
+  /** Whether to retry calls while the repository is unavailable. */
   readonly shouldRetry: boolean;
   readonly task: WorkerTask;
 }
@@ -60,7 +65,10 @@ export function sendFrame(
   }
 }
 
-/** Reads messages until the stream ends. */
+/**
+ * Reads messages until the stream ends. A truncated last frame means that the sender has exited, and is dropped.
+ * Messages are not validated against `T`, because both sides run the same program.
+ */
 export async function* readFrames<T>(stream: ReadableStream<Uint8Array>): AsyncGenerator<{ message: T; bytes: Bytes }> {
   const reader = stream.getReader({ mode: "byob" });
   const readExactly = async (length: number): Promise<Bytes | null> => {

@@ -18,10 +18,11 @@ import { accessSource, type ArchiveSource, readSourceKeys } from "./archive_sour
 
 /** Options of {@linkcode exportFromRepository}. */
 interface ExportOptions extends Omit<RestoreChoice, "to"> {
-  /** Null for the end of the backup. */
+  /** The recovery target, or null to stop at the end of the backup. */
   readonly to: RestoreTarget | null;
   /** An absolute path. */
   readonly directory: string;
+  /** Maps the original locations of tablespaces to new ones. */
   readonly tablespaces: ReadonlyMap<string, string>;
   readonly isDryRun: boolean;
   readonly onProgress: (text: string) => void;
@@ -43,7 +44,8 @@ async function planExport(
 
 /** Exports a backup in the format of `pg_basebackup`. Returns the lines of a summary. */
 export async function exportFromRepository(source: ArchiveSource, options: ExportOptions): Promise<string[]> {
-  const { directory: dataDir, onProgress } = options;
+  const { onProgress } = options;
+  const dataDir = options.directory;
   using access = await accessSource(source, onProgress);
   const { plan, notes } = await planExport(access, await readSourceKeys(source), options);
   for (const note of notes) onProgress(note);

@@ -12,12 +12,13 @@ import { accessSource, type ArchiveChoice, type ArchiveSource, chooseArchives } 
 export interface ListedArchive {
   readonly id: string;
   readonly is_readable: boolean;
-  /** The name of the cluster that wrote it; null if no backup tells. */
+  /** The name of the cluster that wrote it; null if the archive has no readable backup. */
   readonly cluster: string | null;
   /** The times and positions that can be restored, as text. */
   readonly restorable: readonly string[];
-  /** The stretches of WAL on the newest history. */
+  /** The contiguous ranges of WAL on the newest timeline and its ancestors. */
   readonly wal: readonly { readonly start_lsn: string; readonly end_lsn: string; readonly archived_at_ms: number }[];
+  /** The WAL that former primaries archived beyond the point at which a failover forked from their timeline. */
   readonly abandoned_timelines: readonly {
     readonly timeline: number;
     readonly fork_lsn: string;
@@ -36,11 +37,13 @@ export interface ListedArchive {
     readonly stored_bytes: number;
     readonly first_wal_file: string;
   }[];
+  /** Why the archive, or some of its backups, can't be used. */
   readonly problems: readonly string[];
 }
 
 function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable"> {
-  const { identity, backups, abandoned, refused, wal: { stretches, segmentBytes } } = content;
+  const { identity, backups, abandoned, refused } = content;
+  const { stretches, segmentBytes } = content.wal;
   return {
     cluster: identity.cluster,
     restorable: describeRestorable(content),

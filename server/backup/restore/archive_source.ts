@@ -22,10 +22,11 @@ export interface ArchiveSource {
 
 /** Which archives to read, and what to trust. */
 export interface ArchiveChoice extends Waivers {
-  /** Null for all. */
+  /** An archive's ID, or null for all archives. */
   readonly archive: string | null;
 }
 
+/** Connects to the repository. The caller disposes of the result. Passing `onProgress` enables retries in an outage. */
 export function accessSource(
   { backup, signal }: ArchiveSource,
   onProgress?: BackupProgress,
@@ -34,7 +35,9 @@ export function accessSource(
   return accessRepository(backup.target, backup, signal, onProgress);
 }
 
-export async function readSourceKeys({ backup: { keyFile }, dataDir }: ArchiveSource): Promise<readonly BackupKey[]> {
+/** Merges the node's stored keys with the key file's. The file's last key becomes the active one if it is new. */
+export async function readSourceKeys({ backup, dataDir }: ArchiveSource): Promise<readonly BackupKey[]> {
+  const { keyFile } = backup;
   const stored = await readStoredKeys(dataDir).catch((error) => {
     // A user who supplies a key file need not be allowed to read the node's own.
     if (keyFile !== null && error instanceof Deno.errors.PermissionDenied) return [];

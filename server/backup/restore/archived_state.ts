@@ -27,6 +27,7 @@ export async function readKeyValues(
     return { commands: [], note: warningNote(text) };
   }
   const commands = [...snapshot.commands];
+  // Each command has to fit into one entry of the new cluster's Raft log.
   if (commands.some(({ length }) => length >= raft.maxEntrySizeBytes)) {
     throw new Error("The key-value store needs larger entries than this node takes: raise max_entry_size in [raft]");
   }
@@ -34,7 +35,11 @@ export async function readKeyValues(
   return { commands, note: infoNote(`Restored the key-value store as it was at ${time}; keys: ${snapshot.count}`) };
 }
 
-/** Determines the new cluster's configuration as of a time, and checks that it fits this machine. */
+/**
+ * Determines the new cluster's configuration as of a time, and checks that it fits this machine.
+ *
+ * @param flags The names of the settings that were given on the command line.
+ */
 export async function readRestoredCluster(
   config: NodeConfig,
   { plan, manifest, destination, isSameCluster }: PreparedRestore,
@@ -44,6 +49,7 @@ export async function readRestoredCluster(
   const { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone } = config.cluster;
   const { parameters, hba } = config.postgresql;
   const restored = restoredClusterOf({
+    // A restored database is never older than the end of its backup, so neither is its configuration.
     past: await readClusterPast(plan.store, Math.max(atMs, plan.backup.endedAtMs)),
     ofBackup: manifest.config,
     local: {
@@ -75,6 +81,7 @@ export async function refuseLostEncryption(
   { store }: RestorePlan,
   flags: readonly string[],
 ): Promise<void> {
+  // A configured key file turns encryption on. One that is given as a flag applies only to this restore.
   const hasPermanentKeyFile = backup.keyFile !== null && !flags.includes("backup.key_file");
   const isDecided = backup.encrypt || flags.includes("backup.encrypt") || hasPermanentKeyFile;
   if (isDecided) return;

@@ -5,7 +5,6 @@
  * @module
  */
 import { dirname } from "node:path";
-import { present } from "../../../base/mod.ts";
 import type { BackupKey } from "../../../pg/backup/archive/mod.ts";
 import { readPlannedManifest } from "../../../pg/backup/postgres/mod.ts";
 import { removeBootstrapFile } from "../../members/bootstrap.ts";
@@ -82,12 +81,10 @@ export async function setUpForRestore(
     throw new Error("This machine has no configuration, so no archive is named: give --target");
   }
 
-  const former = await withNamedSecrets(
-    planned,
-    secrets,
-    null,
-    (config) => inspectArchive(config, present(backup.target, "a target"), options),
-  );
+  const repository = backup.target;
+  const inspect = (config: NodeConfig): Promise<FormerCluster> => inspectArchive(config, repository, options);
+  // The node has no directory yet, so the secrets are copied to the system's temporary directory.
+  const former = await withNamedSecrets(planned, secrets, null, inspect);
   if (options.isDryRun) {
     const done = "Dry run: the key fits, and the target has that state. The version and the room were not checked.";
     return { config: null, notes: [...former.notes, done] };
@@ -104,6 +101,8 @@ export async function setUpForRestore(
   const credentials = secrets.s3CredentialsFile ?? null;
   await cacheBackupSetup(config.node.dataDir, { texts: {}, credentials });
 
+  // The restore needs the requested backup settings, which the file of a renamed cluster omits. It no longer needs the
+  // key file, because the keys are now stored in the node's directory.
   const restoring = { ...config, backup: { ...backup, keyFile: null, encrypt: config.backup.encrypt } };
   return {
     config: credentials === null ? restoring : withCachedCredentials(restoring),

@@ -13,18 +13,20 @@ import { parseBackupKeys } from "../key_files.ts";
 /** The paths or contents of secret files, by the setting that each stands for. */
 export type NamedSecrets = Partial<Readonly<Record<"keyFile" | "s3CredentialsFile", string>>>;
 
+async function readSecret(setting: string, path: string): Promise<string> {
+  const text = await readConfigFileIfExists(path).catch((cause) => {
+    throw new Error(`${path} can't be read: ${messageOf(cause)}`, { cause });
+  });
+  if (text === null) throw new Error(`There is no file ${path}: correct the path`);
+  // Validate now, while the error can still name the operator's file.
+  if (setting === "keyFile") parseBackupKeys(text, path);
+  return text;
+}
+
 /** Reads the files at these paths. They may be on removable media, so any owner and mode is accepted. */
 export async function readNamedSecrets(paths: NamedSecrets): Promise<NamedSecrets> {
   const texts = await Promise.all(
-    Object.entries(paths).map(async ([setting, path]) => {
-      const text = await readConfigFileIfExists(path).catch((cause) => {
-        throw new Error(`${path} can't be read: ${messageOf(cause)}`, { cause });
-      });
-      if (text === null) throw new Error(`There is no file ${path}: correct the path`);
-      // Validate now, while the error can still name the operator's file.
-      if (setting === "keyFile") parseBackupKeys(text, path);
-      return [setting, text];
-    }),
+    Object.entries(paths).map(async ([setting, path]) => [setting, await readSecret(setting, path)]),
   );
   return Object.fromEntries(texts);
 }
@@ -32,6 +34,7 @@ export async function readNamedSecrets(paths: NamedSecrets): Promise<NamedSecret
 /**
  * Runs a function with settings that name private copies of the secrets, which this process and its workers can read.
  *
+ * @param secrets The contents of the files, as returned by {@linkcode readNamedSecrets}.
  * @param dir Where to put the copies; null for the system's temporary directory.
  */
 export async function withNamedSecrets<T>(

@@ -15,14 +15,19 @@ const FIRST_NODE_WAIT_MS = 7 * 86_400_000;
 interface PreflightOptions {
   /** Whether this node restores, whatever its ID. */
   readonly isHere: boolean;
-  /** Whether existing data or a running cluster skips the restore, instead of failing it. */
+  /**
+   * Whether existing data or a running cluster skips the restore instead of failing it. This is for a command that runs
+   * before every start of every node, as in a container.
+   */
   readonly isIfEmpty: boolean;
   readonly signal: AbortSignal;
   readonly onProgress: (text: string) => void;
 }
 
 async function hasData({ node, postgresql }: NodeConfig): Promise<boolean> {
-  return [...await listNames(postgresql.dataDir), ...await listNames(join(node.dataDir, "raft"))].length > 0;
+  const databaseFiles = await listNames(postgresql.dataDir);
+  const raftFiles = await listNames(join(node.dataDir, "raft"));
+  return databaseFiles.length > 0 || raftFiles.length > 0;
 }
 
 /** Throws if the node has a database or a Raft log. */
@@ -55,7 +60,9 @@ async function findRunningDatabase({ cluster, postgresql }: NodeConfig): Promise
  * Throws if pgraft or PostgreSQL runs on any node. PostgreSQL outlives its node by default, and would keep accepting
  * writes that nobody archives.
  */
-export async function refuseRunningMembers({ cluster, postgresql: { advertise } }: NodeConfig): Promise<void> {
+export async function refuseRunningMembers({ cluster, postgresql }: NodeConfig): Promise<void> {
+  const { advertise } = postgresql;
+  // The member list has only pgraft's addresses, so PostgreSQL is assumed to use the same port on every host.
   const members = cluster.members.flatMap(({ address }) => [address, { host: address.host, port: advertise.port }]);
   await refuseListening([advertise, ...members]);
 }
@@ -71,9 +78,10 @@ async function refuseListening(addresses: readonly HostPort[]): Promise<void> {
 
 /** Waits until another node runs. If this one started first, the restoring node would take it for the old cluster's. */
 async function waitForFirstNode(
-  { cluster: { members } }: NodeConfig,
+  { cluster }: NodeConfig,
   { signal, onProgress }: PreflightOptions,
 ): Promise<void> {
+  const { members } = cluster;
   const [first] = members;
   if (!first) return;
   onProgress(`Waiting until node ${first.id} has restored the database`);
@@ -93,15 +101,19 @@ function skip(reason: string): RestoreDecision {
  * restore to the first node also waits until that one runs.
  */
 export async function runRestorePreflight(config: NodeConfig, options: PreflightOptions): Promise<RestoreDecision> {
-  const { node, cluster: { members: [first] }, postgresql } = config;
+  const { node, cluster, postgresql } = config;
+  const [first] = cluster.members;
   const { isHere, isIfEmpty } = options;
   if (isIfEmpty && await hasData(config)) return skip(`Node ${node.id} has data, so nothing is restored`);
   await refuseUsedNode(config);
 
+  // This must precede the choice of the restoring node: a first node that has lost its disk has to rejoin the running
+  // cluster rather than restore a second one.
   const running = isIfEmpty ? await findRunningDatabase(config) : null;
   if (running !== null) return skip(`The cluster runs on ${running}, so ${node.name} restores nothing, and joins`);
 
-  if (isHere || first?.id === node.id) {
+  const isRestoringNode = isHere || first?.id === node.id;
+  if (isRestoringNode) {
     await refuseRunningMembers(config);
     return { kind: "restore" };
   }

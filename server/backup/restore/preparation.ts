@@ -32,9 +32,10 @@ export interface RestoreOptions extends RestoreChoice {
   readonly onProgress: (text: string) => void;
 }
 
+/** The result of {@linkcode prepareRestore}. It is valid until the stack that was passed there is disposed. */
 export interface PreparedRestore {
   readonly keys: readonly BackupKey[];
-  /** A cluster of another name is a rehearsal, which does not write to the repository. */
+  /** Whether the cluster has the archive's cluster name. If not, it must not write to the original's repository. */
   readonly isSameCluster: boolean;
   readonly plan: RestorePlan;
   readonly manifest: BackupManifest;
@@ -49,13 +50,15 @@ async function setUpInstance(
   onProgress: BackupProgress,
 ): Promise<{ readonly instance: Instance; readonly binaries: Binaries }> {
   const { postgresql, node } = config;
+  // Use the backup's major version instead of the configured one. An explicit `bin_dir` is accepted as it is here,
+  // and `checkDestination` checks it against the backup later.
   const version = postgresql.binDir === null ? backupMajor : null;
   const binaries = await resolveNodeBinaries(
     { ...config, postgresql: { ...postgresql, version } },
     () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }),
   );
 
-  // After pgraft init the certificate is in the data directory, which the operator has just moved away.
+  // `pgraft init` keeps the certificate in the data directory, which the operator has moved away for the restore.
   const renewalProblem = await tryToRenewCertificate(config);
   if (renewalProblem !== null) onProgress(renewalProblem);
 
@@ -63,7 +66,11 @@ async function setUpInstance(
   return { instance: await createInstance(options), binaries };
 }
 
-/** `stack` takes ownership of the connection to the repository, and of the lock that excludes other restores. */
+/**
+ * Chooses the backup and the WAL to restore, and sets up this node's PostgreSQL instance for them.
+ *
+ * @param stack Takes ownership of the connection to the repository, and of the lock that excludes other restores.
+ */
 export async function prepareRestore(
   config: NodeConfig,
   { signal, onProgress, ...choice }: RestoreOptions,
@@ -74,11 +81,8 @@ export async function prepareRestore(
   if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
 
   const keys = await readRestoreKeys(config);
-  const { plan, notes, identity } = await findRestorePlan(
-    stack.use(await accessRepository(backup.target, backup, signal, onProgress)),
-    keys,
-    choice,
-  );
+  const access = stack.use(await accessRepository(backup.target, backup, signal, onProgress));
+  const { plan, notes, identity } = await findRestorePlan(access, keys, choice);
   for (const note of notes) onProgress(note);
   const manifest = await readPlannedManifest(plan);
 
@@ -89,8 +93,11 @@ export async function prepareRestore(
     onProgress,
   };
   await lockRestore(destination, stack);
+  // With the lock held, an instance in that directory can only be the leftover of an interrupted run.
   await removeTemporaryInstance(destination.dataDir);
-  // The container image configures a version for an empty volume, before the backup's version is known.
+
+  // The container image configures a version for an empty volume, before the backup's version is known. If they differ,
+  // record the binaries that match the restored data, so that the node finds them when it starts.
   const overridesVersion = postgresql.version !== null && postgresql.version !== binaries.major;
   if (overridesVersion) await rememberBinaries(instance.data.runDir, binaries);
   return { keys, isSameCluster: identity.cluster === config.cluster.name, plan, manifest, instance, destination };

@@ -32,6 +32,7 @@ export interface OpenPreview {
 async function keepOpen(server: TemporaryServer, destination: TemporaryServerOptions): Promise<void> {
   const limits = { clock: systemClock(), timeoutMs: SPACE_CHECK_INTERVAL_MS, signal: destination.signal };
   for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !destination.signal.aborted; leftMs -= SPACE_CHECK_INTERVAL_MS) {
+    // Asking for 0 bytes checks only the reserve that must stay free on the disk.
     await requireRestoreSpace(destination, 0);
     const ended = await withTimeout(server.ended, limits);
     if (ended) throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
@@ -55,6 +56,7 @@ export async function previewRestore(
     destination,
     { hot_standby: "on", wal_retrieve_retry_interval: "1h" },
   );
+  // If the server exits before it is ready, keepOpen() reports why.
   if (await server.untilReady()) {
     await onOpen({ socketDir: destination.socketDir, port: destination.port, superuser, text: result.description });
   }

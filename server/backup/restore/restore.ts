@@ -51,8 +51,12 @@ function configurationTimeOf(
   { timeline, allowShort }: RestoreChoice,
 ): ConfigurationTime {
   if (stop.kind === "time") return { atMs: stop.atMs, isExact: true };
+
   // The latest state has no time limit, because an idle cluster's configuration may have changed after its last WAL.
-  if (stop.kind === "latest" && !timeline && !allowShort) return { atMs: Infinity, isExact: true };
+  const reachesEndOfArchive = stop.kind === "latest" && !timeline && !allowShort;
+  if (reachesEndOfArchive) return { atMs: Infinity, isExact: true };
+
+  // Replay may stop anywhere after the base backup, so use the end of the backup as a first estimate.
   return { atMs: backup.endedAtMs, isExact: false };
 }
 
@@ -92,6 +96,7 @@ export async function restoreLocalNode(config: NodeConfig, options: BootstrapOpt
   // The node may have been started between the first check and the lock.
   await refuseUsedNode(config);
   await saveSecrets(config, prepared);
+  // Mark the node before the data is installed, so that a crash cannot leave restored data without its configuration.
   await markRestored(config, restored.cluster, keyValues.commands);
 
   const reached = await installRestore(instance.data, plan, destination, async (dataDir) => {

@@ -37,22 +37,34 @@ async function withServer<T>(
   { destination, superuser }: StoppedInstance,
   run: (queryIn: (database: string) => RunSql) => Promise<T>,
 ): Promise<T> {
+  // The replica role keeps the ordinary triggers of the restored databases from firing.
   await using server = await startTemporaryServer(destination, { session_replication_role: "replica" });
   if (!await server.untilReady()) throw new Error(`The restored copy does not start: ${await server.ended}`);
-  const result = await run((database) => async <R>(text: string, ...params: string[]) => {
-    const session = await server.connect(superuser, database);
-    return await session.run<R>(text, params, STATEMENT_TIMEOUT_MS).finally(() => session.end());
-  });
+
+  /** Returns a function that runs each statement in a new session in the database. */
+  function queryIn(database: string): RunSql {
+    return async <R>(text: string, ...params: string[]) => {
+      const session = await server.connect(superuser, database);
+      return await session.run<R>(text, params, STATEMENT_TIMEOUT_MS).finally(() => session.end());
+    };
+  }
+
+  const result = await run(queryIn);
   await server.stop();
   return result;
 }
 
+/** Finds the non-temporary relations with a name. In the query, an empty schema name matches every schema. */
 function findTablesNamed(query: RunSql, { schema, name }: TableName): Promise<FoundTable[]> {
   return query(
     `select c.oid::pg_catalog.int8::pg_catalog.float8, nspname as schema, relname as name,
        pg_catalog.format('%I.%I', nspname, relname) as sql
-     from pg_catalog.pg_class as c join pg_catalog.pg_namespace as n on n.oid = relnamespace
-     where relname = $1 and $2::pg_catalog.name in ('', nspname) and relpersistence <> 't' order by nspname`,
+     from pg_catalog.pg_class as c
+     join pg_catalog.pg_namespace as n on n.oid = relnamespace
+     where relname = $1
+       and $2::pg_catalog.name in ('', nspname)
+       and relpersistence <> 't'
+     order by nspname`,
     name,
     schema ?? "",
   );
@@ -93,7 +105,8 @@ export function findDroppedTable(
 }
 
 /**
- * Hides the other databases, since a login to one without files would crash the server. Returns the wanted one's OID.
+ * Removes all databases but `wanted` and `postgres` from the catalog. Their files may not have been restored, and a
+ * login to such a database would crash the server. Returns the OID of `wanted`.
  */
 export function hideOtherDatabases(instance: StoppedInstance, wanted: string): Promise<string> {
   return withServer(instance, async (queryIn) => {

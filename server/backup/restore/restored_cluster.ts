@@ -16,6 +16,7 @@ const ENCRYPT = "backup.encrypt";
 
 /** The inputs that determine a restored cluster's initial state. */
 export interface RestoreSources {
+  /** The archived configuration and tokens: `record` as of the restored time, and `newest` as last archived. */
   readonly past: ClusterPast;
   /** The configuration in the backup's manifest, for when the record is lost. */
   readonly ofBackup: BackupManifest["config"];
@@ -60,15 +61,25 @@ function* configurationNotes(
   }
 }
 
-/** Points out the access that the restore grants again, although it was withdrawn later. */
-function* accessNotes({ record, newest }: ClusterPast, { hba, tokens }: RestoredCluster): Generator<RestoreNote> {
+/** Returns the restored pg_hba rules that the former cluster removed or changed after the restored time. */
+function reinstatedRules({ record, newest }: ClusterPast, hba: readonly NamedHbaRule[]): NamedHbaRule[] {
+  if (!newest) return []; // There is nothing to compare with.
+  const absentFromNewest = rulesNotIn(hba, newest.config.hba);
+  // A rule that the operator has just given as a flag is absent too, but does not come from the past.
   const fromFlags = record ? rulesNotIn(hba, record.config.hba) : [];
-  const removed = rulesNotIn(rulesNotIn(hba, newest?.config.hba ?? hba), fromFlags);
+  return rulesNotIn(absentFromNewest, fromFlags);
+}
+
+/** Points out the access that the restore allows again, although it was withdrawn later. */
+function* accessNotes(past: ClusterPast, { hba, tokens }: RestoredCluster): Generator<RestoreNote> {
+  const { newest } = past;
+  const removed = reinstatedRules(past, hba);
   if (removed.length > 0) {
     yield infoNote(`These pg_hba rules were removed or changed later, and are back: ${namesOf(removed)}`);
   }
 
   if (tokens.length > 0) yield infoNote(`Restored these API tokens: ${namesOf(tokens)}`);
+  // Without the newest record, no token is known to have stayed valid, so all of them are listed.
   const revoked = tokens.filter(({ hash }) => !newest?.tokens.some((token) => token.hash === hash));
   if (revoked.length > 0) {
     const were = newest ? "were" : "may have been";
@@ -114,8 +125,10 @@ function mergeHbaRules(sources: RestoreSources): NamedHbaRule[] {
   return [...rules.values()];
 }
 
+/** Merges the cluster-wide settings. Among them, `shared` holds the node settings that apply to every member. */
 function mergeClusterSettings(sources: RestoreSources): RestoredCluster["cluster"] {
-  const { past: { record, newest }, local, encrypts, backupTexts } = sources;
+  const { past, local, encrypts, backupTexts } = sources;
+  const { record, newest } = past;
   const archived = (record ?? newest)?.config.cluster ?? local.cluster;
 
   const shared = { ...backupTexts };
@@ -124,7 +137,8 @@ function mergeClusterSettings(sources: RestoreSources): RestoredCluster["cluster
     const isRestorable = !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name);
     if (isRestorable && !isFlag(sources, name)) shared[name] = text;
   }
-  // Encryption that comes from a flag or the saved settings would be lost at the start, so it becomes shared.
+  // The loop skips all backup settings, and a flag lasts only for this command. Store encryption as a shared setting,
+  // or it would be turned off when the node starts.
   const wasShared = Boolean(newest?.config.cluster.shared?.[ENCRYPT]);
   if (encrypts && (isFlag(sources, ENCRYPT) || wasShared)) shared[ENCRYPT] = "true";
 

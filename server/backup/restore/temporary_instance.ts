@@ -45,9 +45,10 @@ export interface TemporaryInstanceOptions extends RestoreChoice {
   readonly onProgress: (text: string) => void;
 }
 
-export type TemporaryRestoreResult = { readonly kind: "restored"; readonly description: string } | {
-  readonly kind: "dry_run";
-};
+/** The outcome of a restore. The description tells the operator which state was reached. */
+export type TemporaryRestoreResult =
+  | { readonly kind: "restored"; readonly description: string }
+  | { readonly kind: "dry_run" };
 
 function oidOfDatabase({ databaseNames }: BackupManifest, name: string): string | undefined {
   return Object.keys(databaseNames).find((oid) => databaseNames[oid] === name);
@@ -75,6 +76,7 @@ export class TemporaryInstance implements AsyncDisposable {
     readonly superuser: string,
     private readonly options: TemporaryInstanceOptions,
     private readonly findPlan: (to: RestoreTarget) => Promise<FoundPlan>,
+    /** The plan for `options.to`. The search for a dropped table reads its WAL, and then makes further plans. */
     private readonly initial: FoundPlan,
     private readonly resources: DisposableStack,
   ) {}
@@ -108,6 +110,7 @@ export class TemporaryInstance implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    // The lock is released only after the removal, even if that fails.
     using _resources = this.resources;
     await removeTemporaryInstance(this.destination.dataDir);
   }
@@ -118,7 +121,10 @@ export class TemporaryInstance implements AsyncDisposable {
     return beforeDrop ? await this.#restoreBeforeDrop(beforeDrop) : await this.#restorePlan(this.initial);
   }
 
-  /** Restores to just before each candidate commit, newest first, until the catalog confirms the drop. */
+  /**
+   * Restores the state just before a table was dropped. The WAL yields only commits that probably dropped it. So this
+   * restores to just before each of them, newest first, until the restored catalog confirms the table's identity.
+   */
   async #restoreBeforeDrop(beforeDrop: TableName): Promise<TemporaryRestoreResult> {
     const { database = null, signal, onProgress } = this.options;
     const manifest = await readPlannedManifest(this.initial.plan);
@@ -167,20 +173,21 @@ export class TemporaryInstance implements AsyncDisposable {
       const oid = databaseOfMainFork(path);
       return oid !== null && skippedOids.includes(oid) ? "skipped" : "needed";
     });
-    const reduced = { ...manifest, files: needed };
+    const partialManifest = { ...manifest, files: needed };
 
     await removeTemporaryInstance(this.destination.dataDir);
-    await checkDestination(reduced, this.destination);
+    await checkDestination(partialManifest, this.destination);
     if (isDryRun) {
       onProgress("Dry run: this can be restored here.");
       return { kind: "dry_run" };
     }
 
-    let state = await restoreDatabase(plan, reduced, this.destination, skipped);
+    let state = await restoreDatabase(plan, partialManifest, this.destination, skipped);
     if (database) {
       const restoredOid = await hideOtherDatabases(this, database);
       // If the name now belongs to another database, its files may be among those that were skipped.
-      if (skippedOids.length > 0 && restoredOid !== oidOfDatabase(manifest, database)) {
+      const hasChangedOid = restoredOid !== oidOfDatabase(manifest, database);
+      if (hasChangedOid && skippedOids.length > 0) {
         onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
         await removeTemporaryInstance(this.destination.dataDir);
         state = await restoreDatabase(plan, manifest, this.destination);

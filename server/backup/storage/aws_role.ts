@@ -22,8 +22,13 @@ const ADVICE: Readonly<Record<RoleSource, string>> = {
   "instance role": "set s3_credentials_file in [backup], or on EC2 attach a role to the machine",
 };
 
-const WORD = v.fallback(v.nullable(v.pipe(v.string(), v.regex(/^[\w.-]{1,64}$/))), null);
-const LIBRARY_ERROR = v.object({ name: WORD, code: WORD, statusCode: v.fallback(v.nullable(v.number()), null) });
+/** A short identifier that is safe to show. Any other value is parsed as null. */
+const SAFE_IDENTIFIER = v.fallback(v.nullable(v.pipe(v.string(), v.regex(/^[\w.-]{1,64}$/))), null);
+const LIBRARY_ERROR = v.object({
+  name: SAFE_IDENTIFIER,
+  code: SAFE_IDENTIFIER,
+  statusCode: v.fallback(v.nullable(v.number()), null),
+});
 
 /** Describes an SDK error by its status or code only. Its message may quote a token or a secret. */
 function describe(error: unknown): string {
@@ -46,6 +51,11 @@ function findSource(): RoleSource {
   throw new Error("There are no credentials for S3: set s3_credentials_file in [backup]");
 }
 
+/** Whether credentials remain valid for longer than a duration. Those without an expiry time always do. */
+function outlasts({ expiration }: RoleKeys, durationMs: number): boolean {
+  return !expiration || expiration.getTime() - Date.now() > durationMs;
+}
+
 /** The role that AWS gives this machine, container or pod. */
 export class AwsRole {
   #keys: RoleKeys | null = null;
@@ -57,10 +67,10 @@ export class AwsRole {
   /** Returns valid credentials. If renewal fails, the cached ones are used until they expire. */
   async keys(): Promise<RoleKeys> {
     const cached = this.#keys;
-    const remainingMs = (): number => (cached?.expiration?.getTime() ?? Infinity) - Date.now();
+    // Renew ahead of expiry, but not on every request: just after an attempt, any unexpired credentials will do.
     const hasJustTried = this.clock.nowMs() - this.#attemptedAtMs < RENEW_PAUSE_MS;
     const marginMs = hasJustTried ? 0 : RENEW_BEFORE_MS;
-    if (cached && remainingMs() > marginMs) return cached;
+    if (cached && outlasts(cached, marginMs)) return cached;
 
     // Concurrent requests share one renewal.
     this.#renewing ??= this.#renew().finally(() => {
@@ -71,7 +81,7 @@ export class AwsRole {
       this.#keys = await this.#renewing;
       return this.#keys;
     } catch (error) {
-      if (cached && remainingMs() > 0) return cached;
+      if (cached && outlasts(cached, 0)) return cached;
       throw error;
     }
   }

@@ -5,6 +5,9 @@
  * - The mount may hang. Every call has a timeout, and no new call starts while one is stuck.
  * - Others may write to the directory. Symbolic links and named pipes must not redirect or block us.
  *
+ * An object is first written to a temporary file, its "draft", and then linked into place. Readers therefore never see
+ * a partial object.
+ *
  * @module
  */
 import { constants } from "node:fs";
@@ -30,6 +33,8 @@ import { DRAFTS_FOLDER, isOldDraft, newDraftName } from "./drafts.ts";
 import { MAX_NAMES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 const TIMEOUT_MS = 60_000;
+/** Captures `ID/wal` and `FOLDER` in a key such as `ID/wal/FOLDER/FILE`, and likewise for `base`. */
+const WAL_OR_BACKUP_FOLDER = /^(.+\/(?:wal|base))\/([^/]+)\//;
 
 /** The file system has not completed a call in time. */
 class MountTimeout extends RepositoryUnavailable {
@@ -152,8 +157,10 @@ async function readFile(root: string, key: string): Promise<Bytes> {
 
 async function removeFile(root: string, key: string): Promise<void> {
   await inFolder(root, dirname(key), (folder) => removeIfExists(folder + basename(key)));
-  // The folders of expired WAL and backups would otherwise accumulate. This fails unless the folder is empty.
-  const [, parent, name] = /^(.+\/(?:wal|base))\/([^/]+)\//.exec(key) ?? [];
+
+  // Remove a WAL or backup folder along with its last file, or empty folders would accumulate. The error is ignored
+  // because rmdir is expected to fail while other files remain.
+  const [, parent, name] = WAL_OR_BACKUP_FOLDER.exec(key) ?? [];
   if (parent) await inFolder(root, parent, (folder) => rmdir(folder + name).catch(nullIfSystemError));
 }
 
@@ -173,6 +180,7 @@ async function listFiles(path: string): Promise<string[]> {
  * @param signal Ends the wait for all calls.
  */
 export function createDirectoryStore(root: string, signal: AbortSignal, guard: MountGuard = () => []): ObjectStore {
+  /** The calls that we no longer wait for, but that the file system has not completed. */
   let stuckCalls = 0;
   let cleaning: Promise<void> | null = null;
 
@@ -190,6 +198,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal, guard: M
     throw new MountTimeout();
   }
 
+  /** Runs a store operation with the timeout, and translates its errors for the operator. */
   async function call<T>(run: () => Promise<T>): Promise<T> {
     signal.throwIfAborted();
     try {

@@ -24,7 +24,7 @@ interface Failure {
 function failureOf(error: unknown): Failure {
   const message = messageOf(error);
   if (error instanceof Error && "errno" in error && typeof error.errno === "number") {
-    // As in "ENOENT: no such file or directory, open '/mnt'".
+    // `node:fs` negates the number, and has messages such as "ENOENT: no such file or directory, open '/mnt'".
     const text = /^\w+: ([^,]+)/.exec(message)?.[1] ?? "";
     return { errno: -error.errno, description: text.charAt(0).toUpperCase() + text.slice(1) };
   }

@@ -15,7 +15,7 @@ export const MAX_TRANSFER_BYTES = 80 * MB;
 export const PROBES_FOLDER = "probes";
 /** A listing with more names fails. */
 export const MAX_NAMES = 2_000_000;
-/** What the envelope and a compression that gains nothing may add to an object. */
+/** An allowance for an object's framing, and for data that grows when it is compressed. */
 const OVERHEAD_BYTES = MB;
 const SLOWEST_BYTES_PER_MS = 64;
 /** The size limits of objects other than WAL, manifests and the key-value store. */
@@ -30,9 +30,12 @@ const KEY_PATTERNS = {
 const MAX_SHOWN_CHARS = 80;
 const REPORT_INTERVAL_MS = 3_600_000;
 
-/** Parts of letters, digits and `._-`. None begins with a dot, so none leads out of its folder. */
+/** A valid key has up to five path segments. None begins with a dot, so a key cannot escape the repository. */
 const KEY = /^\w[\w.-]{0,199}(?:\/\w[\w.-]{0,199}){0,4}$/;
-/** Hexadecimal numbers, times and IDs, perhaps with the letter of a copy; and the few names that are words. */
+/**
+ * The names that pgraft creates in a folder: hexadecimal numbers, times and IDs, with an optional one-letter suffix
+ * that distinguishes redundant copies, and the names of manifests and key-value snapshots.
+ */
 const OWN_NAME = /^(?:[\dA-Fa-f][\dA-Fa-f.-]{0,199}(?:\.[a-z])?|manifest(?:\.copy)?|kv[\d-]{0,40})$/;
 
 const LOG = logger("backup");
@@ -49,6 +52,7 @@ export function maxBytesOf(key: string): number {
     const walBytes = parseInt(end, 16) - parseInt(start, 16);
     return Math.min(MAX_TRANSFER_BYTES, walBytes + OVERHEAD_BYTES);
   }
+  // The order matters: these keys are under `base/`, so they also match the next pattern.
   if (KEY_PATTERNS.manifestOrKv.test(key)) return MAX_TRANSFER_BYTES;
   if (KEY_PATTERNS.partOrRecord.test(key)) return MAX_BYTES.partOrRecord;
   if (KEY_PATTERNS.markerOrNotice.test(key)) return MAX_BYTES.markerOrNotice;
@@ -93,6 +97,7 @@ export function withOwnObjects(store: ObjectStore, repository: string): ObjectSt
   };
 }
 
+/** Makes an untrusted name safe for logs and terminals. */
 function printable(name: string): string {
   return name.slice(0, MAX_SHOWN_CHARS).replaceAll(/[^ -~]/g, "?");
 }

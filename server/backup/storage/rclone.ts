@@ -45,6 +45,7 @@ interface Call {
   readonly fs: string;
 }
 
+/** Calls an operation. Null means not found. In rclone's API, `fs` is a storage root and `remote` a path within it. */
 function operate({ daemon, signal, fs }: Call, operation: string, input: object): Promise<Bytes | null> {
   return daemon.request({ kind: "operation", name: operation, input: { fs, ...input } }, signal);
 }
@@ -59,18 +60,20 @@ async function removeObject(call: Call, remote: string): Promise<boolean> {
   return await operate(call, "deletefile", { remote }) !== null;
 }
 
+/** Copies or moves a file into the repository. The daemon runs with `--ignore-existing`, so nothing is replaced. */
 async function transfer(
   call: Call,
   operation: "copyfile" | "movefile",
-  srcFs: string,
-  srcRemote: string,
-  dstRemote: string,
+  { srcFs, srcRemote, dstRemote }: { readonly srcFs: string; readonly srcRemote: string; readonly dstRemote: string },
 ): Promise<void> {
   const response = await operate(call, operation, { srcFs, srcRemote, dstFs: call.fs, dstRemote });
   if (response === null) throw new Error("the bucket, the folder or the upload is missing");
 }
 
-/** In a bucket, an object appears atomically. Elsewhere a partly written file would be visible, so it needs a draft. */
+/**
+ * In a bucket, an object appears atomically, so it is uploaded directly. Elsewhere a partly written file would be
+ * visible, so it is uploaded under a temporary name, as a "draft", and then moved into place.
+ */
 type UploadMode = "direct" | "draft";
 
 async function detectUploadMode(call: Call): Promise<UploadMode> {
@@ -95,13 +98,13 @@ async function upload(call: Call, key: string, bytes: Bytes, mode: UploadMode): 
   const draft = `${DRAFTS_FOLDER}/${name}`;
   try {
     await Deno.writeFile(join(folder, name), bytes, { createNew: true, mode: 0o600 });
-    await transfer(call, "copyfile", folder, name, mode === "draft" ? draft : key);
+    await transfer(call, "copyfile", { srcFs: folder, srcRemote: name, dstRemote: mode === "draft" ? draft : key });
   } finally {
     await removeIfExists(join(folder, name));
   }
 
   if (mode === "direct") return "created";
-  await transfer(call, "movefile", call.fs, draft, key);
+  await transfer(call, "movefile", { srcFs: call.fs, srcRemote: draft, dstRemote: key });
   // If the key was taken meanwhile, rclone has left the draft where it was.
   return await removeObject(call, draft) ? "exists" : "created";
 }
@@ -179,8 +182,10 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
       );
     } catch (error) {
       if (error instanceof ArchiveDamage) throw error;
+      // The process may be the cause of the failure, so later calls get a new one.
       this.#daemons.retire(daemon);
       this.#signal.throwIfAborted();
+      // The random name of the upload folder would make each repeat of a failure look like a new one.
       const why = rcloneReason(messageOf(error).replaceAll(basename(daemon.folder), ""));
       throw new RepositoryUnavailable(
         `rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`,

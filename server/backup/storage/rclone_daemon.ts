@@ -14,7 +14,16 @@ const EXIT_TIMEOUT_MS = 5000;
 const MAX_LOG_CHARACTERS = 2000;
 const EXIT_COMMAND_NOT_FOUND = 127;
 
-/** A shell wrapper that deletes the upload folder and kills rclone when standard input closes, even if pgraft died. */
+/**
+ * A shell wrapper that cleans up when standard input closes, which also happens if pgraft dies. Its arguments are the
+ * upload folder and the command. Line by line, it:
+ *
+ * 1. Duplicates standard input as descriptor 3, because a background job's own input is /dev/null.
+ * 2. Waits in the background for the end of that input, then deletes the folder and kills the process group.
+ * 3. Replaces itself with the command.
+ *
+ * It must run in a session of its own, or `kill -9 0` would kill pgraft too.
+ */
 const SUPERVISOR = `exec 3<&0
 (read -r _ <&3; rm -rf -- "$1"; kill -9 0) >/dev/null 2>&1 &
 shift && exec "$@" </dev/null 3<&-`;
@@ -25,7 +34,7 @@ const COMMAND = [
   "--rc-serve",
   "--ignore-existing",
   "--ask-password=false",
-  // The port is read from the log, which a variable might send elsewhere.
+  // The port is read from the log, which an environment variable might send elsewhere.
   "--log-level=NOTICE",
   "--log-file=",
   "--low-level-retries=3",
@@ -73,6 +82,7 @@ export class RcloneDaemon {
     return this.#exitReason !== null;
   }
 
+  /** Starts the shutdown. Await {@linkcode ended} for its completion. */
   stop(): void {
     this.#stop.resolve();
   }
@@ -129,14 +139,17 @@ export class RcloneDaemon {
     });
 
     await Promise.race([child.status, this.#stop.promise]);
+    // This triggers the cleanup in SUPERVISOR, which is needed even if rclone has already exited.
     await child.stdin.close();
     const limits = { clock, timeoutMs: EXIT_TIMEOUT_MS };
     const status = await withTimeout(child.status, limits);
     if (status?.value.code === EXIT_COMMAND_NOT_FOUND) return "it is not installed";
-    return (await log.text(limits)).split("\n").at(-1) || "it has ended";
+    const lastLogLine = (await log.text(limits)).split("\n").at(-1);
+    return lastLogLine || "it has ended";
   }
 }
 
+/** Rejects when the signal aborts. The listener is never removed, so the signal must be short-lived. */
 function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   signal.throwIfAborted();
   return Promise.race([promise, new Promise<never>((_, reject) => signal.addEventListener("abort", reject))]);

@@ -54,6 +54,7 @@ async function listPrefix(session: S3Session, prefix: string): Promise<string[]>
 
     if (xmlTexts(xml, "IsTruncated")[0] === "false") return [...names].sort();
     const [token] = xmlTexts(xml, "NextContinuationToken");
+    // A truncated listing without a new token would repeat the same page.
     if (!token || token === query["continuation-token"]) throw s3Error(session, NOT_S3);
     query["continuation-token"] = token;
   }
@@ -75,7 +76,8 @@ function putHeaders(
   if (s3Encryption) headers["x-amz-server-side-encryption"] = s3Encryption;
   if (s3KmsKey) headers["x-amz-server-side-encryption-aws-kms-key-id"] = s3KmsKey;
 
-  // A probe gets the storage class too, so that a server without it is detected before the first backup.
+  // A probe, the small object with which a node tests the repository, gets the storage class too. A server that lacks
+  // the class is then detected before the first backup.
   const usesStorageClass = key.startsWith(`${PROBES_FOLDER}/`) || sizeBytes >= MIN_CLASSED_BYTES;
   if (s3StorageClass && usesStorageClass) headers["x-amz-storage-class"] = s3StorageClass;
   return headers;
@@ -97,14 +99,17 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
   const root = options.prefix === "" ? "" : `${options.prefix}/`;
   const { storage = {} } = options;
   const usesKms = storage.s3Encryption === "aws:kms";
+  // The IAM actions to suggest if access is denied. Without s3:ListBucket, AWS returns 403 for a missing object.
+  const readPermissions = usesKms ? "s3:GetObject and s3:ListBucket and kms:Decrypt" : "s3:GetObject and s3:ListBucket";
+  const writePermissions = usesKms ? "s3:PutObject and kms:GenerateDataKey" : "s3:PutObject";
 
   return {
     async create(key, body): Promise<"created" | "exists"> {
       const { status } = await requestWithRetries(
         session,
-        `s3:PutObject${usesKms ? " and kms:GenerateDataKey" : ""}`,
+        writePermissions,
         { method: "PUT", key: root + key, headers: putHeaders(storage, key, body.length), body },
-        // Some web servers answer 200 to anything.
+        // 412 means that the key exists. A success must have an ETag, because some web servers answer 200 to anything.
         ({ status, headers }) => status === 412 || (status === 200 && headers.has("etag")),
       );
       return status === 200 ? "created" : "exists";
@@ -112,8 +117,7 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
     async read(key): Promise<Bytes | null> {
       const { status, body } = await requestWithRetries(
         session,
-        // Without s3:ListBucket, AWS returns 403 for a missing object.
-        `s3:GetObject and s3:ListBucket${usesKms ? " and kms:Decrypt" : ""}`,
+        readPermissions,
         { method: "GET", key: root + key, maxBytes: maxBytesOf(key) },
         (response) => response.status === 200 || isNoSuchKey(response),
       );

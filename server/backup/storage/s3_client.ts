@@ -22,10 +22,11 @@ const IDLE_TIMEOUT_MS = 15_000;
 const REQUEST_TIMEOUT_MS = slowestTransferMs(MAX_TRANSFER_BYTES);
 
 const MAX_TRIES = 5;
+/** An attempt that times out is slow, so fewer of those are allowed. */
 const MAX_TIMEOUTS = 2;
 const RETRY_DELAY = { firstMs: 100, maxMs: 800 };
 
-/** A smaller upload fits into the buffers of the sockets. */
+/** A larger upload may exceed the socket buffers, so the server can reject it while it is still being sent. */
 const LARGE_UPLOAD_BYTES = 65_536;
 
 /** What the requests of one store share. */
@@ -100,7 +101,10 @@ async function sendS3Request(session: S3Session, request: S3Request): Promise<S3
   signal.throwIfAborted();
   const url = urlOf(session, request);
   const credentials = await session.credentials();
-  if (/[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))) {
+  const sessionToken = credentials.sessionToken ?? "";
+  // Both values are sent in HTTP headers, so they must be visible ASCII.
+  const hasInvalidCharacter = /[^!-~]/.test(credentials.accessKeyId + sessionToken);
+  if (hasInvalidCharacter) {
     return permanentFailure(
       "the access key or the session token has a space or a strange character",
       "correct the credentials",
@@ -109,7 +113,7 @@ async function sendS3Request(session: S3Session, request: S3Request): Promise<S3
 
   const signed = await new AwsV4Signer({
     ...credentials,
-    sessionToken: credentials.sessionToken ?? "",
+    sessionToken,
     service: "s3",
     region,
     method,
@@ -153,6 +157,7 @@ async function sendAndDiagnose(session: S3Session, request: S3Request): Promise<
   if (result.kind !== "broken" || !isLarge) return result;
 
   const probe = await sendS3Request(session, { method: "GET", key: request.key, headers: { range: "bytes=0-0" } });
+  // The probe reveals no reason for a rejection, so treat the failure as an ordinary broken connection.
   if (probe.kind !== "response" || isNoSuchKey(probe)) return result;
   // The object exists, so the conditional upload would have failed its precondition.
   if (probe.status === 206) return { ...probe, status: 412 };
@@ -174,7 +179,8 @@ export async function requestWithRetries(
 
     const failure = result.kind === "response" ? explainS3Response(result, session.region, permission) : result;
     if (failure.kind === "timeout") timeouts += 1;
-    if (failure.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) throw s3Error(session, failure);
+    const isLastTry = tries === MAX_TRIES || timeouts === MAX_TIMEOUTS;
+    if (failure.kind === "final" || isLastTry) throw s3Error(session, failure);
     await pause(session.clock, backoffMs(tries, RETRY_DELAY), session.signal);
   }
 }

@@ -5,6 +5,10 @@
  */
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 
+const PROFILE_HEADING = /^\[(.*?)\]/;
+/** Matches `aws_name = value`, where the value may be quoted. */
+const AWS_ENTRY = /^(aws_\w+)\s*=\s*(["']?)(.*)\2$/i;
+
 /** The credentials that sign requests. */
 export interface S3Credentials {
   readonly accessKeyId: string;
@@ -18,11 +22,16 @@ function parseProfiles(text: string): Map<string, Map<string, string>> {
   const profiles = new Map<string, Map<string, string>>();
   let profile = "default";
   for (const line of text.split("\n").map((line) => line.trim())) {
-    profile = /^\[(.*?)\]/.exec(line)?.[1]?.trim() ?? profile;
-    const [, name, , value] = /^(aws_\w+)\s*=\s*(["']?)(.*)\2$/i.exec(line) ?? [];
+    const heading = PROFILE_HEADING.exec(line)?.[1];
+    if (heading !== undefined) profile = heading.trim();
+
+    const entry = AWS_ENTRY.exec(line);
+    if (!entry) continue; // A heading, a comment or an unrelated setting.
+    const [, name, _quote, value] = entry;
     if (!name || !value) continue;
     const values = profiles.get(profile) ?? new Map<string, string>();
-    profiles.set(profile, values.set(name.toLowerCase(), value));
+    values.set(name.toLowerCase(), value);
+    profiles.set(profile, values);
   }
   return profiles;
 }

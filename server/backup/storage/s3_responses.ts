@@ -19,7 +19,10 @@ export interface S3Response {
   readonly body: Bytes;
 }
 
-/** Why a request failed. Every kind but `final` is retried. */
+/**
+ * Why a request failed. A `final` failure is permanent. The others are retried: the server reported a transient error
+ * (`busy`), the connection failed (`broken`), or no response arrived in time (`timeout`).
+ */
 export interface S3Failure {
   readonly kind: "final" | "busy" | "broken" | "timeout";
   readonly why: string;
@@ -72,6 +75,7 @@ function describeSkew(minutes: number): string {
   return `about ${amount} ${minutes > 0 ? "ahead of" : "behind"}`;
 }
 
+/** Explains the S3 error codes that are known to be permanent. Returns null for any other. */
 function explainCode(code: string | null): S3Failure | null {
   switch (code) {
     case "InvalidAccessKeyId":
@@ -120,32 +124,48 @@ const UPLOAD_CODES: readonly (string | null)[] = [
   "XAmzContentChecksumMismatch",
 ];
 
+/** Request Timeout, Conflict (between concurrent conditional writes) and Too Many Requests. */
+const TRANSIENT_CLIENT_STATUSES: readonly number[] = [408, 409, 429];
+
 /** Explains an unexpected response to a request that was signed for `region` and needs the IAM `permission`. */
 export function explainS3Response(response: S3Response, region: string, permission: string): S3Failure {
-  const { status, headers } = response;
-  if (status < 300) return NOT_S3;
+  // The caller has already accepted every success that S3 would send.
+  if (response.status < 300) return NOT_S3;
   const code = errorField(response, "Code");
 
+  // The most specific explanation comes first. Clock skew, for example, would otherwise look like a missing permission.
+  return explainClockSkew(response, code) ??
+    explainWrongRegion(response, code, region) ??
+    explainCode(code) ??
+    explainStatus(response.status, code, permission);
+}
+
+function explainClockSkew({ status, headers }: S3Response, code: string | null): S3Failure | null {
+  // Without a valid Date header this is NaN, and only the error code counts.
   const skewMinutes = (Date.now() - Date.parse(headers.get("date") ?? "")) / 60_000;
-  if (code === "RequestTimeTooSkewed" || (status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES)) {
-    return permanentFailure(
-      `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
-      "set both clocks with NTP",
-    );
-  }
+  const isDeniedWithSkew = status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES;
+  if (code !== "RequestTimeTooSkewed" && !isDeniedWithSkew) return null;
+  return permanentFailure(
+    `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
+    "set both clocks with NTP",
+  );
+}
 
-  const actualRegion = wordOrNull(headers.get("x-amz-bucket-region")) ?? errorField(response, "Region") ?? region;
-  if (status <= 400 && actualRegion !== region && !UPLOAD_CODES.includes(code)) {
-    return permanentFailure(`it is not in the region ${region}`, `set the region to ${actualRegion}`);
-  }
-  const known = explainCode(code);
-  if (known) return known;
+function explainWrongRegion(response: S3Response, code: string | null, region: string): S3Failure | null {
+  // A wrong region causes a redirect or a 400. An interrupted upload causes a 400 too, but must be retried.
+  if (response.status > 400 || UPLOAD_CODES.includes(code)) return null;
+  const actualRegion = wordOrNull(response.headers.get("x-amz-bucket-region")) ?? errorField(response, "Region");
+  if (actualRegion === null || actualRegion === region) return null;
+  return permanentFailure(`it is not in the region ${region}`, `set the region to ${actualRegion}`);
+}
 
+function explainStatus(status: number, code: string | null, permission: string): S3Failure {
   const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
   if (status < 400) return permanentFailure("the server redirects", "set the endpoint to the bucket's final address");
   if (status === 401 || status === 403) return permanentFailure(why, `give the access key the right ${permission}`);
+  // Insufficient Storage is the only server error that is not retried.
   if (status === 507) return permanentFailure(why, "make room on it");
-  if (status >= 500 || [408, 409, 429].includes(status) || UPLOAD_CODES.includes(code)) {
+  if (status >= 500 || TRANSIENT_CLIENT_STATUSES.includes(status) || UPLOAD_CODES.includes(code)) {
     return { kind: "busy", why, advice: "check its health and its load" };
   }
   return permanentFailure(why, "check the endpoint and the bucket's settings");
