@@ -1,6 +1,6 @@
 /**
  * Answers the questions that routers have for a node's PostgreSQL. A router has no login of its own, so each question
- * becomes a peer call to that node, whose agent runs the query.
+ * becomes a peer call to that node, whose agent (the component that manages its PostgreSQL) runs the query.
  *
  * @module
  */
@@ -14,7 +14,7 @@ import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import type { DatabaseSearch } from "./search/database_search.ts";
 
 const VERIFIER_TIMEOUT_MS = 2000;
-/** A search may wait for its turn. */
+/** A search examines a database for what keeps sessions from moving to another server. It may be queued first. */
 const SEARCH_TIMEOUT_MS = 10_000;
 const SYNC_WAITERS_TIMEOUT_MS = 1000;
 const QUERY_TIMEOUT_MS = 500;
@@ -38,13 +38,14 @@ export function registerAgentQueries(
 
   return {
     verifier: (id, user) => verifierCall.ask(id, user),
+    // `LoopQuestion` in data_path/questions.ts specifies the encoding of each answer.
     answer: async (question) => {
       switch (question.kind) {
         case "search":
-          // The reason for a failure becomes the sessions' move blocker.
+          // A failure is returned as its message, which becomes the reason why the database's sessions cannot move.
           return JSON.stringify(await searchCall.ask(question.member, question.database).catch(messageOf));
         case "sync_waiters":
-          return (await waitersCall.ask(question.member, null)).join();
+          return (await waitersCall.ask(question.member, null)).join(",");
         case "cancel":
           return JSON.stringify(await broadcastCancel(question));
       }
@@ -68,6 +69,7 @@ async function querySyncWaiters(instance: Instance): Promise<number[]> {
   return (await queryBriefly<{ pid: number }>(instance, text)).map(({ pid }) => pid);
 }
 
+/** Runs a query on the agent's auxiliary connection, with a short timeout. */
 function queryBriefly<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
   return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "auxiliary" });
 }

@@ -2,6 +2,17 @@
  * A node's side of standalone routers. Each router long-polls every node. The node responds when the routes change, or
  * when it has a query about the router's sessions.
  *
+ * ```text
+ * router                                   node
+ *   |-- poll (version of its routes) ------->|  waits for a change or a query
+ *   |<------------------ routes, queries ----|
+ *   |-- poll (answers to the queries) ------>|
+ * ```
+ *
+ * A router *follows* the one node whose routes it uses. Only that node queries it, so no session is counted twice.
+ * Polls also report progress towards a *planned stop* of the primary, such as a switchover, which waits for the routers
+ * to pause their sessions.
+ *
  * @module
  */
 import { type Clock, withTimeout } from "../../base/mod.ts";
@@ -21,7 +32,10 @@ import type { RouterPoll } from "./schemas.ts";
 
 /** A router that has sent no request for this long gets no queries. */
 const ABSENT_MS = 2 * POLL_MS;
-/** After this time no planned stop waits for it. The other routers must still have time to hold their sessions then. */
+/**
+ * A router that has been silent for this long is forgotten, so a planned stop no longer waits for it. The delay must
+ * leave the other routers enough time to pause their sessions.
+ */
 const FORGOTTEN_MS = 5 * POLL_MS;
 const QUERY_TIMEOUT_MS = 3500;
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 500;
@@ -30,6 +44,7 @@ const MAX_QUERIES = 1000;
 
 /** What a node remembers of one standalone router. */
 interface AttachedRouter {
+  /** The authenticated API caller. Routers that share a token have the same one. */
   readonly caller: string;
   poll: Omit<RouterPoll, "answers">;
   lastPollMs: number;
@@ -47,6 +62,7 @@ export class AttachedRouters {
     { readonly router: AttachedRouter; resolve(answer: SessionAnswer): void }
   >();
   readonly #boot = crypto.randomUUID();
+  /** Numbers both responses and queries. Each only needs increasing numbers, so gaps do no harm. */
   #nextId = 1;
   #isStopped = false;
 
@@ -60,7 +76,8 @@ export class AttachedRouters {
   async poll(poll: RouterPoll, caller = ""): Promise<RouterUpdate> {
     const router = this.#record(poll, caller);
     if (poll.confirm) await this.source.confirm();
-    if (poll.version === this.#currentRoutes().version && router.queries.length === 0) {
+    const isUpToDate = poll.version === this.#currentRoutes().version;
+    if (isUpToDate && router.queries.length === 0) {
       await this.#waitForChange(router, poll.version);
     }
     return { ...this.#currentRoutes(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
@@ -78,7 +95,7 @@ export class AttachedRouters {
 
   /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
-    return this.#seenWithin(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
+    return this.#seenWithin(FORGOTTEN_MS).map(({ poll }) => poll.report).filter((report) => report !== null);
   }
 
   /** The highest feature level that each router supports. */
@@ -89,11 +106,13 @@ export class AttachedRouters {
   /** The first expiry among the certificates of the routers that follow this node; infinite without any. */
   certificateExpiryMs(): number {
     const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows);
-    return Math.min(...followers.flatMap(({ poll }) => poll.certificateExpiresAtMs ?? []));
+    const expiries = followers.map(({ poll }) => poll.certificateExpiresAtMs).filter((atMs) => atMs !== undefined);
+    return Math.min(...expiries);
   }
 
   /** Queries the sessions of the routers that follow this node. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
+    // A router without a report is not listening, so it has no sessions.
     const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows && poll.report);
     return mergeSessionAnswers(await Promise.all(followers.map((router) => this.#ask(router, query))));
   }
@@ -111,6 +130,7 @@ export class AttachedRouters {
     router.openPoll?.complete();
     router.openPoll = openPoll;
     await withTimeout(promise, { clock: this.node.clock, timeoutMs: POLL_MS });
+    // A newer poll may have replaced this one during the wait.
     if (router.openPoll === openPoll) router.openPoll = null;
   }
 
@@ -143,13 +163,10 @@ export class AttachedRouters {
 
   /** Records a poll's report, and resolves the queries that it answers. */
   #record({ answers, ...poll }: RouterPoll, caller: string): AttachedRouter {
+    // The key includes the caller, so that one token cannot impersonate another token's router.
     const key = `${caller} ${poll.router}`;
     const existing = this.#routers.get(key);
-    if (
-      !existing && this.#seenWithin(FORGOTTEN_MS).filter((router) => router.caller === caller).length >= MAX_ROUTERS
-    ) {
-      throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers with this token already`);
-    }
+    if (!existing) this.#requireCapacityFor(caller);
 
     const router = existing ?? { caller, poll, lastPollMs: 0, queries: [], openPoll: null };
     const isChanged = !existing || JSON.stringify(existing.poll.report) !== JSON.stringify(poll.report);
@@ -160,10 +177,19 @@ export class AttachedRouters {
 
     for (const { id, answer } of answers) {
       const pending = this.#pendingQueries.get(id);
+      // Ignore an answer that is late, or from another router than the one asked. A router keeps one record, which is
+      // updated in place, so records can be compared by identity.
       if (pending?.router === router) pending.resolve(answer);
     }
     if (isChanged) this.node.onReport();
     return router;
+  }
+
+  #requireCapacityFor(caller: string): void {
+    const count = this.#seenWithin(FORGOTTEN_MS).filter((router) => router.caller === caller).length;
+    if (count >= MAX_ROUTERS) {
+      throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers with this token already`);
+    }
   }
 
   #currentRoutes(): Pick<RouterUpdate, "version" | "routes"> {

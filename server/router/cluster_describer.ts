@@ -15,9 +15,10 @@ import type { ClusterDescription, RouterMembership } from "./router_update.ts";
 
 /** How long the CA file of PostgreSQL is cached. */
 const CA_CACHE_MS = 5000;
-/** The phases of an epoch, in order. */
+/** The phases of an epoch (one primary's term of office). They must be in chronological order; see `progressOf`. */
 const PHASES: readonly ClusterState["phase"]["kind"][] = ["unformed", "bootstrapping", "sealing", "granted", "open"];
 
+/** Whether the node currently knows a Raft leader. */
 export function knowsLeader({ isRaftRunning, raft }: LocalNode): boolean {
   return isRaftRunning && raft.leadership().leaderId !== 0;
 }
@@ -47,7 +48,8 @@ export class ClusterDescriber {
       sender: node.incarnation,
       membership: membershipOf(node),
       access: routerAccessOf(node.config),
-      authority: this.#caPem && parseCertificates(this.#caPem).join(""),
+      // Send only the certificates, whatever else the file contains.
+      authority: this.#caPem === null ? null : parseCertificates(this.#caPem).join(""),
       electionTimeoutMs: node.config.raft.electionTimeoutMs,
       progress: reports.isStarted ? progressOf(this.ha.state()) : 0,
       hasLeader: knowsLeader(node),
@@ -64,11 +66,14 @@ function membershipOf(node: LocalNode): RouterMembership {
   const { membership } = node.peers;
   const { index, members } = membership.current();
   const incarnations = members.map(({ incarnation }) => incarnation);
-  // Until a replacement registers, the table has the address of the machine that it replaces.
+  // Match by incarnation, the ID of a node's data directory. A replacement reuses the member ID, and until it
+  // registers, the table has the address of the machine that it replaces.
   const databaseNodes = [...node.state(MEMBER_TABLE).values()]
     .filter(({ kind, incarnation = 0 }) => kind === "data" && incarnations.includes(incarnation));
+  // Until a quorum has confirmed this node's state, its list may be outdated. Index 0 marks a list as unconfirmed.
+  const isConfirmed = node.hasConfirmed && membership.isCommitted();
   return {
-    index: node.hasConfirmed && membership.isCommitted() ? index : 0,
+    index: isConfirmed ? index : 0,
     incarnations,
     apis: databaseNodes.map(({ api }) => api),
   };

@@ -2,6 +2,9 @@
  * A node's source of routes: computes the routing table from its replicated state, and answers the routers' questions
  * through the agents.
  *
+ * A *verifier* is a role's stored password hash, and a *proof* is a client's response to a SCRAM or MD5 challenge. A
+ * router receives a verifier only if it presents a matching proof.
+ *
  * @module
  */
 import { type Clock, pollUntil } from "../../base/mod.ts";
@@ -46,9 +49,7 @@ const MAX_VERIFIERS = 1000;
 
 type QuestionOf<K> = Extract<LoopQuestion, { kind: K }>;
 
-/**
- * Turns any failure of a peer or its PostgreSQL into "no answer", because a loop waits for a reply to each question.
- */
+/** Logs a failure and turns it into "no answer", because the router waits for a reply to each question. */
 function asUnanswered(error: unknown): null {
   logAtDebug("A router's question failed")(error);
   return null;
@@ -56,7 +57,10 @@ function asUnanswered(error: unknown): null {
 
 /** What a node tells routers: its own, and the standalone ones. */
 export class ClusterRoutes implements RouteSource {
-  /** The planned stop that is prepared, and since when. */
+  /**
+   * The planned stop of the primary, such as a switchover, that waits only for its target and the routers, and when
+   * this node first saw that. The ID is null if there is no such stop.
+   */
   #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
   /** A cache by role, refreshed when a proof does not match. A stale entry admits nobody: the server checks too. */
   readonly #verifiers = new Map<string, Promise<string | null>>();
@@ -70,14 +74,12 @@ export class ClusterRoutes implements RouteSource {
     const observations = this.node.observations();
     if (observations === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
 
-    const preparedStop = isStopPrepared(state, observations) ? plannedStopOf(state, observations) : null;
-    const stopId = preparedStop?.id ?? null;
-    if (stopId !== this.#prepared.id) this.#prepared = { id: stopId, sinceMs: clock.nowMs() };
-
+    this.#trackPreparedStop(state, observations);
+    const offersLocalStandby = settings.readOnlyWithoutLeader && !this.node.hasLeader();
     const table = computeRoutingTable(state, observations, {
       ...settings,
       near: id,
-      lastResort: settings.readOnlyWithoutLeader && !this.node.hasLeader() ? id : null,
+      lastResort: offersLocalStandby ? id : null,
       preparedMs: clock.nowMs() - this.#prepared.sinceMs,
     });
     return { table, hba: hbaTextsOf(state, table.hbaVersions) };
@@ -114,6 +116,14 @@ export class ClusterRoutes implements RouteSource {
     return isProofOf(proof, verifier) ? verifier : PROOF_REJECTED;
   }
 
+  /** Restarts the time measurement whenever the prepared stop changes. */
+  #trackPreparedStop(state: ClusterState, observations: Observations): void {
+    const stop = isStopPrepared(state, observations) ? plannedStopOf(state, observations) : null;
+    const id = stop?.id ?? null;
+    if (id !== this.#prepared.id) this.#prepared = { id, sinceMs: this.node.clock.nowMs() };
+  }
+
+  /** Asks the local PostgreSQL on a cache miss. The promise is cached, so concurrent logins share one query. */
   #cachedVerifier(user: string): Promise<string | null> {
     const { id, agents } = this.node;
     const cached = this.#verifiers.get(user);

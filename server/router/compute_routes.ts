@@ -1,6 +1,13 @@
 /**
  * The pure function that derives the routing table from the replicated state and the agents' reports.
  *
+ * - An *epoch* is one primary's term of office. It begins with *sealing*, in which the members stop replicating and
+ *   report their WAL positions. It is then *granted* to a *winner*, and is *open* once that has been promoted.
+ * - A *planned stop* is a switchover or a restart of the primary. Routers *hold* (pause) their sessions during it, and
+ *   then move them to the next primary.
+ *
+ * Rule numbers refer to docs/internals/rules.md.
+ *
  * @module
  */
 import {
@@ -42,6 +49,9 @@ const DEFAULT_MAX_CONNECTIONS = 100;
 /** With fewer slots, one unresponsive client would block others. */
 const MIN_LOGINS = 4;
 
+/** The epoch of a standby target, and of a table without a primary. */
+const NO_EPOCH = 0;
+
 /** The settings that affect routing. */
 export interface RoutingSettings {
   /** A standby that is further behind is not fit to serve readers. */
@@ -54,12 +64,12 @@ export interface RoutingSettings {
   readonly lastResort: MemberId | null;
   /** The member beside which the router runs. Its readers go to the nearest standbys. */
   readonly near?: MemberId;
-  /** How long the planned stop has been prepared. */
+  /** How long the planned stop has been prepared, that is, waiting only for its target and the routers. */
   readonly preparedMs: number;
 }
 
 /**
- * Computes the routing table. Only the replicated state decides which sessions continue: an attempt on the next epoch
+ * Computes the routing table. Only the replicated state decides which sessions continue: the start of the next epoch
  * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions, or declare a
  * standby unfit.
  */
@@ -69,11 +79,11 @@ export function computeRoutingTable(
   settings: RoutingSettings,
 ): RoutingTable {
   const { phase, members, upgrade } = state;
-  // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in
-  // docs/internals/rules.md).
+  // The winner loses its read-only sessions: after its promotion they could write, or read rows that no standby has
+  // (R19). Sealing only disconnects a standby from its upstream, so the other members keep theirs (R12).
   const winner = grantWinnerOf(state);
   const readers = [...members.keys()].filter((id) => id !== winner);
-  const epoch = phase.kind === "open" ? phase.epoch : 0;
+  const epoch = phase.kind === "open" ? phase.epoch : NO_EPOCH;
   const hbaVersions = hbaVersionsOf(state, observations);
   const parameters = newestConfig(state)?.parameters ?? {};
   const isUpgrading = upgrade?.stage === "paused" || upgrade?.stage === "committed";
@@ -85,36 +95,42 @@ export function computeRoutingTable(
     tlsParameters: Object.fromEntries(Object.entries(parameters).filter(([name]) => name.startsWith("ssl_"))),
     stop: routedStopOf(state, observations, settings.preparedMs),
     upgradeWaitMs: isUpgrading ? upgrade.maxPauseMs + UPGRADE_OPENING_MS : 0,
-    servers: [...members.values()].map((member) => targetOf(member, member.id === winner ? epoch : 0)),
+    servers: [...members.values()].map((member) => targetOf(member, member.id === winner ? epoch : NO_EPOCH)),
     lastResort: settings.lastResort === winner ? null : lastResortOf(state, observations, settings.lastResort),
   };
   const primaryMember = members.get(winner);
-  if (epoch === 0 || !primaryMember) return { ...EMPTY_ROUTING_TABLE, ...common, why: whyNoPrimary(state) };
+  if (epoch === NO_EPOCH || !primaryMember) return { ...EMPTY_ROUTING_TABLE, ...common, why: whyNoPrimary(state) };
 
   const report = observations.get(winner)?.report ?? null;
   const why = whyNotAccepting(winner, report, epoch, hbaVersions);
   const primary = why === "" ? targetOf(primaryMember, epoch) : null;
 
+  // While the primary's position is unknown, no standby is excluded for its lag.
   const minReplayLsn = (report?.primary?.flushLsn ?? 0) - settings.maxLagBytes;
   const standbys = [...members.values()].filter((member) => {
-    if (member.id === winner || isExcludedFromReads(member) || !(member.id in hbaVersions)) return false;
+    if (member.id === winner || isExcludedFromReads(member)) return false;
+    // The router checks clients against the server's pg_hba rules, so it must know them.
+    if (!(member.id in hbaVersions)) return false;
     const observed = observations.get(member.id);
-    return observed?.agent === "alive" && observed.report !== null &&
-      isFitForReads(observed.report, epoch, minReplayLsn);
+    // The last report of an unreachable agent may be outdated.
+    if (observed?.agent !== "alive" || observed.report === null) return false;
+    return isFitForReads(observed.report, epoch, minReplayLsn);
   });
   const unfit = readers.filter((id) => !standbys.some((member) => member.id === id));
   const fallback = settings.readOnlyFallback ? primary : null;
   const isFallbackFit = fallback !== null && observations.get(winner)?.agent === "alive" && !report?.loginsRefused;
+  // Standbys are declared unfit only if their sessions have a better server to go to.
+  const hasFitServer = standbys.length > 0 || isFallbackFit;
 
   return {
     ...common,
     ...lineageOf(state, epoch),
     unlogged: [...observations.values()].flatMap(({ report }) => report?.unlogged ?? []),
-    unfit: standbys.length > 0 || isFallbackFit ? unfit : [],
+    unfit: hasFitServer ? unfit : [],
     epoch,
     primary,
     why,
-    standbys: nearestTo(members.get(settings.near ?? winner), standbys).map((member) => targetOf(member, 0)),
+    standbys: nearestTo(members.get(settings.near ?? winner), standbys).map((member) => targetOf(member, NO_EPOCH)),
     fallback,
   };
 }
@@ -177,6 +193,7 @@ export function nearestTo<P extends Locality>(origin: Locality | undefined, cand
   return candidates.filter((candidate) => nearness(origin, candidate) === best);
 }
 
+/** The standby that serves reads while there is no Raft leader. It must accept sessions, but need not be streaming. */
 function lastResortOf(
   { members }: ClusterState,
   observations: Observations,
@@ -186,18 +203,24 @@ function lastResortOf(
   const member = members.get(id);
   const report = observations.get(id)?.report;
   const isReadable = report?.role === "standby" && !report.isClosed;
-  return member && isReadable && !isExcludedFromReads(member) ? targetOf(member, 0) : null;
+  return member && isReadable && !isExcludedFromReads(member) ? targetOf(member, NO_EPOCH) : null;
 }
 
-/** What the open epoch has inherited from earlier ones. That decides whether their held sessions may move to it. */
+/**
+ * What the open epoch has inherited from earlier ones, which decides whether their held sessions may move to it.
+ * `forks` tells up to which LSN each epoch's WAL is in the primary's history. `keptUnlogged` lists the epochs whose
+ * unlogged relations the primary still has.
+ */
 function lineageOf(state: ClusterState, openEpoch: Epoch): Pick<RoutingTable, "forks" | "keptUnlogged"> {
   const { upgrade } = state;
   const forks = branchesOf(state, openEpoch, MAX_FORKS);
   const timeline = grantOf(state, openEpoch)?.timeline;
+  // An unchanged timeline means that the primary has only restarted since, and no standby was promoted.
   const keptUnlogged = [...forks.keys()].filter((epoch) => grantOf(state, epoch)?.timeline === timeline);
 
   // The upgraded database's first epoch continues the old one's last, with all of its commits.
-  if (upgrade?.end && upgrade.systemId === state.systemId && forks.has(upgrade.epoch + 1)) {
+  const runsUpgradedDatabase = upgrade?.systemId === state.systemId;
+  if (upgrade?.end && runsUpgradedDatabase && forks.has(upgrade.epoch + 1)) {
     forks.set(upgrade.epoch, upgrade.end.checkpointLsn);
     if (keptUnlogged.includes(upgrade.epoch + 1)) keptUnlogged.push(upgrade.epoch);
   }
@@ -218,13 +241,15 @@ function loginShareOf({ configs, members }: ClusterState): number {
   return Math.max(MIN_LOGINS, share);
 }
 
+/** The planned stop, if any, and whether the routers may hold their sessions for it yet. */
 function routedStopOf(state: ClusterState, observations: Observations, preparedMs: number): RoutedStop | null {
   const stop = plannedStopOf(state, observations);
   if (stop === null) return null;
   const isPrepared = isStopPrepared(state, observations);
   if (!isPrepared) return { ...stop, isPrepared, mayHold: false };
-  const mayHold = isAnyRouterHolding(observations, stop) ||
-    (areRoutersQuiet(observations, stop) && isTargetReady(state, observations, preparedMs));
+  if (isAnyRouterHolding(observations, stop)) return { ...stop, isPrepared, mayHold: true };
+  // Clients wait from the moment that they are held, so begin only when nothing else would delay the stop.
+  const mayHold = areRoutersQuiet(observations, stop) && isTargetReady(state, observations, preparedMs);
   return { ...stop, isPrepared, mayHold };
 }
 

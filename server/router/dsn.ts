@@ -32,7 +32,9 @@ export interface ConnectionFacts {
 type Pairs = Readonly<Record<string, string | number | null>>;
 
 function joinPairs(pairs: Pairs, separator: string, quote: (value: string) => string): string {
-  return Object.entries(pairs).flatMap(([key, value]) => value === null ? [] : `${key}=${quote(String(value))}`)
+  return Object.entries(pairs)
+    .filter(([, value]) => value !== null)
+    .map(([key, value]) => `${key}=${quote(String(value))}`)
     .join(separator);
 }
 
@@ -50,7 +52,10 @@ function quoteForLibpq(value: string): string {
  */
 export function alternateFailureDomains<T extends Locality>(nodes: readonly T[]): T[] {
   const sites = [...Map.groupBy(nodes, ({ site }) => site).values()];
-  return interleave(sites.map((siteNodes) => interleave([...Map.groupBy(siteNodes, ({ zone }) => zone).values()])));
+  return interleave(sites.map((siteNodes) => {
+    const zones = [...Map.groupBy(siteNodes, ({ zone }) => zone).values()];
+    return interleave(zones);
+  }));
 }
 
 /** Takes the first item of each list, then the second of each, and so on. */
@@ -70,13 +75,14 @@ export function formatConnection(
     connect_timeout: CONNECT_TIMEOUT_S,
     keepalives_idle: KEEP_ALIVE_S,
     keepalives_interval: KEEP_ALIVE_S,
+    // The idle time before the first probe counts as one interval of the timeout.
     keepalives_count: Math.min(MAX_KEEP_ALIVES, tcpTimeoutSeconds / KEEP_ALIVE_S - 1),
     tcp_user_timeout: 1000 * tcpTimeoutSeconds,
   };
-  const host = routers.map((router) => router.host).join();
-  const port = routers.map((router) => router.port).join();
+  const host = routers.map((router) => router.host).join(",");
+  const port = routers.map((router) => router.port).join(",");
   const tls = { sslmode: caFile && "verify-full", sslrootcert: caFile };
-  const hostsAndPath = `${routers.map(formatHostPort).join()}/${encodeURIComponent(database ?? "")}`;
+  const hostsAndPath = `${routers.map(formatHostPort).join(",")}/${encodeURIComponent(database ?? "")}`;
   const userInfo = user ? `${encodeURIComponent(user)}@` : "";
   const query = (pairs: Pairs): string => joinPairs(pairs, "&", quoteForUrl);
   const url = (pairs: Pairs): string => `postgresql://${userInfo}${hostsAndPath}?${query(pairs)}`;
@@ -100,7 +106,7 @@ export function formatConnection(
           PGSSLMODE: tls.sslmode,
           PGSSLROOTCERT: caFile,
           PGCONNECT_TIMEOUT: CONNECT_TIMEOUT_S,
-          // For the package postgres. libpq has no variables for its keep-alive options.
+          // For the npm package `postgres`. libpq has no variables for its keep-alive options.
           PGKEEP_ALIVE: Math.max(KEEP_ALIVE_S, tcpTimeoutSeconds - NODE_PROBES_S),
         },
         "\n",

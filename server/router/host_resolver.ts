@@ -1,5 +1,5 @@
 /**
- * Resolves the host names in a routing table. The loops need IP addresses, and a new table must not wait for DNS, so
+ * Resolves the host names in a routing table. Relaying needs IP addresses, and a new table must not wait for DNS, so
  * lookups run in the background.
  *
  * @module
@@ -13,7 +13,7 @@ import type { RoutingTable, RoutingTarget } from "./data_path/route_table.ts";
 /** How long a resolved address is cached. */
 const ADDRESS_TTL_MS = 5000;
 const LOOKUP_RETRY_MS = 1000;
-/** The size of that cache. A cluster has far fewer members. */
+/** The maximum number of cached hosts. A cluster has far fewer members. */
 const MAX_HOSTS = 1000;
 
 interface CachedAddress {
@@ -37,18 +37,23 @@ export class HostResolver {
       ...table,
       primary,
       why: table.primary && !primary ? `The address of ${table.primary.host} is not known` : table.why,
-      standbys: table.standbys.flatMap((target) => this.#resolve(target) ?? []),
-      servers: table.servers.flatMap((target) => this.#resolve(target) ?? []),
+      standbys: this.#resolveAll(table.standbys),
+      servers: this.#resolveAll(table.servers),
       fallback: this.#resolve(table.fallback),
       lastResort: this.#resolve(table.lastResort),
     };
   }
 
-  /** Has each host looked up again at its next use. */
+  /** Makes a new lookup due at the next use of each host. The known addresses stay in use until it succeeds. */
   expireAll(): void {
     for (const entry of this.#cache.values()) entry.dueMs = -Infinity;
   }
 
+  #resolveAll(targets: readonly RoutingTarget[]): RoutingTarget[] {
+    return targets.map((target) => this.#resolve(target)).filter((target) => target !== null);
+  }
+
+  /** Returns the target with its last known address, or null without one. Starts a lookup if one is due. */
   #resolve(target: RoutingTarget | null): RoutingTarget | null {
     if (target === null || isIP(target.host) !== 0) return target;
     const entry = this.#cache.get(target.host) ?? { address: null, dueMs: -Infinity, isResolving: false };

@@ -1,5 +1,5 @@
 /**
- * Renews the lease under which a router's loops route new sessions to the primary.
+ * Renews the lease under which a router's loops (its worker threads) route new sessions to the primary.
  *
  * A renewal is a linearizable read, which applies everything that was committed before it began. The lease ends one
  * election timeout after that start, so the router misses a change of primary for one election timeout at most.
@@ -11,7 +11,7 @@ import { logger } from "../platform/observe/logger.ts";
 import type { ThreadPool } from "./thread_pool.ts";
 
 /** Lease renewals per election timeout, while sessions need the lease. */
-const CONFIRMATIONS_PER_TIMEOUT = 3;
+const RENEWALS_PER_TIMEOUT = 3;
 
 const LOG = logger("router");
 
@@ -21,17 +21,20 @@ interface LeaseOptions {
   pool(): ThreadPool | null;
   /** Resolves once the routes reflect everything that was committed before the call. */
   confirmRoutes(): Promise<void>;
+  /** Sends the current routes to the loops, before it returns. */
   sendRoutes(): void;
 }
 
 /** Renews the lease on demand, so that an idle router causes no reads. */
 export class LeaseKeeper {
+  /** When the next renewal is due, on the pool's clock. The first is due immediately. */
   #dueMs = -Infinity;
   #isRequested = false;
   #renewal: Promise<void> | null = null;
 
   constructor(private readonly options: LeaseOptions) {}
 
+  /** Whether it is time to renew. The lease itself may still be valid. */
   get isDue(): boolean {
     const pool = this.options.pool();
     return pool !== null && pool.nowMs() >= this.#dueMs;
@@ -59,7 +62,9 @@ export class LeaseKeeper {
   async #confirmAndSend(): Promise<void> {
     const { options } = this;
     const pool = options.pool();
+    // The threads are restarting, so there is nobody to receive a lease.
     if (!pool) return;
+    // Take the time before the read: a change that is committed during it may be missing from the routes.
     const startedMs = pool.nowMs();
     try {
       await options.confirmRoutes();
@@ -69,7 +74,7 @@ export class LeaseKeeper {
     }
 
     this.#isRequested = false;
-    this.#dueMs = startedMs + options.electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT;
+    this.#dueMs = startedMs + options.electionTimeoutMs / RENEWALS_PER_TIMEOUT;
     // The loops must have the confirmed routes before the lease that vouches for them.
     options.sendRoutes();
     pool.send({ kind: "lease", untilMs: startedMs + options.electionTimeoutMs, renewMs: this.#dueMs });

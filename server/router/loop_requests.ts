@@ -2,6 +2,8 @@
  * Sends a request to all of a router's loops, and collects their replies. Each loop knows only its own sessions, so a
  * result is complete only with all of them.
  *
+ * A loop is the event loop of one worker thread.
+ *
  * @module
  */
 import { type Clock, withTimeout } from "../../base/mod.ts";
@@ -10,6 +12,7 @@ import { MAX_SURVEY_MS } from "./data_path/questions.ts";
 import type { ThreadPool } from "./thread_pool.ts";
 
 const ANSWER_TIMEOUT_MS = 3300;
+/** A survey, the dry run of a switchover, has its own time limit in the loops. This adds time for the reply. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 300;
 /** The maximum number of concurrent requests to the loops. */
 const MAX_REQUESTS = 1000;
@@ -25,7 +28,8 @@ export class LoopRequests {
   constructor(private readonly clock: Clock, private readonly signal: AbortSignal) {}
 
   /**
-   * Returns the replies of all loops. `pool` is null while the threads restart.
+   * Returns the replies of all loops. `pool` is null while the threads restart. `T` must be the type of the reply to
+   * this kind of request; it is not checked.
    *
    * @throws {RouterUnavailableError} Unless each has replied in time.
    */

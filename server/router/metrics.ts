@@ -3,17 +3,18 @@
  *
  * @module
  */
-import type { CollectedMetric, MetricRegistry, MetricSample } from "../platform/observe/metrics.ts";
+import {
+  type CollectedMetric,
+  counterOf,
+  gaugeOf,
+  type MetricRegistry,
+  type MetricSample,
+} from "../platform/observe/metrics.ts";
 import type { RouterJson } from "./schemas.ts";
 
-/** Defines a gauge, or a counter if the name ends in `_total`. `read` may name a field of the statistics. */
-function metric(
-  name: string,
-  help: string,
-  read: keyof RouterJson | CollectedMetric<RouterJson>["read"],
-): CollectedMetric<RouterJson> {
-  const type = name.endsWith("_total") ? "counter" : "gauge";
-  return { type, name, help, read: typeof read === "string" ? (stats) => Number(stats[read]) : read };
+/** Reads a numeric or boolean field of the statistics. */
+function field(name: keyof RouterJson): (stats: RouterJson) => number {
+  return (stats) => Number(stats[name]);
 }
 
 function byReason(counts: Readonly<Record<string, number>>): MetricSample[] {
@@ -21,7 +22,7 @@ function byReason(counts: Readonly<Record<string, number>>): MetricSample[] {
 }
 
 const METRICS: readonly CollectedMetric<RouterJson>[] = [
-  metric(
+  gaugeOf(
     "pgraft_router_sessions",
     "Sessions by port, node and epoch; epoch 0 is a standby",
     ({ sessions }) =>
@@ -30,43 +31,43 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
         value: count,
       })),
   ),
-  metric("pgraft_router_waiting", "Clients that wait for a node that takes them", "waiting"),
-  metric("pgraft_router_opening", "Clients that have not sent their startup message yet", "opening"),
-  metric(
+  gaugeOf("pgraft_router_waiting", "Clients that wait for a node that takes them", field("waiting")),
+  gaugeOf("pgraft_router_opening", "Clients that have not sent their startup message yet", field("opening")),
+  gaugeOf(
     "pgraft_router_clients",
     "Clients by thread",
     ({ threads }) => threads.map((value, index) => ({ labels: { thread: `${index}` }, value })),
   ),
-  metric(
+  gaugeOf(
     "pgraft_router_longest_wait_seconds",
     "Wait time of the longest-waiting client",
     ({ longest_wait_ms }) => longest_wait_ms / 1000,
   ),
-  metric(
+  gaugeOf(
     "pgraft_router_in_contact",
     "Whether this node routes writers: it had contact with a majority within the election timeout",
-    "in_contact",
+    field("in_contact"),
   ),
-  metric("pgraft_router_drained", "Whether the router takes no new sessions", "drained"),
-  metric("pgraft_router_accepted_total", "Accepted client connections", "accepted"),
-  metric("pgraft_router_refused_total", "Clients that were turned away", ({ refused }) => byReason(refused)),
-  metric("pgraft_router_ended_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
-  metric(
+  gaugeOf("pgraft_router_drained", "Whether the router takes no new sessions", field("drained")),
+  counterOf("pgraft_router_accepted_total", "Accepted client connections", field("accepted")),
+  counterOf("pgraft_router_refused_total", "Clients that were turned away", ({ refused }) => byReason(refused)),
+  counterOf("pgraft_router_ended_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
+  counterOf(
     "pgraft_router_moved_total",
     "Sessions that went on with another server after a switchover or restart",
-    "moved",
+    field("moved"),
   ),
-  metric(
+  counterOf(
     "pgraft_router_held_cancels_total",
     "Cancel requests that were held because a commit waited for standbys",
-    "held_cancels",
+    field("held_cancels"),
   ),
-  metric(
+  counterOf(
     "pgraft_router_dropped_cancels_total",
     "Cancel requests that were dropped: their key was never given out, or there were too many",
-    "dropped_cancels",
+    field("dropped_cancels"),
   ),
-  metric(
+  counterOf(
     "pgraft_router_bytes_total",
     "Bytes that came from clients and from servers",
     ({ bytes_from_clients, bytes_from_servers }) => [
@@ -77,6 +78,6 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
 ];
 
 /** Registers the metrics. `stats` returns null if there is no router. */
-export function defineRouterMetrics(collectors: MetricRegistry, stats: () => RouterJson | null): void {
-  collectors.read(stats, METRICS);
+export function defineRouterMetrics(registry: MetricRegistry, stats: () => RouterJson | null): void {
+  registry.read(stats, METRICS);
 }

@@ -3,6 +3,9 @@
  * the certificates and a lease. Without a valid lease they route no new session to the primary, so a router that is cut
  * off from the quorum stops doing so within an election timeout.
  *
+ * Each thread runs one event loop, called a *loop* here. Before a *planned stop* of the primary, such as a switchover,
+ * the loops *hold* (pause) their sessions, and the router reports their progress to the cluster.
+ *
  * @module
  */
 import { lookup } from "node:dns/promises";
@@ -42,6 +45,8 @@ const MAX_DEFAULT_THREADS = 8;
 /** The delay before a restart after the threads have failed. */
 const RESTART_MS = 1000;
 const DRAIN_POLL_MS = 100;
+/** The index of the loop that accepts connections. */
+const LISTENING_LOOP = 0;
 
 const HUNG = "A thread of the router hangs, and its sessions with it; restart pgraft here";
 
@@ -57,7 +62,10 @@ export interface RouteSource {
 }
 
 export interface RouterOptions {
-  /** A new object has new values. The ports and the number of threads stay as they were at the start. */
+  /**
+   * The current settings. Changes are detected by identity, so return a new object for new values. The ports and the
+   * number of threads stay as they were at the start.
+   */
   settings(): RouterSettings;
   /** The router's certificate and the CA of PostgreSQL's; null without TLS. */
   readonly certificates: RouterCertificates | null;
@@ -76,6 +84,7 @@ export class Router {
   #sentSettings: RouterSettings | null = null;
   #sentTable = "";
   readonly #resolver: HostResolver;
+  /** Lists the primary's backends that wait for synchronous standbys, as comma-separated process IDs. */
   readonly #findWaiters: () => Promise<string | null>;
   readonly #scope = new Scope();
   readonly #requests: LoopRequests;
@@ -84,11 +93,12 @@ export class Router {
   readonly #progress = new Map<number, StopProgress>();
   /** Null while the threads restart. */
   #pool: ThreadPool | null = null;
+  /** The ports on which the threads last listened. Only this class writes the field. */
   ports: ListeningPorts = { read_write: null, read_only: null };
   #table = EMPTY_ROUTING_TABLE;
   #isDrained = false;
   #hasCertificates = false;
-  /** The last collected statistics. */
+  /** The last collected statistics. Only this class writes the field. */
   lastStats: RouterJson | null = null;
 
   private constructor(private readonly options: RouterOptions, private readonly settings: LoopSettings) {
@@ -103,6 +113,7 @@ export class Router {
     this.#resolver = new HostResolver(clock, () => this.refreshRoutes());
     const queryWaiters = (): Promise<string | null> => {
       const primary = this.#table.servers.find(isPrimaryTarget);
+      // Without a primary, the question names no member (ID 0) and is answered with null.
       return source.answer({ kind: "sync_waiters", member: primary?.member ?? 0 });
     };
     this.#findWaiters = shareFreshCalls(queryWaiters, clock, WAITERS_INTERVAL_MS);
@@ -136,6 +147,7 @@ export class Router {
     return this.#pool?.isHung ?? false;
   }
 
+  /** Whether the router is configured to terminate TLS, but has no usable certificate yet. */
   get lacksCertificate(): boolean {
     return !this.#hasCertificates && this.options.settings().tls === "terminate";
   }
@@ -148,6 +160,7 @@ export class Router {
 
   /** Sends the settings and routes to the loops if they have changed. */
   refreshRoutes(): void {
+    // `#startThreads` sends everything to the next pool.
     if (!this.#pool) return;
     const settings = this.options.settings();
     if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
@@ -179,15 +192,17 @@ export class Router {
     const { quietTimeoutMs, holdTimeoutMs } = this.options.settings();
     if (this.#scope.signal.aborted) return null;
     const parts = [...this.#progress.values()];
+    // If no loop has reported, the router knows of no stop.
     const progress: StopProgress = parts.length > 0 ? mergeProgress(parts) : { stop: null, stage: "held" };
     const inspectionMs = progress.stop === null ? 0 : inspectionBudgetMs(this.#pool?.clients ?? 0);
+    // `patienceMs` tells the cluster how long to wait for this router: the sum of the time limits of all stages.
     return { ...progress, patienceMs: quietTimeoutMs + inspectionMs + holdTimeoutMs + STOP_SLACK_MS };
   }
 
   /** Stops or resumes accepting sessions. Established sessions continue. */
   setDrained(isDrained: boolean): Promise<RouterJson> {
     this.#isDrained = isDrained;
-    this.#pool?.sendTo(0, { kind: "drain", isDrained });
+    this.#pool?.sendTo(LISTENING_LOOP, { kind: "drain", isDrained });
     LOG.info(isDrained ? "The router is drained and accepts no new sessions" : "The router accepts sessions again");
     return this.#collectStats();
   }
@@ -199,10 +214,10 @@ export class Router {
   async drain(timeoutMs: number, signal: AbortSignal, graceMs = 0): Promise<void> {
     const { clock } = this.options;
     const deadlineMs = clock.nowMs() + timeoutMs;
-    const endingMs = clock.nowMs() + graceMs;
+    const graceEndMs = clock.nowMs() + graceMs;
     await this.setDrained(true).catch(logAtDebug("The drained router gave no statistics"));
     while (this.#pool && !signal.aborted && clock.nowMs() < deadlineMs) {
-      if (clock.nowMs() >= endingMs) this.#pool.send({ kind: "end_idle" });
+      if (clock.nowMs() >= graceEndMs) this.#pool.send({ kind: "end_idle" });
       const stats = await this.#collectStats().catch(nullIf(RouterUnavailableError));
       if (stats?.threads.every((clients) => clients === 0)) return;
       await pause(clock, DRAIN_POLL_MS, signal);
@@ -248,15 +263,17 @@ export class Router {
     this.#sentTable = "";
     this.#sentSettings = null;
     LOG.info("The router listens", { readWrite: ports.read_write, readOnly: ports.read_only });
-    pool.sendTo(0, { kind: "drain", isDrained: this.#isDrained });
+    pool.sendTo(LISTENING_LOOP, { kind: "drain", isDrained: this.#isDrained });
     this.#sendCertificates();
     this.refreshRoutes();
+    // If the router was stopped during the start, its abort handler did not see this pool.
     if (this.#scope.signal.aborted) await pool.stop();
   }
 
   /** Starts the threads again whenever they have ended. */
   async #keepRunning(signal: AbortSignal): Promise<void> {
     for (;;) {
+      // There is no pool after a failed restart, which is then retried after the delay.
       const why = await this.#pool?.ended;
       if (this.#pool && !signal.aborted) {
         LOG.error("The router stopped unexpectedly and is restarting", { reason: why });
@@ -274,6 +291,7 @@ export class Router {
     if (files && this.#hasCertificates) this.#pool?.send({ kind: "certificates", files });
   }
 
+  /** Handles a loop's event. Answers go to the `pool` that asked, even if the threads have been restarted since. */
   #onThreadEvent(pool: ThreadPool, event: ThreadEvent, loop: number): void {
     switch (event.kind) {
       case "reply":
@@ -304,7 +322,8 @@ export class Router {
   /** Offers a cancel request to this router's loops, and then to the other routers. */
   async #lookUpCancel(question: Extract<LoopQuestion, { kind: "cancel" }>): Promise<CancelLookupResult> {
     const local = await this.query(question).catch(nullIf(RouterUnavailableError));
-    // A loop that holds the request for a commit lets the query time out, so no reply counts as taken.
+    // A loop defers the cancellation of a backend whose commit waits for standbys, and the query may time out
+    // meanwhile. So a missing reply counts as "a local loop has taken the request".
     if (local === null || local.isTaken) return { isTaken: true, members: [] };
 
     const answer = await this.options.source.answer(question);

@@ -1,6 +1,12 @@
 /**
  * The main thread's handle on one worker thread of the router. data_path/loop/worker.ts is the other side.
  *
+ * ```text
+ * worker:  loaded           ready        stopped
+ *                \         /            /
+ * main:           LoopStart    ...  stop
+ * ```
+ *
  * @module
  */
 import { sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
@@ -31,6 +37,7 @@ export class RouterThread {
   ) {
     this.#worker.onmessage = ({ data }): void => this.#onMessage(data);
     this.#worker.onerror = (event): void => {
+      // Otherwise the error would propagate to the main thread, and end the process.
       event.preventDefault();
       this.#terminate(event.message);
     };
@@ -42,6 +49,7 @@ export class RouterThread {
     // From now on the loop counts as busy, so one that never wakes up is detected as hung.
     this.shared.setBusy(this.start.index, this.libc.nowMs());
     this.#worker.postMessage(command);
+    // Post first, so that the command is there when the thread wakes. A failed wake-up is detected as a hang.
     this.libc.call.eventfd_write(this.start.wakeFd, 1n);
   }
 

@@ -10,11 +10,15 @@ import type { Routes, RoutingTable } from "./data_path/route_table.ts";
 
 /** How long a long poll stays open if nothing changes. */
 export const POLL_MS = 1000;
+/** A word of a pg_hba rule. It may contain spaces within double quotes. */
+const HBA_WORD = /(?:"[^"\n]*"|\S)+/g;
+const SECRET_OPTION = /\b(?:ldapbindpasswd|radiussecrets)=/;
 
 /** The cluster's members, from which a standalone router learns which nodes to poll. */
 export interface RouterMembership {
   /** The log index of the member list; 0 unless the node knows that it is committed. */
   readonly index: number;
+  /** The members' incarnations. An incarnation identifies a node's data directory. */
   readonly incarnations: readonly number[];
   /** The API of each database node, as `HOST:PORT`. */
   readonly apis: readonly string[];
@@ -29,7 +33,7 @@ export interface ClusterDescription {
   /** The CA of PostgreSQL's certificates, as PEM; null without TLS. */
   readonly authority: string | null;
   readonly electionTimeoutMs: number;
-  /** Grows with each phase of each epoch. */
+  /** Grows with each step of each change of primary, so the node with the highest value has the newest state. */
   readonly progress: number;
   readonly hasLeader: boolean;
 }
@@ -37,9 +41,11 @@ export interface ClusterDescription {
 /** The routes in their wire format. */
 export interface SentRoutes extends ClusterDescription {
   readonly table: RoutingTable;
-  readonly hba: readonly (readonly [number, string])[];
+  /** The pg_hba rules, by the configuration versions that the table names. */
+  readonly hba: readonly (readonly [version: number, rules: string])[];
 }
 
+/** A query about the router's sessions. The router returns the ID with its answer, in a later poll. */
 export interface NumberedQuery {
   readonly id: number;
   readonly query: SessionQuery;
@@ -49,8 +55,9 @@ export interface NumberedQuery {
 export interface RouterUpdate {
   /** A hash of the routes. */
   readonly version: string;
-  /** A random ID of the node's process, and the number of this answer in it. */
+  /** A random ID of the node's process. */
   readonly boot: string;
+  /** Orders the responses that have the same `boot`. */
   readonly sequence: number;
   readonly routes: SentRoutes;
   readonly queries: readonly NumberedQuery[];
@@ -72,8 +79,9 @@ export function encodeRoutes(
 
 /** Masks the LDAP and RADIUS passwords in pg_hba rules. A router does not need them. */
 function withoutSecrets(rules: string): string {
-  return rules.replaceAll(/(?:"[^"\n]*"|\S)+/g, (word) => {
-    const [option] = /\b(?:ldapbindpasswd|radiussecrets)=/.exec(word.replaceAll('"', "")) ?? [];
+  return rules.replaceAll(HBA_WORD, (word) => {
+    // Quotes may appear anywhere in a word, even within the option's name.
+    const [option] = SECRET_OPTION.exec(word.replaceAll('"', "")) ?? [];
     return option ? `${option}hidden` : word;
   });
 }

@@ -23,7 +23,9 @@ import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas
 import type { Routing } from "./service.ts";
 
 const AUDIT = logger("audit");
-const FOR_ROUTERS = { 200: { summary: "Only pgraft router reads it, and it may change", schema: { type: "object" } } };
+const INTERNAL_RESPONSE = {
+  200: { summary: "Only pgraft router reads it, and it may change", schema: { type: "object" } },
+};
 
 /** The routes of this node's router, and those for standalone routers. */
 export function routerRoutes(routing: Routing): Route[] {
@@ -51,13 +53,21 @@ export function routerRoutes(routing: Routing): Route[] {
       const isReady = await routing.router?.isReady();
       return isReady ? { ready: true } : { ready: false, reason: "See pgraft ctl router status" };
     }, ({ ready }) => ready),
+    ...standaloneRouterRoutes(routing),
+  ];
+}
+
+/** The internal API for standalone routers, which run without a node and so have no replicated state. */
+function standaloneRouterRoutes(routing: Routing): Route[] {
+  return [
     defineRoute("POST /v1/routers/poll", {
       access: "route",
       responseBytes: 0,
       summary: "For a router that runs alone: report, and wait for new routes",
       body: POLL_BODY,
-      answers: FOR_ROUTERS,
+      answers: INTERNAL_RESPONSE,
     }, async ({ body }, { identity }) => {
+      // Refuse a router whose version does not support the cluster's feature level.
       const why = whyUnfit(body.levels, routing.ha.node.state(LEVEL));
       if (why !== null) throw new Problem("precondition_failed", `The cluster ${why}`);
       return jsonResponse(await requireAttached(routing).poll(body, identity.caller));
@@ -67,9 +77,11 @@ export function routerRoutes(routing: Routing): Route[] {
       responseBytes: 0,
       summary: "For a router that runs alone: ask on behalf of a session",
       body: QUESTION_BODY,
-      answers: FOR_ROUTERS,
-    }, async ({ body }, { identity: { caller }, from }) => {
+      answers: INTERNAL_RESPONSE,
+    }, async ({ body }, { identity, from }) => {
+      const { caller } = identity;
       const answer = await requireAttached(routing).source.answer(body);
+      // A router gets a role's password hash only for a valid login response. A wrong one may be a password guess.
       if (body.kind === "verifier" && answer === PROOF_REJECTED) {
         AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
       }
@@ -105,9 +117,11 @@ async function queryRouter(
 /** Lists the routers of all members, in the order in which a client should try them. */
 export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {
   const { postgresql, raft } = node.config;
-  const members = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []);
+  const table = node.state(MEMBER_TABLE);
+  const registered = node.members().map(({ id }) => table.get(id)).filter((info) => info !== undefined);
+  const ordered = alternateFailureDomains(registered.filter(({ router }) => router));
   return {
-    routers: alternateFailureDomains(members.filter(({ router }) => router)).flatMap(({ router }) => router ?? []),
+    routers: ordered.map(({ router }) => router).filter((router) => router !== undefined),
     // A witness has no PostgreSQL, and the same CA signs its own certificate.
     ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
     failover_timeout_ms: failoverTimeoutMs(node.state(CLUSTER)),

@@ -29,6 +29,7 @@ const SESSION_ANSWER = v.object({
   members: v.array(MEMBER_ID_FIELD),
 });
 
+/** A standalone router's long poll for routes. The response is `RouterUpdate` in router_update.ts. */
 export const POLL_BODY = v.object({
   /** A random ID of the router's process. */
   router: NAME,
@@ -44,12 +45,15 @@ export const POLL_BODY = v.object({
   follows: v.boolean(),
   /** When the certificate that it presents to clients expires. */
   certificateExpiresAtMs: v.optional(v.pipe(UINT, v.maxValue(MAX_DATE_MS))),
-  /** Null before it listens. */
+  /** Its progress in pausing sessions for a planned stop, such as a switchover. Null before it listens. */
   report: v.nullable(v.object({
+    /** The ID of the stop; null if the router knows of none. */
     stop: v.nullable(TEXT),
     stage: v.picklist(["waiting", "quiet", "holding", "held"]),
+    /** How long the stop should wait for this router. */
     patienceMs: v.pipe(UINT, v.maxValue(MAX_TIME_TO_HOLD_MS)),
   })),
+  /** The answers to the queries in earlier responses. */
   answers: v.array(v.object({ id: UINT, answer: SESSION_ANSWER })),
 });
 /** A standalone router's long poll. */
@@ -100,6 +104,7 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
 /** A router's state and statistics. */
 export type RouterJson = JsonOf<typeof ROUTER_RESPONSE>;
 
+/** What the contracts for draining and resuming share. */
 const DRAIN = {
   access: "operate",
   body: EMPTY_BODY,
@@ -108,6 +113,7 @@ const DRAIN = {
   isLocal: true,
 } as const;
 
+/** The contracts of the operator's routes. routes.ts has their handlers. */
 export const ROUTER_API = {
   "GET /v1/router": {
     access: "read",

@@ -31,6 +31,7 @@ import type { Router } from "./router.ts";
 import { DatabaseSearch } from "./search/database_search.ts";
 import { type MoveRisks, queryMoveRisks } from "./search/move_risks.ts";
 
+/** A survey is the dry run of a switchover. Its peer call must outlast the routers' own time limit. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 1000;
 /** Anybody can send cancel requests. Spaced this far apart, their lookups share one connection to each member. */
 const CANCEL_LOOKUP_INTERVAL_MS = 15;
@@ -39,7 +40,7 @@ const MAX_CANCEL_LOOKUP_WAIT_MS = 2000;
 
 /** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
 export class Routing {
-  /** Null on a witness. */
+  /** The standalone routers that follow this node. Null on a witness, which runs no PostgreSQL. */
   readonly attached: AttachedRouters | null;
   /** Null if none is configured, and until the node starts it. */
   router: Router | null = null;
@@ -93,7 +94,8 @@ export class Routing {
 
   /** Starts the node's own router, if one is configured. It runs until the node's scope releases it. */
   async start(): Promise<void> {
-    const { node: { config, clock, scope }, agent } = this.ha;
+    const { node, agent } = this.ha;
+    const { config, clock, scope } = node;
     if (!this.attached) return;
     await this.#describer.refreshCa();
     if (config.router.readWrite === null && config.router.readOnly === null) return;
@@ -119,7 +121,10 @@ export class Routing {
 
   /** The progress of this node's router and the standalone ones towards a planned stop; null without any. */
   report(): RouterReport | null {
-    const reports = [this.router?.report() ?? [], this.attached?.reports() ?? []].flat();
+    const reports: RouterReport[] = [];
+    const ownReport = this.router?.report();
+    if (ownReport) reports.push(ownReport);
+    if (this.attached) reports.push(...this.attached.reports());
     if (reports.length === 0) return null;
     return { ...mergeProgress(reports), patienceMs: Math.max(...reports.map((report) => report.patienceMs)) };
   }
@@ -133,7 +138,7 @@ export class Routing {
     return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };
   }
 
-  /** Asks the primary to examine its databases. */
+  /** Asks the primary what in its databases could keep sessions from moving to another server. */
   async askMoveRisks(from = ""): Promise<MoveRisks> {
     const primary = currentPrimary(this.ha.state());
     if (primary) return await this.#risksCall.ask(primary.id, from);
@@ -148,7 +153,8 @@ export class Routing {
 
   /** Resolves as soon as one router has taken a cancel request, and else when all have answered. */
   async #broadcastCancel(query: SessionQuery): Promise<CancelLookupResult> {
-    const { node: { clock, signal }, reports } = this.ha;
+    const { node, reports } = this.ha;
+    const { clock, signal } = node;
     const waitMs = Math.max(0, this.#nextLookupMs - clock.nowMs());
     if (waitMs > MAX_CANCEL_LOOKUP_WAIT_MS) return NO_SESSIONS;
     this.#nextLookupMs = clock.nowMs() + waitMs + CANCEL_LOOKUP_INTERVAL_MS;

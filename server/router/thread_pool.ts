@@ -65,7 +65,7 @@ export class ThreadPool {
     }
   }
 
-  /** The loops' monotonic time. Once the pool stops, a lease that begins at this time has expired. */
+  /** The loops' monotonic time. It is -Infinity once the pool stops, so that any lease based on it has expired. */
   nowMs(): number {
     return this.#scope.signal.aborted ? -Infinity : this.#libc.nowMs();
   }
@@ -110,16 +110,21 @@ export class ThreadPool {
     );
   }
 
+  /** Opens an eventfd that outlives all threads, so that no write hits a reused descriptor. */
+  #openEventFd(): number {
+    const fd = this.#libc.openEventFd();
+    this.#scope.defer(() => {
+      this.#libc.call.close(fd);
+    });
+    return fd;
+  }
+
+  /** Starts the next thread. Calls must not overlap, because its index is the current size of the pool. */
   async #startThread(settings: LoopSettings): Promise<ListeningPorts> {
     const libc = this.#libc;
     const index = this.size;
-    const wakeFd = libc.openEventFd();
-    const handFd = libc.openEventFd();
-    // They outlive all threads, so that no write hits a reused descriptor.
-    this.#scope.defer(() => {
-      libc.call.close(handFd);
-      libc.call.close(wakeFd);
-    });
+    const wakeFd = this.#openEventFd();
+    const handFd = this.#openEventFd();
 
     const start: LoopStart = { settings, index, memory: this.#shared.memory, wakeFd, handFd };
     const thread = new RouterThread(start, libc, this.#shared, (event) => {
@@ -128,6 +133,7 @@ export class ThreadPool {
     });
     const ports = await thread.ready;
 
+    // Send the current state before `addLoop` lets the first loop hand clients to the new one.
     this.#threads.push(thread);
     for (const command of this.#lastCommands.values()) thread.send(command);
     this.#shared.addLoop(handFd);

@@ -1,6 +1,6 @@
 /**
- * Searches a database for move blockers, custom settings and unlogged relations. The search runs on a connection of the
- * agent, so no session waits for it.
+ * Searches a database for what decides whether its sessions can move to another server: definitions that leave hidden
+ * state in a backend, custom settings, and unlogged relations. The search has its own connection, so no session waits.
  *
  * @module
  */
@@ -27,7 +27,7 @@ const MAX_WAITING = 200;
 /** A failed search blocks all moves in its database, so a search waits for its turn as long as its caller does. */
 const TURN_WAIT = { timeoutMs: 10_000, everyMs: 10 };
 
-/** Searches the local PostgreSQL's databases. Each is searched once at a time, so a large one can't take all slots. */
+/** Searches the local PostgreSQL's databases. Each has one search at a time, so a large one can't take all slots. */
 export class DatabaseSearch {
   readonly #running = new Set<string>();
   /** The searches that have not begun. Callers for the same database share one. */
@@ -35,6 +35,7 @@ export class DatabaseSearch {
 
   constructor(private readonly instance: () => Instance, private readonly clock: Clock) {}
 
+  /** Joins the database's waiting search, or queues one. A running search is not joined: it may miss recent changes. */
   run(database: string): Promise<DatabaseMoveFacts> {
     const search = this.#waiting.get(database) ?? this.#runInTurn(database);
     this.#waiting.set(database, search);
@@ -48,8 +49,11 @@ export class DatabaseSearch {
       running.add(database);
       return true;
     };
-    const timeoutMs = this.#waiting.size >= MAX_WAITING ? 0 : TURN_WAIT.timeoutMs;
+    // With a full queue, the search starts immediately or fails.
+    const isQueueFull = this.#waiting.size >= MAX_WAITING;
+    const timeoutMs = isQueueFull ? 0 : TURN_WAIT.timeoutMs;
     const hasTurn = await pollUntil(claimTurn, { clock: this.clock, timeoutMs, everyMs: TURN_WAIT.everyMs });
+    // This must follow an await, because `run` adds the entry only after this method has returned its promise.
     this.#waiting.delete(database);
     if (!hasTurn) throw new Error("too many databases are being searched");
 
@@ -100,6 +104,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
   for (const what of matchesOf("command")) {
     blockers.push(new MoveBlocker("backend_state", `${what}, which pgraft.stateless does not name`));
   }
+  // A setting with a computed name is safe only if the operator has declared that all names are known.
   const isListComplete = declaredList(presets, "session_settings_complete").some(isOn);
   if (!isListComplete) {
     for (const what of matchesOf("computed")) blockers.push(new MoveBlocker("computed_setting", what));
@@ -111,12 +116,19 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
     version,
     settings: [...hidden.settings],
     isListComplete,
-    movePresets: presets.flatMap(({ name, role, value }) =>
-      name === MOVE_SETTING && role !== null ? { role, value } : []
-    ),
+    movePresets: movePresetsOf(presets),
     obstacles: blockers,
     sequenceReader,
     catchesErrors: sequenceReader !== null && (await query(EXCEPTION_HANDLER_QUERY)).length > 0,
     unlogged,
   };
+}
+
+/** Returns the defaults of {@linkcode MOVE_SETTING} from `ALTER ROLE` and `ALTER DATABASE`, keeping their order. */
+function movePresetsOf(presets: readonly Preset[]): DatabaseMoveFacts["movePresets"] {
+  const defaults: { role: string; value: string }[] = [];
+  for (const { name, role, value } of presets) {
+    if (name === MOVE_SETTING && role !== null) defaults.push({ role, value });
+  }
+  return defaults;
 }

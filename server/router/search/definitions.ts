@@ -3,7 +3,14 @@
  * a backend. PostgreSQL does the matching, with the patterns of ../data_path/wire/sql_patterns.ts, so only bounded
  * lists of names come back.
  *
- * Decompiling a definition locks its tables, so the search runs in several short parts.
+ * Decompiling a definition locks its tables, so the search runs in several short parts, one query each:
+ *
+ * - Part -1 has the functions that are stored as source text.
+ * - Parts 0 to n - 1 share the views and the functions with an SQL-standard body, by OID modulo n.
+ * - Part 0 also has everything else.
+ *
+ * A marker is a set of patterns that must all match. A blocker is a definition that may keep the database's sessions
+ * from moving to another server, where that state would be lost.
  *
  * @module
  */
@@ -13,6 +20,8 @@ import { MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
 import { NAME_PATTERNS, patternForServer, SQL_MARKERS } from "../data_path/wire/sql_patterns.ts";
 import { ROUTINES } from "./routines.ts";
 
+/** PostgreSQL's FirstNormalObjectId. Objects with a lower OID are built in. */
+const FIRST_USER_OID = 16384;
 const MAX_BLOCKERS = 200;
 /** A new database has 145 views of its own. */
 const VIEWS_PER_PART = 150;
@@ -55,7 +64,7 @@ const MARKER_ROWS = SEARCHED_MARKERS.map(({ kind, cause, patterns }) => ({
 const SERVER_NAME_PATTERNS = NAME_PATTERNS.map(patternForServer);
 
 /** Matches every text in which a marker or a name pattern could match. */
-const PREFILTER = [...MARKER_ROWS.map(({ patterns: [first] }) => first), ...SERVER_NAME_PATTERNS].join("|");
+const PREFILTER = [...MARKER_ROWS.map(({ patterns }) => patterns[0]), ...SERVER_NAME_PATTERNS].join("|");
 
 /** The parameters of {@linkcode DEFINITIONS_QUERY}. */
 const PARAM = { prefilter: "$1", markers: "$2", namePatterns: "$3", stateless: "$4", part: "$5", partCount: "$6" };
@@ -94,11 +103,14 @@ definition (type, name, extname, parameters, body) as (
       and ${PARAM.part} = case when prosqlbody is null then ${SOURCE_TEXT_PART} else oid::int8 % ${PARAM.partCount} end
   union all select 'view', ev_class::regclass::text, null, null, pg_get_ruledef(oid)
     from pg_rewrite
-    where oid >= 16384 and oid::int8 % ${PARAM.partCount} = ${PARAM.part} and ${usesState("ev_action")}
+    where oid >= ${FIRST_USER_OID} and oid::int8 % ${PARAM.partCount} = ${PARAM.part} and ${usesState("ev_action")}
   union all select type, name, null, null, body
     from ${OTHER_DEFINITIONS} where ${PARAM.part} = 0)`;
 
-/** Step 2: those that pass the prefilter, in lower case. The column alias that decompiling adds is no call. */
+/**
+ * Step 2: the suspects, which are the definitions that pass the prefilter, in lower case. Decompiling adds the column
+ * alias `AS set_config`, which is removed so that it is not mistaken for a call.
+ */
 const SUSPECTS = String.raw`
 suspect as materialized (
   select * from (
@@ -164,7 +176,9 @@ export async function searchDefinitions(
   const patterns = [PREFILTER, JSON.stringify(MARKER_ROWS), JSON.stringify(SERVER_NAME_PATTERNS)];
   const matches: DefinitionMatch[] = [];
   for (let part = SOURCE_TEXT_PART; part < parts; part++) {
-    matches.push(...await query<DefinitionMatch>(DEFINITIONS_QUERY, [...patterns, stateless.join(), part, parts]));
+    // In the order of PARAM.
+    const params = [...patterns, stateless.join(), part, parts];
+    matches.push(...await query<DefinitionMatch>(DEFINITIONS_QUERY, params));
   }
   return matches;
 }

@@ -25,7 +25,10 @@ const DATABASES = `select datname as name from pg_catalog.pg_database
     and datname operator(pg_catalog.>=) $1::pg_catalog.name
   order by 1`;
 
-/** Examines the databases of a primary in the order of their names, beginning at `from`. */
+/**
+ * Examines the databases of a primary in the order of their names, beginning at `from`. If time runs out, the result's
+ * `next` is the `from` of the following call. It is null after the last database.
+ */
 export async function queryMoveRisks(
   instance: Instance,
   search: DatabaseSearch,
@@ -39,7 +42,7 @@ export async function queryMoveRisks(
   const unexamined: MoveRisks["unexamined"][number][] = [];
 
   const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "auxiliary" });
-  for (const { name: database } of databases) {
+  for (const database of databases.map(({ name }) => name)) {
     // Always examine `from`, so that repeated calls make progress.
     if (database !== from && clock.nowMs() > deadlineMs) {
       next = database;

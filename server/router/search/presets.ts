@@ -1,12 +1,15 @@
 /**
- * Reads the defaults of custom settings, from the configuration files and from `ALTER DATABASE` and `ALTER ROLE`. They
- * name settings that a move must carry, and hold the operator's `pgraft.*` declarations about a database.
+ * Reads presets: the defaults of custom settings, from the configuration files, `ALTER DATABASE` and `ALTER ROLE`. They
+ * name settings that must follow a session to another server, and hold the operator's `pgraft.*` declarations.
  *
  * @module
  */
 import { MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
 
-/** Lists the presets of database $1. A later row overrides an earlier one. Only pgraft's own have a value. */
+/**
+ * Lists the presets of the database with OID $1. A later row overrides an earlier one: rank 0 comes from a file, rank 1
+ * applies to all databases, and rank 2 to this one. `seed` is included because a random seed blocks a session's move.
+ */
 export const PRESETS_QUERY = `
 select pg_catalog.lower(name) as name, setting as value, null as role, 0 as rank
   from pg_catalog.pg_file_settings
@@ -23,14 +26,15 @@ order by rank limit ${MAX_SETTINGS}`;
 /** The operator's declarations, which docs/guides/sessions.md describes. */
 type Declaration = "stateless" | "unlogged_caches" | "session_settings_complete";
 
-/** A default of a custom setting. `role` is empty if it applies to all roles, and null if it comes from a file. */
+/** A default of a custom setting. Read `value` and `role` only for a `pgraft.*` name: for others they may be NULL. */
 export interface Preset {
   readonly name: string;
   readonly value: string;
+  /** Empty if the preset applies to all roles; null if it comes from a file. */
   readonly role: string | null;
 }
 
-/** Returns the items of the operator's comma-separated setting `pgraft.KEY`. */
+/** Returns the items of the operator's comma-separated setting `pgraft.KEY`. Presets for one role are ignored. */
 export function declaredList(presets: readonly Preset[], key: Declaration): string[] {
   const preset = presets.findLast(({ name, role }) => name === `pgraft.${key}` && !role);
   return preset?.value.split(",").map((item) => item.trim()) ?? [];

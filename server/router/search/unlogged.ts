@@ -1,6 +1,6 @@
 /**
  * Finds a database's unlogged relations. They are not replicated, so a new primary has them empty, and a session that
- * could notice must not move.
+ * could notice must not be moved there.
  *
  * @module
  */
@@ -9,8 +9,9 @@ import { logAtDebug } from "../../platform/observe/logger.ts";
 import type { UnloggedRelation } from "../data_path/scripts/database_facts.ts";
 import { ROUTINES } from "./routines.ts";
 
+/** The most relations that are listed. Callers must treat a list of this length as incomplete. */
 export const MAX_UNLOGGED = 2000;
-/** Further roles count as able to use every unlogged relation. */
+/** How many logged-in roles are checked. Further roles count as able to use every unlogged relation. */
 const MAX_ROLES = 100;
 
 /** The roles that are logged in to database $1, each with all roles that it may switch to. */
@@ -54,7 +55,10 @@ from pg_class as c
 where c.relpersistence = 'u' and c.relkind in ('r', 'S') and not pg_is_in_recovery()
 limit ${MAX_UNLOGGED}`;
 
-/** Lists the files of the unlogged sequences that were never used, and so have nothing to lose. */
+/**
+ * Lists the files of the unlogged sequences that were never used, and so have nothing to lose. Unlike AND, CASE
+ * guarantees that the function is called only for sequences.
+ */
 const UNUSED_SEQUENCES_QUERY = `
 select $1 || '/' || pg_catalog.pg_relation_filenode(oid) as file from pg_catalog.pg_class
 where case when relpersistence = 'u' and relkind = 'S' then pg_catalog.pg_sequence_last_value(oid) is null end

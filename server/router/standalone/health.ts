@@ -30,15 +30,15 @@ export async function serveHealthChecks(
 }
 
 async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "url">): Promise<Response> {
-  const respond = (key: string, isOk: boolean) => Response.json({ [key]: isOk }, { status: isOk ? 200 : 503 });
   switch (new URL(url).pathname) {
     case "/livez":
-      return respond("live", !router?.isHung);
+      // A process that still waits for its first routes is live, but not ready.
+      return probeResponse("live", !router?.isHung);
     case "/readyz":
-      return respond("ready", !!await router?.isReady());
+      return probeResponse("ready", router !== null && await router.isReady());
     case "/metrics": {
       const stats = await router?.stats().catch(nullIf(RouterUnavailableError));
-      if (!stats) return respond("ready", false);
+      if (!stats) return probeResponse("ready", false);
       const collectors = new MetricRegistry();
       defineRouterMetrics(collectors, () => stats);
       return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
@@ -46,4 +46,8 @@ async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "
     default:
       return new Response(null, { status: 404 });
   }
+}
+
+function probeResponse(probe: "live" | "ready", isOk: boolean): Response {
+  return Response.json({ [probe]: isOk }, { status: isOk ? 200 : 503 });
 }

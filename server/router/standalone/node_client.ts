@@ -44,7 +44,7 @@ export class NodeClient {
     return this.#isRefusing;
   }
 
-  /** Posts JSON, and returns the response's. Throws after a network error, a timeout or an error status. */
+  /** Posts JSON, and returns the parsed response. Throws after a network error, a timeout or an error status. */
   async post<T>(path: "poll" | "ask", body: unknown, timeoutMs: number): Promise<T> {
     const token = this.options.token();
     const proxy = await fallbackProxyFor(new URL(this.url).hostname);
@@ -59,6 +59,7 @@ export class NodeClient {
         client,
         signal,
       });
+      // The refusal of an already replaced token does not count, because the next request sends the new one.
       this.#isRefusing = REFUSAL_STATUSES.includes(response.status) && await this.#isCurrent(token);
       const json = await response.json();
       if (response.ok) return json;
@@ -72,6 +73,7 @@ export class NodeClient {
     this.#connection = null;
   }
 
+  /** Returns the cached client, or a new one if the CAs or the need for a proxy have changed. */
   #clientFor(proxy: Awaited<ReturnType<typeof fallbackProxyFor>>): Deno.HttpClient {
     const caCerts = this.options.authorities();
     const trustedCas = caCerts.join();

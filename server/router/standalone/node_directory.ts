@@ -2,9 +2,15 @@
  * Decides which nodes a standalone router polls. It begins with the URLs of `--api`, and learns the members from their
  * responses. It must stop polling a removed node, which could otherwise send it routes and collect its token.
  *
+ * Nodes are identified by their incarnation, a number that differs between a node and its replacement. The followed
+ * node is the one whose routes the router currently uses.
+ *
  * @module
  */
 import type { RouterMembership } from "../router_update.ts";
+
+/** Stands for the node at a URL that has never responded. */
+const UNKNOWN_INCARNATION = 0;
 
 /** The newest member list that any node has sent, and the URLs that follow from it. */
 export class NodeDirectory {
@@ -34,16 +40,22 @@ export class NodeDirectory {
    * be the removed one. Where the log indexes decide nothing, only the followed node is believed.
    */
   isNewer(next: RouterMembership, { isFromFollowed }: { readonly isFromFollowed: boolean }): boolean {
+    // An empty list would leave no member to poll.
     if (next.apis.length === 0) return false;
-    if (!this.#isSameCluster(next) || next.index === this.#membership.index) return isFromFollowed;
+    // The log indexes of different clusters can't be compared.
+    if (!this.#isSameCluster(next)) return isFromFollowed;
+    if (next.index === this.#membership.index) return isFromFollowed;
     return next.index > this.#membership.index;
   }
 
+  /** Adopts a member list that {@linkcode isNewer} has accepted. */
   update(next: RouterMembership): void {
-    const isMember = (incarnation = 0): boolean => next.incarnations.includes(incarnation);
+    const isMember = (incarnation: number): boolean => next.incarnations.includes(incarnation);
     const hasRemoval = this.#isSameCluster(next) && !this.#membership.incarnations.every(isMember);
-    // `--api` may have another name for the removed node than the one that it advertised.
-    if (hasRemoval) this.#seeds = this.#seeds.filter((url) => isMember(this.incarnationAt(url)));
+    if (hasRemoval) {
+      // `--api` may name the removed node differently than it advertised, so keep only URLs known to reach a member.
+      this.#seeds = this.#seeds.filter((url) => isMember(this.incarnationAt(url) ?? UNKNOWN_INCARNATION));
+    }
     this.#membership = next;
   }
 

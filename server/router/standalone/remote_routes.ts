@@ -2,6 +2,8 @@
  * A standalone router's source of routes. It long-polls every node, so that each knows its progress towards a planned
  * stop, and follows the routes of the node that is furthest ahead. attached_routers.ts is the nodes' side.
  *
+ * Nodes are compared by `routes.progress`, a number that grows with each step of each change of primary.
+ *
  * @module
  */
 import { messageOf, pause, present, Scope } from "../../../base/mod.ts";
@@ -25,8 +27,11 @@ import { NodeDirectory } from "./node_directory.ts";
 interface RemoteRoutesOptions extends NodeClientOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
   readonly apis: readonly string[];
+  /** The router's state, sent with each poll; null until it has started. */
   report(): RouterReport | null;
+  /** Answers a node's query about the router's sessions. */
   query(query: SessionQuery): Promise<SessionAnswer>;
+  /** Called after each response or failed poll, since the routes may have changed. */
   onChange(): void;
 }
 
@@ -55,9 +60,13 @@ interface NodeLink {
   sender?: number;
 }
 
-/** Ranks nodes by their progress, and then by whether they know a leader. Unreachable nodes come last. */
-function rankOf({ update }: NodeLink): number {
-  return update ? 2 * update.routes.progress + Number(update.routes.hasLeader) : -1;
+/** Whether `a` is a strictly better source of routes than `b`: reachable, further ahead, or aware of a Raft leader. */
+function isBetterSource(a: NodeLink, b: NodeLink): boolean {
+  if (!a.update) return false;
+  if (!b.update) return true;
+  const lead = a.update.routes.progress - b.update.routes.progress;
+  if (lead !== 0) return lead > 0;
+  return a.update.routes.hasLeader && !b.update.routes.hasLeader;
 }
 
 /** Describes a failed request. Deno's message begins with a local port, which would make each failure look new. */
@@ -73,6 +82,7 @@ export class RemoteRoutes implements RouteSource {
   readonly #id = crypto.randomUUID();
   readonly #links = new Map<string, NodeLink>();
   readonly #scope = new Scope();
+  /** The node whose routes are used; null while none offers acceptable ones. */
   #followed: NodeLink | null = null;
   #routes: SentRoutes | null = null;
   /** Since when all nodes that answer are behind the routes; null while they are not. */
@@ -197,7 +207,8 @@ export class RemoteRoutes implements RouteSource {
     link.scope.signal.throwIfAborted();
     link.sender ??= update.routes.sender;
 
-    // Requests run concurrently, so their responses may arrive out of order.
+    // Requests run concurrently, so their responses may arrive out of order. Sequence numbers are comparable only
+    // within one process of the node, which `boot` identifies.
     const isOld = link.update?.boot === update.boot && link.update.sequence > update.sequence;
     if (!isOld) {
       link.update = update;
@@ -223,7 +234,7 @@ export class RemoteRoutes implements RouteSource {
     const previous = this.#followed;
     let best = previous ?? present(links[0], "a node");
     for (const link of links) {
-      if (rankOf(link) > rankOf(best)) best = link;
+      if (isBetterSource(link, best)) best = link;
     }
 
     const routes = best.update?.routes;
@@ -233,6 +244,7 @@ export class RemoteRoutes implements RouteSource {
       this.#routes = routes;
     } else {
       this.#followed = null;
+      // The last routes are kept during an outage. Only a refusal by the cluster discards them.
       if (!routes && this.#isRefused()) this.#routes = null;
     }
 
@@ -242,12 +254,17 @@ export class RemoteRoutes implements RouteSource {
 
   /** Returns whether the best routes on offer must be ignored, because they are older than the current ones. */
   #trackLag(offered: SentRoutes | undefined): boolean {
-    const isOlder = offered !== undefined && offered.progress < (this.#routes?.progress ?? 0);
-    // A node that has just started has no routes yet, however long that takes.
-    if (!isOlder || offered.progress === 0) {
+    const current = this.#routes;
+    if (!offered || !current || offered.progress >= current.progress) {
       this.#behindSinceMs = null;
-      return isOlder;
+      return false;
     }
+    if (offered.progress === 0) {
+      // The node has just started and has no routes yet. It is ignored however long that takes.
+      this.#behindSinceMs = null;
+      return true;
+    }
+    // A lagging node soon catches up. If the lag persists, the cluster was restored, and its routes are accepted.
     const nowMs = this.options.clock.nowMs();
     this.#behindSinceMs ??= nowMs;
     return nowMs - this.#behindSinceMs < BEHIND_MS;

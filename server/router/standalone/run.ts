@@ -1,5 +1,5 @@
 /**
- * `pgraft router`: a router in a process of its own, which is no member of the cluster. It gets its routes and
+ * `pgraft router`: a router in a process of its own, which is not a member of the cluster. It gets its routes and
  * PostgreSQL's CA from the nodes' API, and starts to listen once it has them.
  *
  * @module
@@ -42,7 +42,7 @@ const REREAD_MS = 5000;
 const MAX_ENDING_MS = 30_000;
 
 /**
- * Runs a router that is no member of the cluster, until the signal aborts.
+ * Runs a router that is not a member of the cluster, until the signal aborts.
  *
  * @throws {Error} If a file can't be read, or it can't listen.
  */
@@ -52,12 +52,12 @@ export async function runStandaloneRouter(
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
   const waker = new Waker(clock);
+  // Null until the first routes arrive. Only the loop below assigns it; the callbacks must handle both states.
   let router: Router | null = null;
   let isStopped = signal.aborted;
   // The loop below keeps reloading the files until the drain is over.
   signal.addEventListener("abort", async () => {
-    const graceMs = drainTimeoutMs - Math.min(MAX_ENDING_MS, drainTimeoutMs / 2);
-    await router?.drain(drainTimeoutMs, force, graceMs);
+    await router?.drain(drainTimeoutMs, force, gracePeriodMs(drainTimeoutMs));
     isStopped = true;
     waker.wake();
   });
@@ -90,7 +90,7 @@ export async function runStandaloneRouter(
     await updateCertificateExpiry(source, files.cert);
 
     const routes = source.latest;
-    // OpenSSL reads the cluster's CA from a file.
+    // OpenSSL reads the cluster's CA from a file, which must exist before the router starts.
     const clusterCa = routes?.authority ?? null;
     if (clusterCa !== null && clusterCa !== writtenCa) {
       await Deno.writeTextFile(files.ca, clusterCa);
@@ -115,6 +115,11 @@ export async function runStandaloneRouter(
   }
 }
 
+/** How long a drain lets sessions end voluntarily: at least half of its timeout. */
+function gracePeriodMs(drainTimeoutMs: number): number {
+  return drainTimeoutMs - Math.min(MAX_ENDING_MS, drainTimeoutMs / 2);
+}
+
 /** Generates a certificate, or checks that the operator's is usable. The CA file comes with the first routes. */
 async function prepareCertificates(
   directory: string,
@@ -122,6 +127,7 @@ async function prepareCertificates(
 ): Promise<RouterCertificates> {
   const ca = join(directory, "ca.crt");
   if (!tls) return { ...await writeRouterCertificate(directory), ca };
+  // Read only to fail early. The certificate stands in for the CA file, which does not exist yet.
   await readTls({ ...tls, ca: tls.cert });
   return { ...tls, ca };
 }
