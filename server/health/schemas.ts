@@ -37,6 +37,7 @@ import { EVENT_KINDS, MAX_EVENTS } from "../platform/observe/event_journal.ts";
 
 /** The most lines that one request returns. */
 export const MAX_LOG_PAGE_LINES = 10_000;
+
 /** A measured value; null if it could not be measured. */
 const MEASURED = v.nullable(v.number());
 
@@ -208,6 +209,8 @@ const WEBHOOK_BODY = v.strictObject({
     v.regex(/^whsec_[A-Za-z0-9+/]{32,86}={0,2}$/, "it must be whsec_ and 24 to 64 bytes in base64"),
   )),
 });
+
+/** What the routes that change or test the webhook have in common. */
 const WEBHOOK_CHANGE = { access: "administer", response: WEBHOOK_RESPONSE, isIdempotent: true, isLong: true } as const;
 
 const STATISTICS_RESPONSE = responseSchema("Figures of the primary, up to 15 seconds old", {
@@ -225,11 +228,18 @@ const STATISTICS_RESPONSE = responseSchema("Figures of the primary, up to 15 sec
 });
 export type StatisticsJson = JsonOf<typeof STATISTICS_RESPONSE>;
 
-const REPORT_LINES = 1000;
+const MAX_REPORT_LINES = 1000;
 const DEFAULT_LINES = 50;
+const DEFAULT_AUDIT_ENTRIES = 50;
+/** PostgreSQL takes a PID as a 32-bit signed integer. */
 const MAX_PID = 2 ** 31 - 1;
 const MAX_START_CHARS = 32;
 const NODE_FILTER = optionalIntegerParameter(null, "Only this member", { min: 1 });
+
+/**
+ * The target of a cancel or terminate. `start` is its `statement_start` or `session_start` from `/v1/sessions`, which
+ * keeps the signal from reaching a later statement, or another session that has reused the PID.
+ */
 const SIGNAL_BODY = v.strictObject({
   pid: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_PID)),
   start: v.pipe(v.string(), v.maxLength(MAX_START_CHARS)),
@@ -243,7 +253,9 @@ const SIGNAL_ROUTE = {
   isLocal: true,
 } as const;
 
+/** The routes by method and path. Handlers are attached to them with `bindRoutes`. */
 export const HEALTH_API = {
+  // Status and monitoring
   "GET /v1/status": { access: "read", summary: "This node", response: STATUS_RESPONSE },
   "GET /v1/cluster": { access: "read", summary: "The cluster as this node sees it", response: CLUSTER_RESPONSE },
   "GET /v1/nodes": { access: "read", summary: "The members", response: NODES_RESPONSE },
@@ -286,6 +298,8 @@ export const HEALTH_API = {
     },
     answers: eventStreamResponseSpecs(["now", "lost", "end", ...EVENT_KINDS]),
   },
+
+  // The webhook
   "GET /v1/webhook": { access: "read", summary: "Whether the webhook takes its messages", response: WEBHOOK_RESPONSE },
   "PUT /v1/webhook": {
     ...WEBHOOK_CHANGE,
@@ -295,6 +309,8 @@ export const HEALTH_API = {
   },
   "DELETE /v1/webhook": { ...WEBHOOK_CHANGE, summary: "Turn the webhook off" },
   "POST /v1/webhook/test": { ...WEBHOOK_CHANGE, access: "operate", summary: "Send a test message from this node" },
+
+  // Diagnosis
   "GET /v1/doctor": {
     access: "administer",
     summary: "Check all members for what will cause trouble later",
@@ -319,7 +335,9 @@ export const HEALTH_API = {
   "GET /v1/report": {
     access: "administer",
     summary: "State, settings and logs of all members, for a bug report",
-    params: { lines: optionalIntegerParameter(REPORT_LINES, "The most lines of each log", { max: REPORT_LINES }) },
+    params: {
+      lines: optionalIntegerParameter(MAX_REPORT_LINES, "The most lines of each log", { max: MAX_REPORT_LINES }),
+    },
     response: BUG_REPORT_RESPONSE,
     isLong: true,
   },
@@ -362,9 +380,13 @@ export const HEALTH_API = {
   "GET /v1/audit": {
     access: "administer",
     summary: "Who did what, from the audit logs of all members",
-    params: { limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", { min: 1, max: MAX_AUDIT_ENTRIES }) },
+    params: {
+      limit: optionalIntegerParameter(DEFAULT_AUDIT_ENTRIES, "The most calls", { min: 1, max: MAX_AUDIT_ENTRIES }),
+    },
     response: AUDIT_RESPONSE,
   },
+
+  // Signals to sessions
   "POST /v1/nodes/:id/cancel": {
     ...SIGNAL_ROUTE,
     summary: "Cancel the statement with this PID and statement_start, unless it waits for standbys",

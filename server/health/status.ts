@@ -86,7 +86,8 @@ export function clusterToJson(ha: Ha): ClusterView {
     name: ha.node.clusterName,
     leader_id: raft.leaderId,
     term: raft.term,
-    // A leader steps down, and a follower forgets its leader, within an election timeout.
+    // A known leader implies a recent quorum: without one, the leader steps down and its followers forget it within
+    // an election timeout.
     has_quorum: raft.leaderId !== 0,
     paused: ha.state().paused,
     service,
@@ -126,6 +127,7 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
   const { members, leaderId, configurationIndex } = node.status();
   const nodes = members.map((member) => {
     const { id, incarnation, role } = member;
+    // A member is in the Raft configuration before it has published its API address and version.
     const { api = "", version = "", maxLevel = null } = node.state(MEMBER_TABLE).get(id) ?? {};
     return {
       id,
@@ -150,8 +152,11 @@ function requireNode(node: LocalNode, id: number): NodeJson {
   if (member) return member;
   throw new Problem("not_found", `Node ${id} is no member of the cluster`);
 }
+
 /** How far a streaming standby's replay is behind the primary; null for other members. */
 export function bytesBehind(member: MemberJson): number | null {
-  const { state, lag_bytes: receiveLag = null, replay_lag_bytes: replayLag } = member;
-  return state === "streaming" && receiveLag !== null ? receiveLag + (replayLag ?? 0) : null;
+  const receiveLag = member.lag_bytes ?? null;
+  if (member.state !== "streaming" || receiveLag === null) return null;
+  // If the replay lag is unknown, the receive lag is still a lower bound.
+  return receiveLag + (member.replay_lag_bytes ?? 0);
 }

@@ -2,6 +2,11 @@
  * Derives events from two versions of the replicated cluster state: changes of the primary, of the configuration and of
  * the database nodes.
  *
+ * Each primary serves for one epoch. A change of primary passes through the phases `sealing` (members stop streaming
+ * and report where their WAL ends), `granted` (one is chosen and promoted) and `open` (it accepts clients).
+ *
+ * The state is immutable, and shares its unchanged parts between versions. The comparisons with `===` rely on that.
+ *
  * @module
  */
 import { isDeepStrictEqual } from "node:util";
@@ -11,6 +16,7 @@ import {
   type ClusterState,
   type ConfigVersion,
   type DatabaseNode,
+  type MemberTask,
   newestGrant,
   primaryId,
 } from "../../../pg/cluster/mod.ts";
@@ -27,10 +33,12 @@ const SEALING_PURPOSES: Readonly<Record<string, string>> = {
   forced: "for a forced failover",
 };
 
+/** Builds an event from a sentence for people and fields for programs. */
 export function event(kind: EventDraft["kind"], text: string, fields: EventDraft["fields"]): EventDraft {
   return { kind, text, fields };
 }
 
+/** Yields the events between two versions of the state, in the order in which subscribers receive them. */
 export function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
   if (before === after) return;
   if (!isDeepStrictEqual(before.phase, after.phase)) yield phaseEvent(nameOf, after.phase);
@@ -60,8 +68,8 @@ function* primaryEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
 /** Yields an event for each change of primary that has just completed. */
 function* failoverEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
   for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
-    const wasOpen = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
-    if (openedAtMs === null || wasOpen) continue;
+    const wasAlreadyComplete = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
+    if (openedAtMs === null || wasAlreadyComplete) continue;
 
     const succession = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
     yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${succession}`, {
@@ -113,8 +121,8 @@ function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
     case "sealing": {
       const { attempt: { kind }, catchUp } = phase;
       const purpose = SEALING_PURPOSES[kind] ?? "because the primary is lost";
-      const waits = catchUp ? `; ${nameOf(catchUp.target.id)} catches up from ${nameOf(catchUp.source.id)}` : "";
-      return toEvent(`Every member seals for epoch ${epoch}, ${purpose}${waits}`, { attempt: kind });
+      const catchUpNote = catchUp ? `; ${nameOf(catchUp.target.id)} catches up from ${nameOf(catchUp.source.id)}` : "";
+      return toEvent(`Every member seals for epoch ${epoch}, ${purpose}${catchUpNote}`, { attempt: kind });
     }
     case "granted":
       return toEvent(`Epoch ${epoch} is granted; its primary promotes`);
@@ -128,7 +136,7 @@ function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
   }
 }
 
-/** The open primary; 0 while there is none. */
+/** The primary that accepts clients, and its epoch. Both are 0 while there is none, as events report it. */
 export function openPrimary(state: ClusterState): { id: number; epoch: number } {
   const { phase } = state;
   if (phase.kind !== "open") return { id: 0, epoch: 0 };
@@ -150,24 +158,32 @@ function* databaseNodeEvents(
     return;
   }
   if (!before) yield memberEvent("there", "is a member with PostgreSQL");
+
   const { away, maintenance, task } = after;
-  if ((before?.away ?? false) !== away) {
+  const wasAway = before?.away === true;
+  if (wasAway !== away) {
     yield away
       ? memberEvent("away", "was stopped and left its PostgreSQL running")
       : memberEvent("back", "manages its PostgreSQL again");
   }
   if (!before?.leaving && after.leaving) yield memberEvent("leaving", "is about to leave");
+
   const tags = tagsToJson(after.tags);
   if (before && JSON.stringify(tagsToJson(before.tags)) !== JSON.stringify(tags)) {
     yield event("tags", `The tags of ${nameOf(id)} changed`, { id, tags });
   }
-  if ((before?.maintenance ?? false) !== maintenance) {
+
+  const wasInMaintenance = before?.maintenance === true;
+  if (wasInMaintenance !== maintenance) {
     yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
   }
-  if (!task || before?.task === task) return;
+  if (task && task !== before?.task) yield taskEvent(nameOf, id, task);
+}
 
+function taskEvent(nameOf: NameOf, id: number, task: MemberTask): EventDraft {
   const { number, kind, state, why } = taskToJson(task);
-  yield event("task", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
+  const reason = why === "" ? "" : `: ${why}`;
+  return event("task", `The ${kind} of ${nameOf(id)} is ${state}${reason}`, {
     id,
     number,
     task: kind,

@@ -18,6 +18,7 @@ export type JournalGap =
 export class JournalCursor {
   /** The number of the last event that was read or skipped. */
   #position: number;
+  /** Set from construction until `skipGap` has reported it, if this journal did not issue the given ID. */
   #isFromOtherJournal = false;
 
   /** Starts after `lastEventId` or, without one, `pastEvents` before the end. Throws if the ID is malformed. */
@@ -36,6 +37,7 @@ export class JournalCursor {
     this.#position = this.#isFromOtherJournal ? beforeOldest : position;
   }
 
+  /** The ID with which a client resumes at this position. */
   get eventId(): string {
     return `${this.journal.boot}-${this.#position}`;
   }
@@ -43,13 +45,16 @@ export class JournalCursor {
   /** If events were missed, moves to the start of the journal and returns the gap. Call it before each `next`. */
   skipGap(): JournalGap | null {
     const beforeOldest = this.journal.oldest() - 1;
-    const count = beforeOldest - this.#position;
-    if (!this.#isFromOtherJournal && count <= 0) return null;
+    if (this.#isFromOtherJournal) {
+      this.#isFromOtherJournal = false;
+      this.#position = beforeOldest;
+      return { kind: "other_journal" };
+    }
 
-    const gap: JournalGap = this.#isFromOtherJournal ? { kind: "other_journal" } : { kind: "dropped", count };
-    this.#isFromOtherJournal = false;
+    const count = beforeOldest - this.#position;
+    if (count <= 0) return null;
     this.#position = beforeOldest;
-    return gap;
+    return { kind: "dropped", count };
   }
 
   /** Returns the next event of one of these kinds; null at the end of the journal. */

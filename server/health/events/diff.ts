@@ -22,12 +22,15 @@ export const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
 
 /** The reported state of a member's PostgreSQL. */
 export interface ObservedPostgres extends Pick<AgentReport, "role" | "state"> {
+  /** What is wrong with the server, or what it is waiting for; null if there is nothing. */
   readonly trouble: string | null;
+  /** The category of `trouble`. Absent if the member is unreachable. */
   readonly troubleCode?: TroubleCode;
 }
 
 /** One node's view of all state whose changes are events. */
 export interface ObservedState {
+  /** The node's life cycle stage, such as `starting` or `running`. */
   readonly stage: string;
   readonly waitingFor: string | null;
   /** Null while Raft is not running. */
@@ -39,7 +42,10 @@ export interface ObservedState {
   readonly postgres: ReadonlyMap<number, ObservedPostgres>;
 }
 
-/** Compares two reports by their codes. The text has times and WAL positions, which change with every report. */
+/**
+ * Whether two reports are equivalent. The text of `trouble` is ignored in favour of its code, because it contains
+ * times and WAL positions that change with every report.
+ */
 export function isSamePostgres(before: ObservedPostgres | undefined, after: ObservedPostgres): boolean {
   const codeOf = ({ trouble, troubleCode }: ObservedPostgres): unknown => trouble === null ? null : troubleCode;
   return before?.role === after.role && before.state === after.state && codeOf(before) === codeOf(after);
@@ -66,7 +72,8 @@ function* nodeEvents(nameOf: NameOf, before: ObservedState, after: ObservedState
   if (raft) {
     yield* leadershipEvents(nameOf, before.raft, raft);
     const index = raft.configurationIndex;
-    if (index !== 0 && index !== before.raft?.configurationIndex) {
+    const hasNewConfiguration = index !== 0 && index !== before.raft?.configurationIndex;
+    if (hasNewConfiguration) {
       yield* membershipEvents(nameOf, before.members, after.members, index);
     }
   }
@@ -82,10 +89,13 @@ function* nodeEvents(nameOf: NameOf, before: ObservedState, after: ObservedState
 function* leadershipEvents(nameOf: NameOf, before: Leadership | null, after: Leadership): Generator<EventDraft> {
   const { leaderId, term, role } = after;
   const fields = { leader_id: leaderId, term };
-  if (leaderId === 0) {
-    if (before && before.leaderId !== 0) yield event("leader", `No leader is known, in term ${term}`, fields);
-  } else if (before?.leaderId !== leaderId || before.term !== term) {
-    // A leader's re-election in a later term is an event too.
+  const hadLeader = before !== null && before.leaderId !== 0;
+  const hasLeader = leaderId !== 0;
+  // A leader's re-election in a later term is an event too.
+  const isNewLeadership = before?.leaderId !== leaderId || before?.term !== term;
+  if (hadLeader && !hasLeader) {
+    yield event("leader", `No leader is known, in term ${term}`, fields);
+  } else if (hasLeader && isNewLeadership) {
     yield event("leader", `${nameOf(leaderId)} leads in term ${term}`, fields);
   }
 

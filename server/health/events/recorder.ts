@@ -16,9 +16,15 @@ import { eventsBetween, isSamePostgres, type ObservedPostgres, type ObservedStat
 
 /** Writes changes of the node and the cluster to the journal. What the node replays at startup produces no events. */
 export class EventRecorder {
-  /** The last observed state. */
+  /** The last observed state. Only this class may assign it; it is replaced, never modified. */
   seen: ObservedState;
-  /** How far the replay of the Raft log at startup is. It is `confirming` while a read is in flight. */
+  /**
+   * The progress of replaying the Raft log at startup:
+   *
+   *   behind --a leader is known--> confirming --a linearizable read succeeds--> done
+   *
+   * If the read fails, the state returns to `behind`.
+   */
   #replay: "behind" | "confirming" | "done" = "behind";
 
   constructor(private readonly node: LocalNode, private readonly reports: Pick<AgentReports, "report" | "isLost">) {
@@ -39,17 +45,20 @@ export class EventRecorder {
     const { stage, waitingFor, isDiskFull } = node;
     const raft = node.isRaftRunning ? node.raft.leadership() : null;
     const cluster = node.state(CLUSTER);
-    const members = raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
-      ? node.raft.status().members
-      : this.seen.members;
+    const hasNewConfiguration = raft !== null && raft.configurationIndex !== this.seen.raft?.configurationIndex;
+    const members = hasNewConfiguration ? node.raft.status().members : this.seen.members;
+
     // Changes that are only replayed happened long ago, so adopt them without comparing.
     if (this.#replay !== "done") this.seen = { ...this.seen, cluster, members };
+
+    // The cluster state is immutable, so comparing its identity is enough.
     const { seen } = this;
     const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === cluster &&
       isSameRaft(seen.raft, raft);
     if (!isSame) this.#advance({ stage, waitingFor, isDiskFull, raft, members, cluster });
 
-    if (this.#replay === "behind" && raft?.leaderId) {
+    const hasLeader = raft !== null && raft.leaderId !== 0;
+    if (this.#replay === "behind" && hasLeader) {
       this.#replay = "confirming";
       node.background.spawn(() => this.#confirmReplay());
     }
@@ -70,6 +79,7 @@ export class EventRecorder {
     if (hasChanged) this.#advance({ postgres });
   }
 
+  /** Returns the state of a member's PostgreSQL. Without a report it keeps the previous one, so no event results. */
   #observePostgres(id: number): ObservedPostgres | undefined {
     const report = this.reports.report(id);
     if (!report) return this.seen.postgres.get(id);

@@ -41,12 +41,12 @@ export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
 
 /** Serves the journal's subscribers. Each is only a cursor into the journal, without a queue. */
 export class EventStreams {
-  #count = 0;
+  #subscriberCount = 0;
 
-  /** `now` gives the first message of each stream. */
+  /** @param currentState Returns the body of the `now` event, with which each stream starts. */
   constructor(
     private readonly node: Pick<LocalNode, "id" | "journal" | "signal">,
-    private readonly now: () => object,
+    private readonly currentState: () => object,
   ) {}
 
   /**
@@ -57,13 +57,15 @@ export class EventStreams {
     { last, kinds, once }: { readonly last: number; readonly kinds: string; readonly once: boolean },
     { headers, signal }: Pick<Request, "headers" | "signal">,
   ): ReadableStream<ServerSentEventMessage> {
-    const { id, journal, signal: stopSignal } = this.node;
+    const { id, journal } = this.node;
+    const stopSignal = this.node.signal;
     const wanted = parseKinds(kinds);
     const cursor = new JournalCursor(journal, { lastEventId: headers.get("last-event-id"), pastEvents: last });
-    if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
+    if (this.#subscriberCount >= MAX_EVENT_SUBSCRIBERS) {
       throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
     }
 
+    // A message takes its ID from the cursor, so it must be built after the cursor has moved.
     const message = (event: string, body: object): ServerSentEventMessage => ({
       event,
       id: cursor.eventId,
@@ -72,7 +74,7 @@ export class EventStreams {
 
     return followStream<ServerSentEventMessage>({
       signal,
-      first: { ...message("now", this.now()), retry: RETRY_MS },
+      first: { ...message("now", this.currentState()), retry: RETRY_MS },
       keepAlive: () => ({ comment: "nothing new" }),
       next: (end) => {
         const gap = cursor.skipGap();
@@ -81,21 +83,24 @@ export class EventStreams {
         const entry = cursor.next(wanted);
         if (entry) return [message(entry.kind, { at_ms: entry.atMs, text: entry.text, ...entry.fields })];
 
+        // The subscriber has caught up. Ending only here lets it receive the last events of a node that is stopping.
         if (stopSignal.aborted) {
           end({
             event: "end",
             data: JSON.stringify({ code: "stopping", detail: "The node is stopping; follow another one" }),
           });
-        } else if (once) end();
+        } else if (once) {
+          end();
+        }
         return [];
       },
       subscribe: ({ changed, tick }) => {
-        this.#count += 1;
+        this.#subscriberCount += 1;
         const unsubscribe = journal.onEvent(changed);
         const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
         stopSignal.addEventListener("abort", changed);
         return () => {
-          this.#count -= 1;
+          this.#subscriberCount -= 1;
           unsubscribe();
           clearInterval(timer);
           stopSignal.removeEventListener("abort", changed);
@@ -113,6 +118,7 @@ function gapToJson(gap: JournalGap): { lost: number | null; detail: string } {
   };
 }
 
+/** Parses a comma-separated list of event kinds. An empty list means all kinds; an unknown kind throws. */
 function parseKinds(text: string): readonly string[] {
   const known: readonly string[] = EVENT_KINDS;
   const kinds = text === "" ? known : splitCommaList(text);

@@ -51,9 +51,7 @@ export class Findings {
 
   /** Returns the current findings, most severe first. */
   of(facts: Facts): FindingJson[] {
-    for (const [key, { lastMs }] of this.#seen) {
-      if (Math.abs(facts.nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
-    }
+    this.#forgetResolved(facts.nowMs);
 
     const rules = facts.doctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES;
     const maxPerMember = facts.doctor ? Infinity : MAX_PER_RULE_AND_MEMBER;
@@ -74,17 +72,7 @@ export class Findings {
 
   /** Groups the findings by the doctor's checks. A check is "ok" only if all the input that it needs was collected. */
   byCheck(facts: Facts): DoctorJson {
-    const { members } = facts;
-    const risks = facts.doctor?.risks;
-    const allResponded = members.every(({ links }) => links);
-    const isComplete = {
-      state: facts.has_quorum,
-      machines: allResponded,
-      risks: risks?.unexamined.length === 0 && risks.next === null,
-      databases: allResponded && members.every(({ failure }) => !failure),
-      clocks: members.every(({ links }) => links?.every(({ port, clock }) => port !== "Raft" || clock)),
-    };
-
+    const isComplete = completenessOf(facts);
     const allFindings = this.of(facts);
     const symptoms = symptomsOf(allFindings).sort(worstFirst);
     const checks = Object.entries(CHECKS).map(([name, input]): DoctorJson["checks"][number] => {
@@ -97,6 +85,13 @@ export class Findings {
     return { checks };
   }
 
+  /** Forgets the symptoms that were not seen recently. The wall clock may have jumped in either direction. */
+  #forgetResolved(nowMs: number): void {
+    for (const [key, { lastMs }] of this.#seen) {
+      if (Math.abs(nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
+    }
+  }
+
   /** Completes a draft, and records that it was seen now. */
   #toSymptom(draft: Omit<Draft, "causes">, { check }: Rule, facts: Facts, member?: MemberJson): SymptomJson {
     const { nowMs, work, members } = facts;
@@ -105,7 +100,26 @@ export class Findings {
     const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
     this.#seen.set(key, { firstMs, lastMs: nowMs });
 
+    // `since_ms` precedes the draft's fields, so that a rule which knows the real start time overrides it.
     const symptom = { since_ms: firstMs, ...draft, check, member_id: memberId, member: member?.name ?? null };
     return isCausedByWork(work, members, draft.code, member) ? { ...symptom, is_work: true } : symptom;
   }
+}
+
+/** For each kind of input that a check may need, whether the doctor has collected all of it. */
+function completenessOf(facts: Facts): Record<typeof CHECKS[keyof typeof CHECKS], boolean> {
+  const { members } = facts;
+  const risks = facts.doctor?.risks;
+  // Every response to the doctor includes `links`.
+  const allResponded = members.every(({ links }) => links);
+  // Clocks are compared only on the Raft connections.
+  const raftLinks = members.flatMap(({ links }) => links ?? []).filter(({ port }) => port === "Raft");
+  return {
+    state: facts.has_quorum,
+    machines: allResponded,
+    // The scan of the databases skipped none, and reached the last one.
+    risks: risks?.unexamined.length === 0 && risks.next === null,
+    databases: allResponded && members.every(({ failure }) => !failure),
+    clocks: allResponded && raftLinks.every(({ clock }) => clock),
+  };
 }

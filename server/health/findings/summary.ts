@@ -17,17 +17,21 @@ export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] 
   if (symptomsOf(findings).some(isWriteOutage)) {
     const text = `${service?.text ?? "There is no database yet"}.`;
     if (stopsWrites(findings)) return { level: "down", text, detail: service ? backups : "" };
+    // The outage is an expected part of a planned operation, such as a switchover.
     return { level: "warning", text, detail: "Work is under way." };
   }
 
+  // A cluster without PostgreSQL has no service status.
   const writable = service ? "Writable" : "The key-value store is writable";
   const tolerance = describeFaultTolerance(cluster);
   const layout = describeLayout(cluster).map((sentence) => `${sentence}. `).join("");
+  // The findings are sorted by severity. A notice needs no action, so it does not affect the headline.
   const worst = findings.find(({ severity }) => severity !== "notice");
   if (worst) {
     return { level: "warning", text: `${writable}, but ${worst.title}.`, detail: `${tolerance} ${layout}${backups}` };
   }
 
+  // `claim` is the short form of the backup status, without the result of the last test.
   const backupClaim = backup ? ` ${backup.claim}.` : "";
   return { level: "ok", text: `${writable}. ${tolerance}${backupClaim}`, detail: layout + backups };
 }

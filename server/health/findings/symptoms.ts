@@ -7,11 +7,18 @@
 import { type FindingJson, SEVERITIES, type SymptomJson } from "../../ha/schemas.ts";
 import { type Cause, type Draft, WRITES_STOP } from "../rules/rule.ts";
 
+/** A comparator that sorts by descending severity. */
 export function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
   return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 }
 
-/** Arranges the symptoms in trees, each below its first cause that is present. Returns one finding for each tree. */
+/**
+ * Arranges the symptoms in trees, each below its first cause that is present, and returns one finding for each tree,
+ * most severe first. A tree is flattened: if A causes B and B causes C, the finding is A with the consequences B and
+ * C.
+ *
+ * @param causesOf Every symptom, with its possible causes in order of likelihood. Symptoms are compared by identity.
+ */
 export function groupByCause(causesOf: ReadonlyMap<SymptomJson, readonly Cause[]>): FindingJson[] {
   const symptoms = [...causesOf.keys()].sort(worstFirst);
   const parents = new Map<SymptomJson, SymptomJson>();
@@ -42,12 +49,13 @@ function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson 
     isWriteOutage(symptom) ? `${symptom.title} (see ${symptom.command})` : symptom.title
   );
   const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
-  const { is_work: isWork, ...fields } = root;
+  const { is_work, ...fields } = root;
   const finding = { ...fields, severity: worst.severity, text, consequences };
 
   // Planned work that causes an unplanned write outage counts as a fault. A join has no time limit, so the outage
   // could otherwise be shown as expected indefinitely.
-  return isWork && !consequences.some(isUnplannedOutage) ? { ...finding, is_work: true } : finding;
+  const isPlanned = is_work && !consequences.some(isUnplannedOutage);
+  return isPlanned ? { ...finding, is_work: true } : finding;
 }
 
 /** The findings and their consequences. */

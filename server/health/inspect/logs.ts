@@ -12,7 +12,7 @@ import { Problem } from "../../platform/http/problem.ts";
 import type { RecentLogEvent } from "../../platform/observe/logging.ts";
 import type { LogPageJson } from "../schemas.ts";
 
-/** Even as JSON, where a byte may take six, a page fits one message between nodes. */
+/** Small enough for one message between nodes, even if JSON escapes every byte as six characters. */
 const MAX_PAGE_BYTES = 1024 * 1024;
 /** A cursor holds a digest of this many bytes before it, because rotation keeps the file and replaces its content. */
 const MARK_BYTES = 256;
@@ -36,7 +36,8 @@ function parseCursor(cursor: string): { mark: string; position: number } {
 /**
  * Returns a part of the agent's log.
  *
- * @param run Tells this process from earlier ones.
+ * @param events The retained events, oldest first, numbered consecutively from 1.
+ * @param run Identifies this run of the process, and serves as the cursor's mark.
  */
 export function pageOfAgentLog(
   events: readonly RecentLogEvent[],
@@ -45,23 +46,28 @@ export function pageOfAgentLog(
 ): LogPageJson {
   const newest = events.at(-1)?.sequence ?? 0;
   const { mark, position } = after === "" ? { mark: run, position: Math.max(0, newest - lines) } : parseCursor(after);
-  const seen = mark === run ? position : 0;
+  // Numbering restarts with the process, so a cursor from an earlier run continues at the beginning.
+  const isSameRun = mark === run;
+  const seen = isSameRun ? position : 0;
   const page = events.filter(({ sequence }) => sequence > seen).slice(0, lines);
+  const [first] = page;
+  const wereEventsDropped = first !== undefined && first.sequence > seen + 1;
   return {
     lines: page.map(({ atMs, level, source, message }) => {
       const time = new Date(atMs).toISOString();
       return `${time} ${level.toUpperCase().padEnd(7)} ${source}: ${message}`;
     }),
     cursor: `${run}-${page.at(-1)?.sequence ?? seen}`,
-    gap: mark !== run || (page[0]?.sequence ?? 0) > seen + 1,
+    gap: !isSameRun || wereEventsDropped,
   };
 }
 
 /** Reads up to `length` bytes. A missing file counts as empty. */
 async function readRange(path: string, from: number, length: number): Promise<Uint8Array> {
   using file = await nullIfMissing(Deno.open(path));
-  const left = file === null ? 0 : (await file.stat()).size - from;
-  if (file === null || left <= 0) return new Uint8Array();
+  if (file === null) return new Uint8Array();
+  const left = (await file.stat()).size - from;
+  if (left <= 0) return new Uint8Array();
 
   const bytes = new Uint8Array(Math.min(length, left));
   await file.seek(from, Deno.SeekMode.Start);
@@ -92,22 +98,31 @@ async function readTail(path: string, count: number, maxBytes: number): Promise<
   return { page: { lines, cursor: cursorAfter(from, completeLines), gap }, size };
 }
 
+/** Returns the offset after at most `maxLines` complete lines that begin at `start`. */
+function endOfLines(bytes: Uint8Array, start: number, maxLines: number): number {
+  let end = start;
+  for (let count = 0; count < maxLines; count++) {
+    const lineFeed = bytes.indexOf(LINE_FEED, end);
+    if (lineFeed === -1) {
+      // An incomplete line is left for the next page. One that fills a whole page must be split to make progress.
+      const fillsPage = count === 0 && bytes.length === MAX_PAGE_BYTES;
+      return fillsPage ? bytes.length : end;
+    }
+    end = lineFeed + 1;
+  }
+  return end;
+}
+
 /** Reads the lines after a cursor. Returns null if the cursor does not match this file's content. */
 async function readAfter(path: string, { lines, after }: LogPageRequest): Promise<LogPageJson | null> {
   const { position } = parseCursor(after);
+  // Also read the bytes before the cursor, to verify its mark.
   const from = Math.max(0, position - MARK_BYTES);
   const bytes = await readRange(path, from, MAX_PAGE_BYTES);
   const start = position - from;
   if (cursorAfter(from, bytes.subarray(0, start)) !== after) return null;
 
-  let end = start;
-  for (let count = 0; count < lines; count++) {
-    const next = bytes.indexOf(LINE_FEED, end) + 1;
-    // A line that is longer than a page comes in pieces.
-    if (next === 0 && count === 0 && bytes.length === MAX_PAGE_BYTES) end = bytes.length;
-    if (next === 0) break;
-    end = next;
-  }
+  const end = endOfLines(bytes, start, lines);
   return { lines: linesOf(bytes.subarray(start, end)), cursor: cursorAfter(from, bytes.subarray(0, end)), gap: false };
 }
 
@@ -119,6 +134,7 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
     const missingLines = request.lines - page.lines.length;
     if (missingLines === 0 || page.gap) return page;
 
+    // The current file has too few lines. Take the rest from the end of the rotated one.
     const older = (await readTail(rotated, missingLines, MAX_PAGE_BYTES - size)).page;
     return { ...page, lines: [...older.lines, ...page.lines], gap: older.gap };
   }
@@ -130,6 +146,7 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
   const rest = await readAfter(rotated, request);
   if (rest !== null && rest.lines.length > 0) return rest;
 
+  // This cursor matches any file, so the recursion ends. If neither file matched the old one, lines may be lost.
   const after = cursorAfter(0, new Uint8Array());
   const first = await readServerLogPage(path, { ...request, after });
   return { ...first, gap: rest === null };

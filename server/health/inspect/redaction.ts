@@ -23,6 +23,8 @@ const LOG_LINE =
 /** What precedes a statement or a value in the server's own messages. */
 const BEFORE_VALUE =
   /(statement: |\b(?:execute|parse|bind) .{0,200}?: |plan:|changed to |parameter "[^"]*": |command:? (?=")|cron job \d+ ).*/s;
+/** Everything from the first quote, or after the first colon, which is where an error message cites user data. */
+const CITED_DATA = /["'].*|(?<=: ).*/s;
 /** How the server's own LOG lines begin. Extensions and functions write such lines too, with anything in them. */
 const KNOWN_LOG_STARTS = [
   "starting (?:PostgreSQL|backup recovery|archive recovery|point-in-time)|listening on|database system ",
@@ -55,6 +57,7 @@ export function redactConfig<C extends RedactableConfig>(config: C): { shown: C;
   };
   const parameters = Object.fromEntries(
     Object.entries(config.parameters).map(([name, value]) => {
+      // Despite its name, `password_encryption` only selects an algorithm.
       const isSecret = FREE_TEXT_PARAMETER.test(name) || (isSecretName(name) && name !== "password_encryption");
       return [name, isSecret ? hide(value) : value];
     }),
@@ -65,13 +68,21 @@ export function redactConfig<C extends RedactableConfig>(config: C): { shown: C;
 
 /** Keeps PostgreSQL's own messages, and removes statements, details, quoted values and the output of programs. */
 export function redactServerLog(lines: readonly string[]): string[] {
-  return lines.map((line) => {
-    const [, head = "", severity = "", message = ""] = LOG_LINE.exec(line) ?? [];
-    const isKnown = severity === "LOG" && KNOWN_LOG.test(message);
-    if (isKnown || ["FATAL", "PANIC"].includes(severity)) return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
-    if (["WARNING", "ERROR"].includes(severity)) return head + message.replace(/["'].*|(?<=: ).*/s, REDACTED);
-    return head + REDACTED;
-  });
+  return lines.map(redactLogLine);
+}
+
+function redactLogLine(line: string): string {
+  const match = LOG_LINE.exec(line);
+  // A continuation line, or the output of a program such as `archive_command`.
+  if (!match) return REDACTED;
+
+  const [, head = "", severity, message = ""] = match;
+  const isServerMessage = severity === "FATAL" || severity === "PANIC" ||
+    (severity === "LOG" && KNOWN_LOG.test(message));
+  if (isServerMessage) return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
+  if (severity === "WARNING" || severity === "ERROR") return head + message.replace(CITED_DATA, REDACTED);
+  // Details, statements and unrecognised messages may consist entirely of user data.
+  return head + REDACTED;
 }
 
 /** Hides known secrets, and whatever looks like one, in every text of a JSON value. */

@@ -24,14 +24,23 @@ export interface LocalSessions {
  * recognised by name, Unix socket and superuser together, so an ordinary client cannot hide by using the name.
  */
 export const CLIENT_ACTIVITY = `(
-select *, extract(epoch from backend_start)::pg_catalog.text as session_start,
+select *,
+  extract(epoch from backend_start)::pg_catalog.text as session_start,
   extract(epoch from query_start)::pg_catalog.text as statement_start,
   coalesce(wait_event = 'SyncRep', false) as waits_for_standbys
 from pg_catalog.pg_stat_get_activity($1::int)
 where backend_type in ('client backend', 'autovacuum worker')
-  and (application_name = 'pgraft' and client_port = -1 and pg_catalog.pg_get_userbyid(usesysid) = session_user) is not true) as activity`;
+  and (
+    application_name = 'pgraft'
+    and client_port = -1
+    and pg_catalog.pg_get_userbyid(usesysid) = session_user
+  ) is not true
+) as activity`;
 
-/** SQL for the age of a time. */
+/**
+ * Builds the SQL for the age of a timestamp column, in milliseconds. It is clamped at 0, because `now()` is the start
+ * of the querying transaction, and another session may have changed since.
+ */
 export function millisecondsSince(column: string): string {
   return `(1000 * extract(epoch from greatest(pg_catalog.now(), ${column}) - ${column}))::bigint`;
 }
@@ -39,6 +48,7 @@ export function millisecondsSince(column: string): string {
 /** Limits the blockers listed per session. In a lock queue, each session is blocked by all that precede it. */
 const MAX_BLOCKERS = 20;
 
+/** Lists blocking sessions first and idle ones last, so that the limit drops the least interesting. */
 const SESSIONS = `
 with listed as (
   select pid, pg_catalog.pg_get_userbyid(usesysid) as "user",
@@ -47,12 +57,18 @@ with listed as (
     ${millisecondsSince("state_change")} as state_ms,
     ${millisecondsSince("xact_start")} as transaction_ms,
     wait_event_type || ':' || wait_event as wait, waits_for_standbys,
-    case when wait_event_type = 'Lock' then (pg_catalog.pg_blocking_pids(pid))[:${MAX_BLOCKERS}] else '{}' end as blocked_by,
+    case when wait_event_type = 'Lock'
+      then (pg_catalog.pg_blocking_pids(pid))[:${MAX_BLOCKERS}]
+      else '{}'
+    end as blocked_by,
     session_start, statement_start, query as statement
   from ${CLIENT_ACTIVITY})
-select *, pid in (select pg_catalog.unnest(blocked_by) from listed) as blocking, pg_catalog.count(*) over () as total
+select *,
+  pid in (select pg_catalog.unnest(blocked_by) from listed) as blocking,
+  pg_catalog.count(*) over () as total
 from listed
-order by blocking desc, state = 'idle', state_ms desc, pid limit ${MAX_SESSIONS}`;
+order by blocking desc, state = 'idle', state_ms desc, pid
+limit ${MAX_SESSIONS}`;
 
 /** Lists the sessions, or only the one with a PID. */
 export async function querySessions(query: InspectQuery, pid: number | null): Promise<LocalSessions> {

@@ -20,6 +20,7 @@ import { CLIENT_ACTIVITY } from "./sessions.ts";
 const MIN_CANCEL_AGE_MS = 1000;
 /** How long a cancel waits until the statement is old enough, and is not writing WAL. */
 const CANCEL_WAIT = { timeoutMs: MIN_CANCEL_AGE_MS + 500, everyMs: 20 };
+/** What PostgreSQL logs when a cancel interrupts a commit's wait for standbys. */
 const CANCELLED_WAIT = "WARNING:  canceling wait for synchronous replication";
 /** How long to watch for the effect of a signal. */
 const END_WAIT = { timeoutMs: 2000, everyMs: 20 };
@@ -32,9 +33,18 @@ export interface SignalTarget {
 }
 
 /**
- * A cancel ends a commit's wait for standbys, and the client reads that as success (T1). A cancel that arrives while
- * the commit is flushed stays pending, and does the same. So one statement rules both out and signals. PostgreSQL
- * offers nothing atomic: docs/reference/guarantees.md names what remains.
+ * Cancels the statement with the PID $1 and the start $2, unless that could interrupt a commit.
+ *
+ * Cancelling a commit's wait for standbys reports success to the client (T1 in docs/internals/rules.md). A cancel
+ * that arrives while the commit is being flushed stays pending, and has the same effect. The branches are evaluated
+ * in order, and the one that sends the signal must stay last. It is reached only if the session:
+ *
+ * 1. is not waiting for standbys,
+ * 2. is running a statement, and
+ * 3. shows no sign of a commit: a commit-related wait event, no open transaction, or a very recent start.
+ *
+ * Checking and signalling in one query narrows the race, but PostgreSQL cannot make them atomic. See
+ * `watchForCancelledWait` and docs/reference/guarantees.md.
  */
 const CANCEL = `
 select case when waits_for_standbys then 'waits_for_standbys'
@@ -42,10 +52,12 @@ select case when waits_for_standbys then 'waits_for_standbys'
   when wait_event ~* '^(wal|xact|commit|twophase|slru)'
     or xact_start is null
     or pg_catalog.now() - greatest(query_start, xact_start) < '${MIN_CANCEL_AGE_MS} ms' then 'may_commit'
-  when pg_catalog.pg_cancel_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
+  when pg_catalog.pg_cancel_backend(pid) then 'sent'
+  else 'gone'
+end as verdict, waits_for_standbys
 from ${CLIENT_ACTIVITY} where statement_start = $2`;
 
-/** A terminated session acknowledges nothing, so this is safe at any moment (T2). */
+/** Terminating is always safe: the client loses its connection, so it is never told that a commit succeeded (T2). */
 const TERMINATE = `
 select case when pg_catalog.pg_terminate_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
 from ${CLIENT_ACTIVITY} where session_start = $2`;
@@ -56,6 +68,7 @@ const SIGNALS = {
   terminate: { send: TERMINATE, stillExists: "session_start = $2" },
 };
 
+/** Why no signal was sent, by verdict. Each text follows "Session PID". */
 const REFUSALS = {
   waits_for_standbys:
     "waits for its standbys: a cancel would report a commit that no standby holds. Bring a standby back, or terminate the session",
@@ -64,6 +77,7 @@ const REFUSALS = {
   gone: "has ended or moved on since it was listed; nothing was done",
 };
 
+/** The row that `CANCEL` or `TERMINATE` returns. */
 interface Attempt {
   readonly verdict: keyof typeof REFUSALS | "sent";
   readonly waits_for_standbys?: boolean;
@@ -111,11 +125,12 @@ async function sendWhenSafe(
 }
 
 /**
- * Runs a cancel, and looks in PostgreSQL's log whether it hit a commit after all.
+ * Runs a cancel, and then checks PostgreSQL's log for a commit that it interrupted despite the precautions.
  *
  * @throws {Problem} If a wait for standbys was cancelled meanwhile.
  */
 export async function watchForCancelledWait(serverLog: string, cancel: () => Promise<SignalJson>): Promise<SignalJson> {
+  // An empty page yields the cursor for the current end of the log.
   const { cursor } = await readServerLogPage(serverLog, { lines: 0, after: "" });
   const result = await cancel();
   const { lines } = await readServerLogPage(serverLog, { lines: MAX_LOG_PAGE_LINES, after: cursor });

@@ -18,7 +18,7 @@ export interface Measured {
   /** The directory of PostgreSQL's socket; null without PostgreSQL. */
   readonly socketDir: string | null;
   readonly disks: readonly Disk[];
-  /** Whether the Raft log's writes wait for space, as they may also at a quota. */
+  /** Whether writes to the Raft log are waiting for space. A quota can cause this even if `disks` shows free space. */
   readonly isRaftDiskFull: boolean;
   readonly isRouterHung: boolean;
   /** Whether its router must terminate TLS, but has no certificate. */
@@ -31,7 +31,7 @@ export interface Measured {
   readonly lackingExtensions?: readonly MissingExtension[];
   readonly failedDatabases?: readonly DatabaseFailure[];
   readonly failingSubscriptions?: readonly SubscriptionFacts[];
-  /** Null unless a wait is long. */
+  /** Null unless a session has been waiting for a lock for several seconds. */
   readonly locks: LockWaits | null;
   /** Why the member or its PostgreSQL could not be queried. */
   readonly failure: string | null;
@@ -47,7 +47,7 @@ export interface Vitals extends Measured {
 export interface Examination extends Measured {
   readonly version: string;
   readonly system: string;
-  /** The node's settings by name. Of secrets they hold only the paths. */
+  /** The node's settings by name. A secret appears only as the path of its file. */
   readonly settings: Readonly<Record<string, string>>;
   readonly maxOpenFiles: number | null;
   /** Null on a witness. */
@@ -55,7 +55,7 @@ export interface Examination extends Measured {
   /** The sections whose port other machines reach without TLS. */
   readonly withoutTls: readonly string[];
   readonly links: readonly LinkFacts[];
-  /** The defaults with which commits do not wait for a standby's flush. */
+  /** The roles and databases whose default `synchronous_commit` does not wait for a standby's flush. */
   readonly weakCommits: readonly RoleDefault[];
 }
 
@@ -68,7 +68,9 @@ export interface CertificateFacts {
 }
 
 /** Whether an expired certificate prevents the new connections that a failover needs. */
-export function hasExpiredCertificate({ certificates = [], nowMs = 0 }: Partial<Measured>): boolean {
+export function hasExpiredCertificate({ certificates = [], nowMs }: Partial<Measured>): boolean {
+  // A node that has not been measured has reported no certificates.
+  if (nowMs === undefined) return false;
   return certificates.some(({ server, expiresAtMs }) =>
     ["peers", "postgresql"].includes(server) && expiresAtMs <= nowMs
   );
@@ -87,7 +89,7 @@ export interface LinkFacts {
   readonly to: number;
   readonly port: "Raft" | "PostgreSQL";
   readonly address: string;
-  /** Null if it got through. */
+  /** Why the connection failed; null if it succeeded. */
   readonly error: string | null;
   /** How far the other's clock is ahead, give or take half the round trip. */
   readonly clock?: { readonly aheadMs: number; readonly roundTripMs: number };
@@ -95,7 +97,7 @@ export interface LinkFacts {
 
 /** A primary's commits between two measurements. */
 interface CommitRate {
-  /** Without pgraft's own probe. */
+  /** Writing transactions, excluding the probe: the small commit with which the agent tests the primary. */
   readonly writesPerSecond: number;
   /** The probe's mean time for a commit, without the wait for standbys. */
   readonly localCommitMs: number;

@@ -58,23 +58,28 @@ export class HostMeter {
     await Promise.all([this.#serverExpiry.refresh(), ...this.#disks.map(({ usage }) => usage.refresh())]);
   }
 
+  /** The disk usage as of the last `refresh`. */
   diskUsage(): Disk[] {
     return this.#disks.map((disk) => ({ ...disk, usage: disk.usage.value }));
   }
 
-  /** When the certificates in use expire. Their files may hold a renewal that was refused. */
+  /** When the loaded certificates expire. The configured files are not read: they may hold a rejected renewal. */
   certificates(): CertificateFacts[] {
-    const { config, credentials: { certificates } } = this.ha.node;
+    const { config } = this.ha.node;
+    const { certificates } = this.ha.node.credentials;
     const sources = [
       { server: "api", files: config.api, expiry: certificates.api?.expiry() },
       { server: "peers", files: config.raft, expiry: certificates.peers?.expiry() },
       { server: "postgresql", files: config.postgresql, expiry: this.#serverExpiry.value },
     ] as const;
-    const facts = sources.flatMap(({ server, files: { tlsCert, tlsCa }, expiry }): CertificateFacts[] => {
-      if (!expiry) return [];
-      const path = expiry.file === "ca" ? tlsCa : tlsCert;
-      return [{ server, path: path ?? "", expiresAtMs: expiry.expiresAtMs }];
-    });
+    const facts: CertificateFacts[] = [];
+    for (const { server, files, expiry } of sources) {
+      if (!expiry) continue;
+      const path = expiry.file === "ca" ? files.tlsCa : files.tlsCert;
+      facts.push({ server, path: path ?? "", expiresAtMs: expiry.expiresAtMs });
+    }
+
+    // A standalone router's file is on another machine, so its path is a placeholder. Infinity means no certificate.
     const expiresAtMs = this.routing.attached?.certificateExpiryMs() ?? Infinity;
     if (expiresAtMs < Infinity) facts.push({ server: "router", path: "ROUTER_TLS_CERT", expiresAtMs });
     return facts;
@@ -86,7 +91,8 @@ export class HostMeter {
     if (!cpu) return undefined;
     if (cpu.throttled > this.#throttled.periods) this.#throttled = { periods: cpu.throttled, atMs: nowMs };
     const isRecent = nowMs - this.#throttled.atMs < CHART_INTERVAL_MS;
-    return isRecent && cpu.cores < Infinity ? cpu.cores : undefined;
+    const hasQuota = cpu.cores < Infinity;
+    return isRecent && hasQuota ? cpu.cores : undefined;
   }
 
   /** Reads PostgreSQL's copies, because the configured files may be a renewal that was rejected. */

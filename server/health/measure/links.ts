@@ -29,17 +29,20 @@ async function probeRaft(members: Members, peer: BootstrapPeer): Promise<LinkFac
   const sentMs = clock.nowMs();
   try {
     const { nowMs } = await members.queryBootstrap(peer);
+    // The connection works, but the peer did not send its time. The doctor shows the clock check as incomplete.
     if (nowMs === undefined) return link;
 
     // Assume that the peer read its clock halfway through the round trip.
     const roundTripMs = Math.ceil(clock.nowMs() - sentMs);
-    return { ...link, clock: { aheadMs: nowMs + roundTripMs / 2 - Date.now(), roundTripMs } };
+    const peerNowMs = nowMs + roundTripMs / 2;
+    return { ...link, clock: { aheadMs: peerNowMs - Date.now(), roundTripMs } };
   } catch (error) {
     // Any error is the probe's result.
     return { ...link, error: messageOf(error) };
   }
 }
 
+/** Tests only that the port accepts TCP connections, without logging in. */
 async function probePostgres(clock: Clock, to: number, address: HostPort): Promise<LinkFacts> {
   const link = { to, port: "PostgreSQL", address: formatHostPort(address) } as const;
   const state = await withDeadline(clock, PROBE_TIMEOUT_MS, undefined, (signal) => probePort(address, signal));

@@ -5,7 +5,7 @@
  */
 import { type Clock, messageOf, type Result, withTimeout } from "../../../base/mod.ts";
 
-/** Anyone may scrape, so a result is reused for this long. */
+/** How long a result is reused. This limits the I/O that frequent scrapes can cause. */
 export const MEASURE_INTERVAL_MS = 1000;
 /** How long a scrape waits. The other metrics matter most when a disk or PostgreSQL hangs. */
 export const MEASURE_TIMEOUT_MS = 500;
@@ -13,8 +13,10 @@ export const MEASURE_TIMEOUT_MS = 500;
 /** A cached value. Only one attempt runs at a time, so a hung disk blocks one thread instead of one per scrape. */
 export class Measurement<T> {
   #result: Result<T | null> = { ok: true, value: null };
-  /** When the next attempt may start; `Infinity` while one is running. */
+  #isRunning = false;
+  /** When the next attempt may start. The first is due immediately. */
   #dueAtMs = -Infinity;
+  /** Shared by all callers until the next attempt, so an attempt that has timed out delays nobody again. */
   #lastRefresh = Promise.resolve();
 
   /** @param measure Returns null if there is nothing to measure, such as a server that is not running. */
@@ -32,7 +34,8 @@ export class Measurement<T> {
 
   /** Measures again if that is due. Resolves within `MEASURE_TIMEOUT_MS`, and never rejects. */
   refresh(): Promise<void> {
-    if (this.clock.nowMs() >= this.#dueAtMs) this.#lastRefresh = this.#attemptWithTimeout();
+    const isDue = this.clock.nowMs() >= this.#dueAtMs;
+    if (isDue && !this.#isRunning) this.#lastRefresh = this.#attemptWithTimeout();
     return this.#lastRefresh;
   }
 
@@ -43,7 +46,7 @@ export class Measurement<T> {
   }
 
   async #attempt(): Promise<void> {
-    this.#dueAtMs = Infinity;
+    this.#isRunning = true;
     try {
       this.#result = { ok: true, value: await this.measure() };
     } catch (error) {
@@ -54,5 +57,6 @@ export class Measurement<T> {
     // An empty result is not cached. It costs nothing to check again, and a server may be up a moment later.
     const isEmpty = this.#result.ok && this.#result.value === null;
     this.#dueAtMs = this.clock.nowMs() + (isEmpty ? 0 : MEASURE_INTERVAL_MS);
+    this.#isRunning = false;
   }
 }

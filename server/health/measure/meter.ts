@@ -50,7 +50,8 @@ export class Meter {
   constructor(private readonly members: Members, private readonly routing: Routing) {
     this.#ha = members.ha;
     const { node } = members.ha;
-    const { clock, metrics: { collectors } } = node;
+    const { clock } = node;
+    const { collectors } = node.metrics;
     this.#host = new HostMeter(members.ha, routing);
     this.#server = new Measurement(clock, () => this.#sampleServer());
     this.#extensions = new ExtensionWatch(this.#ha);
@@ -79,11 +80,13 @@ export class Meter {
 
   /** Collects everything that the doctor needs from this node. */
   async examine(): Promise<Examination> {
-    const { node: { config, clock, version }, local } = this.#ha;
+    const { node, local } = this.#ha;
+    const { config, clock, version } = node;
     const [links, host, database] = await Promise.all([
       probeLinks(this.members),
       this.#host.measure(),
       this.#examineDatabase(),
+      // The result of this scan is read through `#backgroundResults` below.
       withTimeout(this.#extensions.refresh(), { clock, timeoutMs: EXTENSIONS_TIMEOUT_MS }),
     ]);
 
@@ -96,6 +99,7 @@ export class Meter {
       machine: local && await measureMachine(config, local.binaries),
       withoutTls: sectionsWithoutTls(config),
       links,
+      // The order matters: `database` overrides this default and the null fields of `host`.
       weakCommits: [],
       ...host,
       ...database,
@@ -103,7 +107,7 @@ export class Meter {
     };
   }
 
-  /** Measures what the findings need. */
+  /** Measures the input of the health rules. Unlike `vitals`, it does not start a new commit rate interval. */
   async measure(): Promise<Measured> {
     const [host, server] = await Promise.all([this.#host.measure(), this.serverFacts()]);
     if (server) this.#extensions.tick();
@@ -148,6 +152,7 @@ export class Meter {
       this.routing.router?.stats().catch(logAtDebug("The router gave no statistics")),
     ]);
     const before = this.#previousCounters;
+    // Without a current result the counters are stale. The rate then needs two new readings.
     const counters = measured.server ? this.#counters : null;
     this.#previousCounters = counters;
     return {
@@ -176,13 +181,17 @@ export class Meter {
     this.#subscriptions.note(server.subscriptions, ha.node.clock.nowMs());
     const probe = ha.agent.probeTotals();
     this.#counters = probe && { atMs: ha.node.clock.nowMs(), nextXid: server.nextXid, probe };
-    // PostgreSQL clears `flush_lag` for a moment whenever a standby has caught up. The last value is still the best.
-    const senders = server.senders.map((sender) => {
-      const previous = this.#server.value?.senders.find((old) => old.application_name === sender.application_name);
-      return { ...sender, flushLagMs: sender.flushLagMs ?? previous?.flushLagMs ?? null };
-    });
-    return { ...server, senders };
+    return withLastFlushLag(server, this.#server.value);
   }
+}
+
+/** Fills in `flush_lag` from the previous sample. PostgreSQL clears it briefly whenever a standby has caught up. */
+function withLastFlushLag(server: ServerFacts, previous: ServerFacts | null): ServerFacts {
+  const senders = server.senders.map((sender) => {
+    const before = previous?.senders.find((old) => old.application_name === sender.application_name);
+    return { ...sender, flushLagMs: sender.flushLagMs ?? before?.flushLagMs ?? null };
+  });
+  return { ...server, senders };
 }
 
 function formatSettings(config: NodeConfig): Record<string, string> {

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
+import { type CollectedMetric, gaugeOf, labelledSample } from "../../platform/observe/metrics.ts";
 import type { CertificateFacts, Measured } from "./facts.ts";
 import type { SlotFacts } from "./server_facts.ts";
 
@@ -19,19 +19,19 @@ type Gauge = CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull
 /** Reads one sample for each directory whose disk could be measured. */
 function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
   return ({ disks }) =>
-    disks.flatMap(({ directory, usage }) => usage ? { labels: { directory }, value: usage[field] } : []);
+    disks.flatMap(({ directory, usage }) => labelledSample("directory", directory, usage?.[field] ?? null));
 }
 
 /** Reads one sample for each permanent replication slot. */
 function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
-  return ({ server }) =>
-    server &&
-    server.slots.filter((slot) => !slot.isTemporary).map((slot) => ({
-      labels: { slot: slot.name },
-      value: read(slot),
-    }));
+  return ({ server }) => {
+    if (!server) return null;
+    const permanentSlots = server.slots.filter((slot) => !slot.isTemporary);
+    return permanentSlots.map((slot) => ({ labels: { slot: slot.name }, value: read(slot) }));
+  };
 }
 
+/** The disk and PostgreSQL gauges. The latter are omitted while the server cannot be queried. */
 export const GAUGES: readonly Gauge[] = [
   gaugeOf("pgraft_disk_free_bytes", "Free space by directory: node, postgresql or wal", perDisk("freeBytes")),
   gaugeOf("pgraft_disk_size_bytes", "Size of the file system by directory", perDisk("sizeBytes")),
@@ -58,7 +58,7 @@ export const GAUGES: readonly Gauge[] = [
   gaugeOf(
     "pgraft_postgresql_slot_retained_bytes",
     "WAL that the replication slot keeps on this node",
-    perSlot(({ retained_bytes: bytes }) => bytes),
+    perSlot((slot) => slot.retained_bytes),
   ),
   gaugeOf(
     "pgraft_postgresql_slot_lost",

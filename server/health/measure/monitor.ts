@@ -2,6 +2,8 @@
  * Keeps the latest vitals of all nodes, and an hour of samples for the web UI's charts. Every node keeps them in memory
  * for the whole cluster, so they survive the loss of the primary.
  *
+ * "Vitals" are the measurements that a node takes of its machine, its PostgreSQL and its router every few seconds.
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -33,7 +35,7 @@ export class Monitor {
   #vitals: VitalsByMember = new Map();
   #samples: readonly ChartSampleJson[] = [];
   /** For each node, when its grace period began. */
-  readonly #measuredAtMs = new Map<number, number>();
+  readonly #graceStartMs = new Map<number, number>();
   #isBackfilled = false;
 
   constructor(private readonly wallMs: () => number) {}
@@ -60,7 +62,7 @@ export class Monitor {
     this.#vitals = new Map([...responses].map(([id, vitals]) => [id, this.#withGrace(id, vitals, nowMs)]));
     this.#samples = appendSamples(this.#samples, [chartSampleOf(nowMs, cluster(), responses)]);
 
-    // This node is one of the responders, so a second one is a peer.
+    // Only a successful response has `disks`. This node is one of the responders, so a second one is a peer.
     const hasPeer = [...responses.values()].filter(({ disks }) => disks).length >= 2;
     if (hasPeer && !this.#isBackfilled) await this.#backfill(calls, reachable);
   }
@@ -86,15 +88,17 @@ export class Monitor {
   #withGrace(id: number, latest: Partial<Vitals>, nowMs: number): Partial<Vitals> {
     const previous = this.#vitals.get(id);
     if (!latest.failure) {
-      this.#measuredAtMs.set(id, nowMs);
+      this.#graceStartMs.set(id, nowMs);
       return latest;
     }
 
     // A node that has just become reachable gets a grace period too, although there is nothing to substitute.
-    if (!previous) this.#measuredAtMs.set(id, nowMs);
+    if (!previous) this.#graceStartMs.set(id, nowMs);
 
-    const ageMs = nowMs - (this.#measuredAtMs.get(id) ?? 0);
-    if (ageMs > GRACE_MS) return latest;
+    const graceStartMs = this.#graceStartMs.get(id);
+    const isInGrace = graceStartMs !== undefined && nowMs - graceStartMs <= GRACE_MS;
+    if (!isInGrace) return latest;
+
     const substitute = previous ?? latest;
     return { ...substitute, failure: null };
   }
@@ -105,20 +109,21 @@ function commitMsOf({ sync }: ClusterView, { commits, server }: Partial<Vitals>)
   if (!commits) return null;
 
   const { required = 0, standbys = [] } = sync ?? {};
-  const waitsMs = standbys.flatMap((id) => senderTo(id, server)?.flushLagMs ?? []).sort((a, b) => a - b);
+  const waitsMs = standbys.map((id) => senderTo(id, server)?.flushLagMs).filter(isMeasured).sort((a, b) => a - b);
+  // A commit returns once `required` standbys have flushed it. With lags of 1, 3 and 9 ms, two take 3 ms.
   const waitMs = required === 0 ? 0 : waitsMs[required - 1];
   return waitMs === undefined ? null : Math.round(100 * (commits.localCommitMs + waitMs)) / 100;
 }
 
 /** Condenses the members' measurements to one sample. */
 export function chartSampleOf(nowMs: number, cluster: ClusterView, vitals: VitalsByMember): ChartSampleJson {
-  const primary = vitals.get(cluster.primary?.id ?? 0) ?? {};
-  const lags = cluster.members.flatMap((member) => bytesBehind(member) ?? []);
-  const counts = [...vitals.values()].flatMap(({ server }) => server?.sessions ?? []);
+  const primary = cluster.primary ? vitals.get(cluster.primary.id) : undefined;
+  const lags = cluster.members.map(bytesBehind).filter(isMeasured);
+  const counts = [...vitals.values()].map(({ server }) => server?.sessions).filter(isMeasured);
   return {
     at_ms: nowMs,
-    writes: primary.commits ? Math.round(primary.commits.writesPerSecond) : null,
-    commit_ms: commitMsOf(cluster, primary),
+    writes: primary?.commits ? Math.round(primary.commits.writesPerSecond) : null,
+    commit_ms: primary ? commitMsOf(cluster, primary) : null,
     lag_bytes: lags.length === 0 ? null : Math.max(...lags),
     sessions: counts.length === 0 ? null : counts.reduce((a, b) => a + b),
   };
@@ -126,8 +131,16 @@ export function chartSampleOf(nowMs: number, cluster: ClusterView, vitals: Vital
 
 /** Appends later samples, and keeps the hour before the last one. Earlier samples that overlap them are dropped. */
 function appendSamples(earlier: readonly ChartSampleJson[], later: readonly ChartSampleJson[]): ChartSampleJson[] {
-  const firstMs = later[0]?.at_ms ?? Infinity;
-  const all = [...earlier.filter(({ at_ms }) => at_ms < firstMs), ...later];
-  const oldestMs = (all.at(-1)?.at_ms ?? 0) - RETENTION_MS;
+  const [firstLater] = later;
+  const kept = firstLater ? earlier.filter(({ at_ms }) => at_ms < firstLater.at_ms) : earlier;
+  const all = [...kept, ...later];
+  const newest = all.at(-1);
+  if (!newest) return [];
+
+  const oldestMs = newest.at_ms - RETENTION_MS;
   return all.filter(({ at_ms }) => at_ms > oldestMs).slice(-MAX_SAMPLES);
+}
+
+function isMeasured(value: number | null | undefined): value is number {
+  return typeof value === "number";
 }

@@ -7,14 +7,17 @@
 import { parseApplicationName } from "../../../pg/cluster/mod.ts";
 import type { SlotJson } from "../schemas.ts";
 
+/** A replication slot of this server, with the fields that the API shows. */
 export type LocalSlot = Omit<SlotJson, "member" | "member_id">;
 
+/** A replication slot, with the additional fields that the health rules need. */
 export interface SlotFacts extends LocalSlot {
   readonly isTemporary: boolean;
-  /** Null for a physical slot, and before PostgreSQL 17. */
+  /** The slot's `failover` option. Null for a physical slot, and before PostgreSQL 17. */
   readonly isFailover: boolean | null;
   /** Whether it is a standby's copy of the primary's logical slot. */
   readonly isCopy: boolean;
+  /** Whether the slot is permanent and has no `invalidation_reason`. */
   readonly isUsable: boolean;
 }
 
@@ -26,7 +29,7 @@ interface WalSenderFacts {
   readonly state: string;
   readonly sync_state: string;
   readonly sync_priority: number;
-  /** Null if the standby is behind and has not said for how long. */
+  /** `replay_lag`. If PostgreSQL has no value, it is 0 for a standby that has caught up, and null otherwise. */
   readonly replayLagMs: number | null;
   readonly flushLagMs: number | null;
 }
@@ -57,24 +60,29 @@ export interface ServerFacts {
   /** The connections that ordinary roles may have. */
   readonly connectionLimit: number;
   readonly maxConnections: number;
+  /** A cheap hint that a session has waited long for a lock. `queryLocks` gives the exact answer. */
   readonly mayWaitForLock: boolean;
   readonly slots: readonly SlotFacts[];
   readonly subscriptions: readonly SubscriptionFacts[];
+  /** The databases whose recorded collation version differs from that of this machine's library (`here`). */
   readonly otherCollations: readonly { readonly database: string; readonly recorded: string; readonly here: string }[];
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
+  /** `max_wal_size`. */
   readonly maxWalBytes: number;
   readonly sharedBuffers: string;
   readonly nextXid: number;
+  /** The highest `age(datfrozenxid)` of any database. */
   readonly oldestXidAge: number;
   readonly isArchiveFailing: boolean;
   /** The file that turns `default_transaction_read_only` on; null for none, and on a standby. */
   readonly readOnlyFile: string | null;
   readonly hasSsl: boolean;
-  /** Whether the server's own `client_min_messages` hides warnings, and the defaults that do. */
+  /** Whether the server-wide `client_min_messages` hides warnings from clients. */
   readonly hidesWarnings: boolean;
+  /** The roles and databases whose default `client_min_messages` hides warnings. */
   readonly hiddenWarnings: readonly RoleDefault[];
-  /** The names in postgresql.auto.conf. */
+  /** The parameters that `ALTER SYSTEM` has set in postgresql.auto.conf. */
   readonly altered: readonly string[];
   /** The parameters that pgraft has commented out in that file. */
   readonly disabled: readonly string[];
@@ -91,7 +99,7 @@ export interface LockWaits {
   readonly sessions: number;
   readonly longestMs: number;
   readonly database: string | null;
-  /** 0 stands for a prepared transaction. */
+  /** The PID of the blocking session; 0 for a prepared transaction, and null if none was found. */
   readonly holder: number | null;
   readonly holderState: string | null;
 }

@@ -20,10 +20,11 @@ interface History {
 
 /** Tracks the subscriptions of the local PostgreSQL across measurements. */
 export class SubscriptionWatch {
+  /** The subscriptions whose outage has lasted long enough to report. Only `note` may assign this. */
   failing: readonly SubscriptionFacts[] = [];
   #histories: ReadonlyMap<number, History> = new Map();
 
-  /** Records a measurement, and updates `failing`. */
+  /** Records a measurement, and updates `failing`. A subscription that is not listed is forgotten. */
   note(subscriptions: readonly SubscriptionFacts[], nowMs: number): void {
     const histories = new Map<number, History>();
     for (const subscription of subscriptions) {
@@ -38,12 +39,17 @@ export class SubscriptionWatch {
   }
 }
 
+/** A bad measurement starts or extends an outage. A good one leaves it to expire after `RECOVERED_AFTER_MS`. */
 function updateHistory(
   before: History | undefined,
   { isReceiving, errors }: SubscriptionFacts,
   nowMs: number,
 ): History {
-  const outage = before?.outage && nowMs - before.outage.lastMs < RECOVERED_AFTER_MS ? before.outage : null;
+  const previousOutage = before?.outage ?? null;
+  const hasRecovered = previousOutage !== null && nowMs - previousOutage.lastMs >= RECOVERED_AFTER_MS;
+  const outage = hasRecovered ? null : previousOutage;
+
+  // The counter is cumulative, so the first measurement only sets its baseline.
   const hasNewErrors = before !== undefined && errors > before.errors;
   if (isReceiving && !hasNewErrors) return { errors, outage };
   return { errors, outage: { firstMs: outage?.firstMs ?? nowMs, lastMs: nowMs } };

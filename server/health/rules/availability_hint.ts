@@ -1,6 +1,6 @@
 /**
- * The advice in the findings `not_writable` and `unprotected`. It depends on the policy's precise claim, of which the
- * service status has only a coarse code.
+ * The advice in the findings `not_writable` and `unprotected`. It is derived from the policy's own assessment, because
+ * the code in the service status is too coarse to choose a remedy.
  *
  * @module
  */
@@ -27,11 +27,15 @@ const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
 /** Returns what to do about an outage, or why a writable cluster is not fault tolerant; otherwise null. */
 export function availabilityHint(evidence: Evidence): string | null {
   const { state, observations, group } = evidence;
-  const claim = assessWritability(state, observations, group);
-  if (claim.kind !== "writable") return OUTAGE_HINTS[claim.kind] ?? null;
+  const writability = assessWritability(state, observations, group);
+  if (writability.kind !== "writable") return OUTAGE_HINTS[writability.kind] ?? null;
 
   const { spareNodes, obstacle } = assessFaultTolerance(state, observations, group.voters);
-  if (spareNodes > 0 || obstacle === null || obstacle.kind === "unknown") return null;
+  if (spareNodes > 0) return null;
+  // No node may fail, but there is no advice to give unless the reason is known.
+  if (obstacle === null || obstacle.kind === "unknown") return null;
+
   const consequence = `After the loss of a node, ${describeObstacle(obstacle, evidence)}`;
+  // Two voters lose their majority with either node, which only a third voter can fix.
   return group.voters.length === 2 ? `${consequence}. Add a database node or a witness` : consequence;
 }

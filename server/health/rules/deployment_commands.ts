@@ -10,13 +10,18 @@ const JOIN_TOKEN = "pgraft ctl join-token";
 const SERVE = "pgraft serve --config FILE";
 
 interface DeploymentCommands {
+  /** Starts the nodes. Kubernetes does so automatically, so there the command shows why a pod is not running. */
   readonly start: string;
   readonly restart: string;
+  /** Applies a higher limit on open files. For a container, the operator must first change its definition. */
   readonly raiseFileLimit: string;
   readonly addNode: string;
 }
 
-/** Returns the commands for the way that some nodes are deployed. All are assumed to be deployed like the first. */
+/**
+ * Returns the commands that act on the given nodes. All are assumed to be deployed like the first, or with systemd if
+ * its deployment is unknown.
+ */
 export function commandsFor(...members: readonly Pick<MemberFacts, "name" | "runs">[]): DeploymentCommands {
   const names = members.map(({ name }) => quoteShellWord(name)).join(" ");
   const onHosts = (command: string): string => `${command}  # on ${names.replaceAll(" ", ", ")}`;

@@ -29,6 +29,7 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly isKeptStopped?: boolean;
   /** How long its agent or its postmaster has recently waited for a CPU. */
   readonly cpuWaitMs?: number;
+  /** How the node is deployed, which determines the commands that findings suggest. */
   readonly runs?: RunsAs | undefined;
 };
 
@@ -36,6 +37,7 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
 interface OperationFacts {
   /** The changes of primary, oldest first. */
   readonly history: readonly HistoryRecord[];
+  /** The planned operations whose side effects are not faults. */
   readonly work: Work;
   readonly jobs: readonly JobJson[];
   /** The major upgrade that has not ended. */
@@ -101,7 +103,8 @@ export function isUpgradePause({ upgrade }: Facts): boolean {
 /** Whether a running node's disks or PostgreSQL have not been measured. PostgreSQL is not queried during a failover. */
 export function lacksMeasurement(member: MemberFacts, { primary }: Pick<Facts, "primary">): boolean {
   if (!isServing(member)) return false;
-  if (!member.disks?.every(({ usage }) => usage)) return true;
+  const areDisksMeasured = member.disks?.every(({ usage }) => usage);
+  if (!areDisksMeasured) return true;
 
   const isQueried = primary !== null && (member.open === true || member.state === "streaming");
   return isQueried && !member.server;
@@ -112,6 +115,10 @@ export function areAllNodesHealthy(members: readonly MemberFacts[]): boolean {
   return members.every((member) => isServing(member) && !member.trouble);
 }
 
+/**
+ * Whether a majority of the voters is missing. The service status is preferred, because `has_quorum` is also false
+ * during an ordinary election.
+ */
 export function lacksQuorum({ service, has_quorum }: Facts): boolean {
   return service ? service.code === "no_majority" : !has_quorum;
 }
@@ -120,10 +127,12 @@ export function megabytes(bytes: number): string {
   return `${Math.round(bytes / MB)} MB`;
 }
 
+/** Finds a member by ID; undefined if there is no ID or no such member. */
 export function memberOf({ members }: Facts, id?: number | null): MemberFacts | undefined {
   return members.find((member) => member.id === id);
 }
 
+/** Whether a member's PostgreSQL is up. For a witness, whether the node is reachable. */
 export function isServing({ state }: MemberJson): boolean {
   return state === "running" || state === "streaming";
 }

@@ -32,9 +32,10 @@ export function workOf({ history, members }: ClusterState, nowMs: number, uptime
   // Without a history, this node's uptime approximates the age of the bootstrap.
   if (!record) return { isForAll: uptimeMs < BOOTSTRAP_MS, joining };
 
-  // The time is from the leader's clock, which may be far ahead.
+  // The record's time is from the leader's clock. Without the absolute value, a clock that is far ahead would excuse
+  // faults for that much longer.
   const ageMs = Math.abs(nowMs - record.detectedAtMs);
-  const isChanging = nowMs - (record.openedAtMs ?? nowMs) < FOLLOW_MS;
+  const isChanging = record.openedAtMs === null || nowMs - record.openedAtMs < FOLLOW_MS;
   switch (record.kind) {
     case "bootstrap":
       return { isForAll: ageMs < BOOTSTRAP_MS && (isChanging || joining.length > 0), joining };
@@ -48,12 +49,16 @@ export function workOf({ history, members }: ClusterState, nowMs: number, uptime
 /** Whether a node has no data directory yet, or will become a synchronous standby once it has caught up. */
 function isJoining(member: DatabaseNode): boolean {
   if (member.incarnation === null) return true;
+  // `counted` is set once a new standby has caught up. Ask whether that is all that keeps it out of the quorum.
   return !member.counted && countsForQuorum({ ...member, counted: true });
 }
 
 /** Whether a member's PostgreSQL is on its way to serving, and nothing has gone wrong. */
-export function isStartingNormally({ trouble, trouble_code: code, state }: MemberJson): boolean {
-  return trouble ? code === "work" : state !== "stopped" && state !== "failed" && state !== "sealed";
+export function isStartingNormally({ trouble, trouble_code, state }: MemberJson): boolean {
+  // The code `work` marks a progress message, as opposed to an error.
+  if (trouble) return trouble_code === "work";
+  // A `sealed` standby has stopped streaming for a change of primary.
+  return state !== "stopped" && state !== "failed" && state !== "sealed";
 }
 
 /** Whether a planned operation explains a finding. It never explains a node that is unreachable or has failed. */
@@ -64,11 +69,14 @@ export function isCausedByWork(
   subject?: MemberJson,
 ): boolean {
   const isJoiningNormally = (member: MemberJson): boolean => joining.includes(member.id) && isStartingNormally(member);
+  // A joining node's PostgreSQL is not expected to serve yet.
   if (code === "server" && subject && isJoiningNormally(subject)) return true;
 
+  // Commits have no standby to wait for while all standbys are still joining.
   const standbys = members.filter(({ kind, role }) => kind === "data" && role !== "primary");
   if (code === "degraded" && standbys.length > 0 && standbys.every(isJoiningNormally)) return true;
 
+  // A bootstrap or switchover interrupts the whole cluster, but must not mask a node that fails meanwhile.
   const areAllAlive = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "silent");
   return isForAll && areAllAlive && EXPECTED_CODES.includes(code);
 }

@@ -20,8 +20,8 @@ export interface Draft {
   readonly severity: FindingJson["severity"];
   readonly code: FindingCode;
   /**
-   * Names what the finding is about, if that is not tied to the node that reports it. A subscription, for example, moves
-   * with the primary. The same code and subject on another node are then the same condition.
+   * Names what the finding is about, if that is not tied to the node that reports it. A subscription, for example,
+   * moves with the primary. The same code and subject on another node are then the same condition.
    */
   readonly subject?: string;
   /** A clause that can follow "Writable, but". */
@@ -50,7 +50,15 @@ export const WRITES_STOP: readonly Cause[] = [{ code: "no_majority" }, { code: "
 
 export type Drafts = Iterable<Draft>;
 
-/** The doctor's checks in their order, and the facts that each needs from every member before it may say "ok". */
+/**
+ * The doctor's checks in display order. Each names the input that must be complete before it may report "ok":
+ *
+ * - `state`: the replicated state, which is current only with a quorum.
+ * - `machines`: a response from every node.
+ * - `databases`: a response from every node, without a failed query.
+ * - `clocks`: a clock comparison between every two nodes.
+ * - `risks`: a scan of every database for what would end sessions in a switchover.
+ */
 export const CHECKS = {
   members: "state",
   reachability: "machines",
@@ -68,10 +76,11 @@ export const CHECKS = {
   backups: "state",
 } as const;
 
+/** A health rule. It may examine the cluster as a whole, each member, or both. */
 export interface Rule {
   /** The section of `pgraft ctl doctor` that lists the rule's findings. */
   readonly check: keyof typeof CHECKS;
-  /** Called once. */
+  /** Called once per evaluation. Its findings are attributed to no node. */
   cluster?(facts: Facts): Drafts;
   /** Called for each node, to which the findings are attributed. */
   member?(member: MemberFacts, facts: Facts): Drafts;

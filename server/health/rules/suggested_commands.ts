@@ -9,10 +9,12 @@ import type { RoleDefault } from "../measure/server_facts.ts";
 import type { MemberFacts } from "./facts.ts";
 
 export const EXPLAIN = "pgraft ctl explain";
+/** Limits the WAL that replication slots may retain. */
 export const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
 
 export const FINISH_UPGRADE = "pgraft ctl upgrade finish";
 
+/** The command that shows a member's PostgreSQL log. */
 export function serverLog({ id, name }: MemberFacts): string {
   return `pgraft ctl logs ${nodeArgument(id, name)} --postgresql`;
 }
@@ -25,10 +27,12 @@ export function asSuperuser({ name }: MemberFacts): string {
   return `on ${name}, as root or as the node's OS user`;
 }
 
+/** The start of a command that runs SQL on a member. The caller appends the shell-quoted statement. */
 export function queryOn({ id, name }: MemberFacts): string {
   return `pgraft ctl query -m ${nodeArgument(id, name)}`;
 }
 
+/** The options with which a client such as psql connects as the superuser. Unknown values become placeholders. */
 export function clientOptions({ socketDir, port, superuser = "USER" }: MemberFacts): string {
   return `-h ${quoteShellWord(socketDir ?? "SOCKET_DIRECTORY")} -p ${port ?? "PORT"} -U ${quoteShellWord(superuser)}`;
 }

@@ -20,6 +20,7 @@ import type { Health } from "./health.ts";
 /** Binds the routes, and registers the remote calls with which other nodes fetch this node's data. */
 export function doctorRoutes(health: Health): Route[] {
   const { node } = health;
+  // Distinguishes this process's log cursors from those that were issued before a restart.
   const runId = Date.now().toString(36);
   const examination = new MemberCall(node, "facts", (_input: null) => health.meter.examine());
   const agentLog = new MemberCall(
@@ -32,10 +33,11 @@ export function doctorRoutes(health: Health): Route[] {
     return readServerLogPage(serverLogOf(node.config), page);
   });
 
+  /** Builds the bug report, with the last `lines` lines of each log. Parts that are unavailable go under `missing`. */
   async function gatherReport(lines: number): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
+    // A node that has not joined has no cluster state, and reports only on itself.
     const ha = node.hasJoined ? health.ha : null;
-    // A node that has not joined reports on itself.
-    const cluster = ha && await health.checked();
+    const cluster = ha ? await health.checked() : null;
     const members = cluster?.members ?? [node];
     const tail = { lines, after: "" };
     const [facts, agentLogs, serverLogs] = await Promise.all([
@@ -43,6 +45,8 @@ export function doctorRoutes(health: Health): Route[] {
       agentLog.callEach(members, tail),
       serverLog.callEach(members.filter(({ kind }) => kind === "data"), tail),
     ]);
+
+    // A secret may also appear in a log or an error message, so these values are removed from the whole report.
     const configs = ha?.state().configs.map(redactConfig) ?? [];
     const secrets = [health.members.secret.stored(), ...configs.flatMap((config) => config.secrets)];
 
@@ -81,6 +85,7 @@ export function doctorRoutes(health: Health): Route[] {
   });
 }
 
+/** Returns the formatted responses, keyed by member ID. */
 function byMember<T>({ answers }: MemberResponses<T>, format: (answer: T) => unknown): Record<string, unknown> {
   return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, format(answer)]));
 }

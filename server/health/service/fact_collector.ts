@@ -76,13 +76,15 @@ export class FactCollector {
   }
 
   #memberFacts(member: MemberJson): MemberFacts {
-    const { following, cpuWaitMs = 0 } = this.ha.reports.report(member.id) ?? {};
-    const { upstream = null, unreachedMs = 0 } = following ?? {};
+    const report = this.ha.reports.report(member.id);
+    const following = report?.following;
+    // `unreachedMs` is how long a standby has failed to get WAL from its upstream.
+    const unreachableUpstream = following && following.unreachedMs > 0 ? following.upstream : null;
     return {
       ...member,
-      unreachableUpstream: unreachedMs > 0 ? upstream : null,
+      unreachableUpstream,
       isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
-      cpuWaitMs,
+      cpuWaitMs: report?.cpuWaitMs ?? 0,
       runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,
     };
   }
@@ -90,13 +92,19 @@ export class FactCollector {
   /** Lists the pg_hba rules that exclude the routers. Cached, because the check is quadratic in the rules. */
   #unroutableRules(): UnroutableRule[] {
     const { node, ha } = this;
-    const { version, hba = [] } = newestConfig(ha.state()) ?? {};
-    const hosts = routersToJson(node).routers.map(({ host }) => host);
-    const addresses = hosts.flatMap((host) => ipBytes(host) ? host : PEER_ADDRESSES.lastKnown(host).slice(0, 1));
-    const key = JSON.stringify([version, addresses, node.config.router]);
+    const config = newestConfig(ha.state());
+    const addresses = routerAddresses(node);
+    const key = JSON.stringify([config?.version, addresses, node.config.router]);
     if (this.#unroutable?.key !== key) {
-      this.#unroutable = { key, rules: findUnroutableRules(hba, addresses, node.config.router) };
+      this.#unroutable = { key, rules: findUnroutableRules(config?.hba ?? [], addresses, node.config.router) };
     }
     return this.#unroutable.rules;
   }
+}
+
+/** Returns one IP address for each router. To avoid I/O, a host name that has not been resolved yet is left out. */
+function routerAddresses(node: LocalNode): string[] {
+  return routersToJson(node).routers
+    .map(({ host }) => ipBytes(host) ? host : PEER_ADDRESSES.lastKnown(host)[0])
+    .filter((address) => address !== undefined);
 }

@@ -2,6 +2,9 @@
  * Runs health monitoring on a node: polls all nodes for their vitals, evaluates the rules, and provides
  * the findings to the routes, the metrics and the webhook.
  *
+ * Vitals are the periodic measurements of a node, such as its disk space and sessions. An examination is the larger set
+ * that `pgraft ctl doctor` requests. A finding is a problem, warning or notice that a rule derives from either.
+ *
  * @module
  */
 import { delayToNextTick, messageOf, nullIf, pause, shareResult, withTimeout } from "../../../base/mod.ts";
@@ -65,12 +68,15 @@ export class Health {
     this.recorder = new EventRecorder(node, ha.reports);
     this.webhook = new Webhook(node, () => this.cluster());
     this.#facts = new FactCollector(members, this.webhook, keys);
+
     ha.reports.listeners.push((hasChanged) => {
       if (hasChanged) this.recorder.observeAll();
     });
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
     node.provide({ hasExpiredCertificate: (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {}) });
+
+    // Creating a call also registers its handler, through which the other nodes query this one.
     this.#calls = {
       vitals: new PeriodicMemberCall(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
       measure: new MemberCall(node, "measure", (_input: null) => meter.measure()),
@@ -91,6 +97,8 @@ export class Health {
   async checked(timeoutMs = MISSING_WAIT_MS): Promise<ClusterJson> {
     const cluster = this.cluster();
     if (this.#unmeasured(cluster).length === 0) return cluster;
+
+    // A timeout is not an error: the rules report the nodes that are still unmeasured.
     await withTimeout(this.#measureMissing(), { clock: this.node.clock, timeoutMs });
     return this.cluster();
   }
@@ -111,7 +119,7 @@ export class Health {
     const { node } = this;
     const { clock, signal } = node;
     while (!signal.aborted) {
-      // Raft's changes and the agents' reports announce most events. This finds the rest.
+      // Most events are recorded when Raft's state or an agent's report changes. Polling catches the others.
       this.recorder.observeAll();
       const isRunning = node.stage === "running";
       await pause(clock, delayToNextTick(clock.nowMs(), isRunning ? CHART_INTERVAL_MS : STARTING_POLL_MS), signal);
@@ -149,21 +157,27 @@ export class Health {
   /** Lists the nodes whose measurement is missing, and worth waiting for. */
   #unmeasured(view: ClusterView): MemberFacts[] {
     const members = view.members.map((member) => withMeasurements(member, this.monitor.vitals.get(member.id)));
-    return members.filter((member) => {
-      if (!member.failure) return lacksMeasurement(member, view);
-      // A failed query may succeed now. But do not wait for a node that did not respond, or that reports an error.
-      const hasResponded = member.disks !== undefined;
-      return hasResponded && !member.trouble;
-    });
+    return members.filter((member) => isWorthMeasuring(member, view));
   }
 
   async #fetchMissing(): Promise<void> {
     await Promise.all(
       this.#unmeasured(clusterToJson(this.ha)).map(async ({ id }) => {
         const measured = await this.#calls.measure.ask(id, null).catch(nullIf(Problem));
+        // After a failure the previous result stays in place, and the next poll tries again.
         if (measured === null || measured.failure) return;
         this.monitor.update(id, measured);
       }),
     );
   }
+}
+
+/** Whether a request should wait for a new measurement of a node. */
+function isWorthMeasuring(member: MemberFacts, view: ClusterView): boolean {
+  if (!member.failure) return lacksMeasurement(member, view);
+
+  // The last measurement failed. A retry is promising only if the node responded, and its PostgreSQL seems healthy.
+  const hasResponded = member.disks !== undefined;
+  const reportsError = Boolean(member.trouble);
+  return hasResponded && !reportsError;
 }

@@ -18,12 +18,13 @@ export function inspectRoutes({ node, ha }: Health): Route[] {
   const auditCall = new MemberCall(node, "audit", (limit: number) => node.audit.changes().slice(-limit));
 
   return bindRoutes(HEALTH_API, {
-    "GET /v1/slots": async ({ node: only }) => {
-      const { answers, missing } = await slotsCall.callEach(chosenMembers(node, only), null);
+    "GET /v1/slots": async (params) => {
+      const { answers, missing } = await slotsCall.callEach(chosenMembers(node, params.node), null);
       const slots = answers.flatMap(({ answer, ...member }) => answer.map((slot) => ({ ...member, ...slot })));
       return { slots, missing };
     },
     "GET /v1/audit": async ({ limit }) => {
+      // The newest calls may all be on one node, so each node is asked for the full limit.
       const { answers, missing } = await auditCall.callEach(node.members(), limit);
       const calls = answers.flatMap(({ answer, ...member }) =>
         answer.map(({ atMs, summary, ...call }) => ({ ...member, ...call, at_ms: atMs, request: summary }))
@@ -36,7 +37,9 @@ export function inspectRoutes({ node, ha }: Health): Route[] {
 
 /** Returns the node with the ID `only`, or all database nodes for null. */
 export function chosenMembers(node: LocalNode, only: number | null): ReturnType<LocalNode["members"]> {
-  const chosen = node.members().filter(({ id, kind }) => only === null ? kind === "data" : id === only);
-  if (only === null || chosen.length > 0) return chosen;
-  throw new Problem("not_found", `Node ${only} is not a member`);
+  if (only === null) return node.members().filter(({ kind }) => kind === "data");
+
+  const member = node.members().find(({ id }) => id === only);
+  if (!member) throw new Problem("not_found", `Node ${only} is not a member`);
+  return [member];
 }

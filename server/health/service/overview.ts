@@ -13,7 +13,7 @@ import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { formatConnection } from "../../router/dsn.ts";
 import { routersToJson } from "../../router/routes.ts";
 import { summarizeCluster } from "../findings/summary.ts";
-import type { Vitals } from "../measure/facts.ts";
+import type { Disk, Vitals } from "../measure/facts.ts";
 import { HEALTH_API, type MemberVitalsJson, type OverviewJson } from "../schemas.ts";
 import type { Health } from "./health.ts";
 import { OverviewStreams } from "./overview_streams.ts";
@@ -43,11 +43,17 @@ function vitalsToJson(
   return {
     sessions: server?.sessions ?? null,
     connection_limit: server?.connectionLimit ?? null,
-    disks: disks.flatMap(({ path, usage }) =>
-      usage ? [{ path, free_bytes: usage.freeBytes, size_bytes: usage.sizeBytes }] : []
-    ),
+    disks: measuredDisksToJson(disks),
     router: router ? routerSessionsToJson(router) : null,
   };
+}
+
+function measuredDisksToJson(disks: readonly Disk[]): MemberVitalsJson["disks"] {
+  const measured = [];
+  for (const { path, usage } of disks) {
+    if (usage) measured.push({ path, free_bytes: usage.freeBytes, size_bytes: usage.sizeBytes });
+  }
+  return measured;
 }
 
 function routerSessionsToJson({ sessions, waiting }: NonNullable<Vitals["router"]>): MemberVitalsJson["router"] {
@@ -62,11 +68,20 @@ function routerSessionsToJson({ sessions, waiting }: NonNullable<Vitals["router"
 
 /** Returns the connection string for applications, which lists all routers; null without a router. */
 function dsnOf(node: LocalNode): string | null {
-  const { routers: all, ca_file: caFile, failover_timeout_ms: failoverTimeoutMs } = routersToJson(node);
-  const routers = all.flatMap(({ host, read_write: port }) => port === null ? [] : { host, port });
-  return routers.length === 0
-    ? null
-    : formatConnection("url", { routers, user: "USER", database: "DATABASE", caFile, failoverTimeoutMs });
+  const routing = routersToJson(node);
+  const routers = [];
+  for (const router of routing.routers) {
+    if (router.read_write !== null) routers.push({ host: router.host, port: router.read_write });
+  }
+  if (routers.length === 0) return null;
+
+  return formatConnection("url", {
+    routers,
+    user: "USER",
+    database: "DATABASE",
+    caFile: routing.ca_file,
+    failoverTimeoutMs: routing.failover_timeout_ms,
+  });
 }
 
 /** Builds the overview. Throws on a node that is starting or was removed, whose view of the cluster is unreliable. */
@@ -82,6 +97,7 @@ function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
     cluster,
     members: cluster.members.map((member) => ({
       id: member.id,
+      // The defaults apply until a new member has registered itself.
       version: node.state(MEMBER_TABLE).get(member.id)?.version ?? "",
       runs: node.state(MEMBER_TABLE).get(member.id)?.runs ?? "systemd",
       answers: !isNodeUnreachable(member),

@@ -31,13 +31,12 @@ export class OverviewStreams {
 
   /** Opens a stream that starts with the current overview. */
   follow(permission: Right, signal: AbortSignal): RouteResponse {
-    const listeners = this.#listeners;
-    if (listeners.size >= MAX_OVERVIEW_STREAMS) {
+    if (this.#listeners.size >= MAX_OVERVIEW_STREAMS) {
       throw busyProblem(`${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`);
     }
 
     // Nothing invalidates the cache while there is no listener.
-    if (listeners.size === 0) this.#lines.clear();
+    if (this.#listeners.size === 0) this.#lines.clear();
     const endMs = performance.now() + STREAM_LIFE_MS;
     let sent = this.#line(permission);
     const stream = followStream<Uint8Array>({
@@ -51,20 +50,24 @@ export class OverviewStreams {
           end();
           return [];
         }
+        // Comparing by identity is enough: `#line` returns the same array until the cache is cleared.
         if (line === sent) return [];
         sent = line;
         return [line];
       },
-      subscribe: ({ changed }) => {
-        if (listeners.size === 0) this.#watch();
-        listeners.add(changed);
-        return () => {
-          listeners.delete(changed);
-          if (listeners.size === 0) this.#stopWatching();
-        };
-      },
+      subscribe: ({ changed }) => this.#subscribe(changed),
     });
     return { status: 200, contentType: "application/x-ndjson", text: "", stream };
+  }
+
+  /** Adds a listener, and returns the function that removes it. Timers run only while there are listeners. */
+  #subscribe(listener: () => void): () => void {
+    if (this.#listeners.size === 0) this.#watch();
+    this.#listeners.add(listener);
+    return () => {
+      this.#listeners.delete(listener);
+      if (this.#listeners.size === 0) this.#stopWatching();
+    };
   }
 
   /** Returns null on any error. A stream cannot carry one, but the client gets it when it reconnects. */
@@ -77,6 +80,7 @@ export class OverviewStreams {
     }
   }
 
+  /** Returns the current overview as an encoded line, and renders it only if it is not cached. */
   #line(permission: Right): Uint8Array {
     const line = this.#lines.get(permission) ??
       new TextEncoder().encode(`${JSON.stringify({ right: permission, ...this.render() })}\n`);

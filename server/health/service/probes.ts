@@ -62,14 +62,23 @@ export function postgresNotReadyReason(
   if (report === "not started") return "PostgreSQL has not started yet";
 
   const { state, primary, loginsRefused, isClosed } = report;
-  if (primary !== null && !primary.open) return "PostgreSQL is the primary and closed to clients";
+  const isPrimary = primary !== null;
+  const isStreaming = state === "streaming";
+
+  // A server starts closed to clients until pgraft opens it, so its role counts only after these three checks.
+  if (isPrimary && !primary.open) return "PostgreSQL is the primary and closed to clients";
   if (loginsRefused !== undefined) return NO_LOGINS;
-  if (state === "streaming" && isClosed) return "PostgreSQL streams, and is still closed to clients";
-  if (primary !== null || state === "streaming") return null;
+  if (isStreaming && isClosed) return "PostgreSQL streams, and is still closed to clients";
+
+  if (isPrimary || isStreaming) return null;
   return `PostgreSQL is ${state}; pgraft ctl status says more`;
 }
 
-/** Returns why the etcd- and Patroni-compatible `/health` fails; null if it passes. */
+/**
+ * Returns why the etcd- and Patroni-compatible `/health` fails; null if it passes.
+ *
+ * @param exclude With "postgresql", the local PostgreSQL need not be running.
+ */
 export function unhealthyReason(ha: Ha, exclude = ""): string | null {
   const reason = notReadyReason(ha.node);
   if (reason !== null) return reason;
@@ -90,6 +99,7 @@ export function serviceStatus(ha: Ha): string {
   return `${postgres}; the Raft leader is ${node.nameOf(node.raft.leadership().leaderId)}`;
 }
 
+/** Describes a node that is known to be ready. */
 function describeRole({ node, reports }: Ha): string {
   if (node.kind === "witness") return "Witness";
   return reports.report(node.id)?.primary ? "Primary, open" : "Standby, streaming";

@@ -13,34 +13,53 @@ import { readiness, unhealthyReason } from "./probes.ts";
 import { sessionRoutes } from "./session_routes.ts";
 import { tuningRoutes } from "./tuning_routes.ts";
 
-/** Returns the routes. The last argument of a probe says whether its HTTP status is a success. */
+/** Returns the probes and the diagnostic routes. */
 export function healthRoutes(health: Health): Route[] {
   return [
-    ...(["GET /livez", "GET /liveness"] as const).map((name) =>
-      defineRoute(
-        name,
-        { access: "open", summary: "Whether the process is alive", response: LIVE_RESPONSE },
-        () => ({ live: true }),
-      )
-    ),
-    defineRoute(
-      "GET /readyz",
-      { access: "open", summary: "Whether the node can serve", response: READY_RESPONSE },
-      () => readiness(health),
-      ({ ready }) => ready,
-    ),
-    defineRoute("GET /health", {
-      access: "open",
-      summary: "Whether Raft has a leader and this node's PostgreSQL runs; not whether SQL can commit",
-      params: { exclude: stringParameter("With `postgresql`, this node's PostgreSQL need not run") },
-      response: HEALTH_RESPONSE,
-    }, ({ exclude }) => {
-      const reason = unhealthyReason(health.ha, exclude) ?? "";
-      return { health: reason ? "false" : "true", reason };
-    }, ({ reason }) => reason === ""),
+    livenessRoute("GET /livez"),
+    livenessRoute("GET /liveness"),
+    readinessRoute(health),
+    compatibleHealthRoute(health),
     ...doctorRoutes(health),
     ...tuningRoutes(health.ha),
     ...inspectRoutes(health),
     ...sessionRoutes(health),
   ];
+}
+
+/** Succeeds whenever the process can respond. */
+function livenessRoute(name: "GET /livez" | "GET /liveness"): Route {
+  return defineRoute(
+    name,
+    { access: "open", summary: "Whether the process is alive", response: LIVE_RESPONSE },
+    () => ({ live: true }),
+  );
+}
+
+/** Responds with status 503 unless `ready` is true. */
+function readinessRoute(health: Health): Route {
+  return defineRoute(
+    "GET /readyz",
+    { access: "open", summary: "Whether the node can serve", response: READY_RESPONSE },
+    () => readiness(health),
+    ({ ready }) => ready,
+  );
+}
+
+/** Responds in etcd's format, in which `health` is a string. The status is 503 unless `reason` is empty. */
+function compatibleHealthRoute(health: Health): Route {
+  return defineRoute(
+    "GET /health",
+    {
+      access: "open",
+      summary: "Whether Raft has a leader and this node's PostgreSQL runs; not whether SQL can commit",
+      params: { exclude: stringParameter("With `postgresql`, this node's PostgreSQL need not run") },
+      response: HEALTH_RESPONSE,
+    },
+    ({ exclude }) => {
+      const reason = unhealthyReason(health.ha, exclude) ?? "";
+      return { health: reason ? "false" : "true", reason };
+    },
+    ({ reason }) => reason === "",
+  );
 }

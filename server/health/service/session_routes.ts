@@ -20,7 +20,7 @@ import type { Health } from "./health.ts";
 import { chosenMembers } from "./inspect_routes.ts";
 
 /** The options of the remote call that sends a signal. Its timeout is shorter than the default of `ctl`. */
-const SIGNAL = { timeoutMs: 9000, isChange: true };
+const SIGNAL_CALL_OPTIONS = { timeoutMs: 9000, isChange: true };
 
 /** How long a list of sessions is reused. Each listing opens a connection on every node, and many browsers may poll. */
 const SHARED_SESSIONS_MS = 1500;
@@ -29,10 +29,12 @@ type SessionsJson = JsonOf<typeof SESSIONS_RESPONSE>;
 
 type SignalHandler = (input: { id: number; body: SignalTarget }, call: RouteCall) => Promise<SignalJson>;
 
+/** Binds the routes, and registers the remote calls that they make. */
 export function sessionRoutes({ node, ha, routing }: Health): Route[] {
   const queryLocal = (pid: number | null): Promise<LocalSessions> => ha.inspect((query) => querySessions(query, pid));
   const sessionsCall = new MemberCall(node, "sessions", queryLocal);
 
+  /** Lists sessions, filtered by node and by backend PID. A filter that is null matches all. */
   async function list(nodeId: number | null, pid: number | null): Promise<SessionsJson> {
     return await mergeSessions(routing, await sessionsCall.callEach(chosenMembers(node, nodeId), pid));
   }
@@ -56,21 +58,26 @@ export function sessionRoutes({ node, ha, routing }: Health): Route[] {
   });
 }
 
-/** Merges the nodes' lists. For a routed session PostgreSQL sees the router's address, so the routers add the client. */
+/**
+ * Merges the nodes' lists. PostgreSQL sees a routed session as coming from the router, so the routers are asked for the
+ * real client. A router knows a backend by its PID or by the connection's source address, so both keys are tried.
+ */
 async function mergeSessions(
   routing: Routing,
   { answers, missing }: MemberResponses<LocalSessions>,
 ): Promise<SessionsJson> {
   const listed = answers.flatMap(({ answer, ...member }) =>
-    answer.sessions.map(({ client_port: port, ...row }) => ({
+    answer.sessions.map(({ client_port, ...row }) => ({
       session: { ...member, ...row },
-      keys: backendKeysOf(member.member_id, row.pid, { host: row.client ?? "", port: port ?? 0 }),
+      // A session on a Unix socket has no address, and can match only by PID.
+      keys: backendKeysOf(member.member_id, row.pid, { host: row.client ?? "", port: client_port ?? 0 }),
     }))
   );
   const { clients } = await routing.askRouters({ kind: "clients", backends: listed.flatMap(({ keys }) => keys) });
 
-  const sessions = listed.map(({ session, keys: [byPid, byPort] }) => {
-    const client = clients[byPid] ?? clients[byPort];
+  const sessions = listed.map(({ session, keys }) => {
+    const [byPid, byAddress] = keys;
+    const client = clients[byPid] ?? clients[byAddress];
     return client ? { ...session, client, router: session.client } : { ...session, router: null };
   });
   const totals = answers.map(({ answer, ...member }) => ({ ...member, sessions: answer.total }));
@@ -82,9 +89,10 @@ function defineSignal({ node, inspect }: Ha, kind: "cancel" | "terminate"): Sign
   const signalLocal = (target: SignalTarget): Promise<SignalJson> =>
     inspect((query) => {
       const send = (): Promise<SignalJson> => signalSession(query, node.clock, kind, target);
+      // Cancelling a commit that waits for standbys makes it succeed unreplicated, which the server log reveals.
       return kind === "cancel" ? watchForCancelledWait(serverLogOf(node.config), send) : send();
     });
-  const signalCall = new MemberCall(node, kind, signalLocal, SIGNAL);
+  const signalCall = new MemberCall(node, kind, signalLocal, SIGNAL_CALL_OPTIONS);
 
   return ({ id, body }, { deadline }) => {
     requireTimeLeft(deadline);

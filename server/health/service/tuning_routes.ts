@@ -19,9 +19,12 @@ import { HEALTH_API } from "../schemas.ts";
  * `shared_buffers` of 128 MB, which initdb writes there.
  */
 const SET_ELSEWHERE = `
-select name, pg_catalog.current_setting(name) as value from pg_catalog.pg_settings
-where name = any (pg_catalog.string_to_array($1, ' ')) and sourcefile not like '%/pgraft_parameters.conf'
-  and setting <> boot_val and (name, setting) <> ('shared_buffers', '16384')`;
+select name, pg_catalog.current_setting(name) as value
+from pg_catalog.pg_settings
+where name = any (pg_catalog.string_to_array($1, ' '))
+  and sourcefile not like '%/pgraft_parameters.conf'
+  and setting <> boot_val
+  and (name, setting) <> ('shared_buffers', '16384')`;
 
 interface Setting {
   readonly name: string;
@@ -35,6 +38,7 @@ interface TuningInput {
   readonly rows: Setting[] | null;
 }
 
+/** Binds the route, and registers the remote call that measures this node. */
 export function tuningRoutes(ha: Ha): Route[] {
   const { node } = ha;
   const machineCall = new MemberCall(node, "machine", (_input: null) => measureForTuning(ha));
@@ -47,15 +51,19 @@ export function tuningRoutes(ha: Ha): Route[] {
       const inputs = requireComplete(await machineCall.callEach(databaseNodes, null));
 
       const external = inputs.flatMap(({ rows }) => rows ?? []).map(({ name, value }) => [name, value]);
+      // The values that ALTER SYSTEM has set on any node.
       const altered: Record<string, string> = {};
       for (const { answer } of (await ha.settings.altered()).answers) Object.assign(altered, answer);
       // In PostgreSQL's order of precedence, lowest first.
       const effective: Record<string, string> = { ...Object.fromEntries(external), ...parameters, ...altered };
 
       const isSetByOperator = (name: string): boolean => {
+        if (!(name in effective)) return false;
         // The proposed libraries include the operator's, so that proposal overrides nothing.
-        if (!(name in effective) || name === PRELOAD) return false;
-        return name in altered || !wasTuned(name, state.configs);
+        if (name === PRELOAD) return false;
+        // Tuning writes only the cluster configuration, and never uses ALTER SYSTEM.
+        if (name in altered) return true;
+        return !wasTuned(name, state.configs);
       };
       const machine = smallestOf(inputs.map((input) => input.machine));
       return {
@@ -83,7 +91,10 @@ async function measureForTuning(ha: Ha): Promise<TuningInput> {
 /** Throws unless every machine was measured, and at least one PostgreSQL responded. */
 function requireComplete({ answers, missing }: MemberResponses<TuningInput>): TuningInput[] {
   const inputs = answers.map(({ answer }) => answer);
-  if (missing.length === 0 && inputs.some(({ rows }) => rows)) return inputs;
+  // A node that is missing could be the smallest one.
+  const hasAllMachines = missing.length === 0;
+  const hasSettings = inputs.some(({ rows }) => rows !== null);
+  if (hasAllMachines && hasSettings) return inputs;
 
   const reason = missing[0]?.why ?? "No PostgreSQL answers";
   throw new Problem("conflict", `Every data member must be measured for this. ${reason}`);

@@ -10,10 +10,11 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import type { WebhookMessage, WebhookTarget } from "./state.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;
-/** Discord refuses more than 2,000. */
+/** Discord rejects messages of more than 2,000 characters. */
 const MAX_TEXT_CHARS = 1900;
-/** The workflows of Teams show only cards. The others would refuse these fields. */
+/** Microsoft Teams workflows display only Adaptive Cards, whose fields other services would reject. */
 const TEAMS_HOST = /\.(logic\.azure|powerplatform)\.com$/;
+/** A signing secret is this prefix, followed by the key in base64. */
 export const WEBHOOK_SECRET_PREFIX = "whsec_";
 
 /** Builds the request body. Slack, Mattermost and Google Chat display `text`, and Discord displays `content`. */
@@ -32,23 +33,15 @@ export function webhookBody(message: WebhookMessage, hostname: string): string {
 /** The outcome of one attempt. A reason never contains the URL. */
 export type DeliveryResult = { readonly kind: "delivered" } | { readonly kind: "failed"; readonly reason: string };
 
-/** Sends a message once, signed as Standard Webhooks describes. */
+/** Makes one attempt to deliver a message. Network and HTTP errors are returned, and a redirect counts as an error. */
 export async function deliverMessage(
-  { clock, signal: stop }: Pick<LocalNode, "clock" | "signal">,
+  node: Pick<LocalNode, "clock" | "signal">,
   { url, secret }: WebhookTarget,
   message: WebhookMessage,
 ): Promise<DeliveryResult> {
   const body = webhookBody(message, new URL(url).hostname);
-  const seconds = String(Math.floor(Date.now() / 1000));
-  const key = Buffer.from(secret.slice(WEBHOOK_SECRET_PREFIX.length), "base64");
-  const signature = createHmac("sha256", key).update(`${message.id}.${seconds}.${body}`).digest("base64");
-  const headers = {
-    "content-type": "application/json",
-    "webhook-id": message.id,
-    "webhook-timestamp": seconds,
-    "webhook-signature": `v1,${signature}`,
-  };
-  return await withDeadline(clock, RESPONSE_TIMEOUT_MS, stop, async (signal): Promise<DeliveryResult> => {
+  const headers = signedHeaders(secret, message.id, body);
+  return await withDeadline(node.clock, RESPONSE_TIMEOUT_MS, node.signal, async (signal): Promise<DeliveryResult> => {
     try {
       const response = await fetch(url, { method: "POST", headers, body, signal, redirect: "manual" });
       await response.body?.cancel();
@@ -63,6 +56,19 @@ export async function deliverMessage(
   });
 }
 
+/** Builds the headers of the Standard Webhooks specification. The signature covers the ID, the time and the body. */
+function signedHeaders(secret: string, id: string, body: string): Record<string, string> {
+  const seconds = String(Math.floor(Date.now() / 1000));
+  const key = Buffer.from(secret.slice(WEBHOOK_SECRET_PREFIX.length), "base64");
+  const signature = createHmac("sha256", key).update(`${id}.${seconds}.${body}`).digest("base64");
+  return {
+    "content-type": "application/json",
+    "webhook-id": id,
+    "webhook-timestamp": seconds,
+    "webhook-signature": `v1,${signature}`,
+  };
+}
+
 /** Describes an error of `fetch` without the URL, which is a secret. */
 function describeConnectionError(error: unknown): string {
   const tlsCode = tlsErrorCodeOf(error);
@@ -70,5 +76,6 @@ function describeConnectionError(error: unknown): string {
 
   // Deno gives no error code, and its message quotes the URL. Only the plain words at the end are safe.
   const cause = error instanceof Error && error.cause ? error.cause : error;
+  // For example, "…: Connection refused (os error 111)" yields "Connection refused".
   return /: ([A-Za-z ]+)( \(os error \d+\))?$/.exec(messageOf(cause))?.[1] ?? "no reason is known";
 }

@@ -2,6 +2,9 @@
  * Decides what the webhook is notified of, by comparing the current findings and the failover history with what has
  * been announced already. The functions are pure.
  *
+ * A symptom is anything that a health rule reports. A finding is a symptom that no other one explains, and it lists the
+ * symptoms that it explains as its consequences. An epoch is the increasing number of an attempt to install a primary.
+ *
  * @module
  */
 import type { NameOf } from "../../../base/mod.ts";
@@ -12,6 +15,8 @@ import type { FindingJson, SymptomJson } from "../../ha/schemas.ts";
 import { isWriteOutage, worstFirst } from "../findings/symptoms.ts";
 import { type AnnouncedFinding, findingKey, type WebhookNotification } from "./state.ts";
 
+/** The `from` of a history record that has no previous primary. */
+const NO_PRIMARY = 0;
 /** Findings that get no message: a change of primary has its own, and a backup runs every night. */
 const UNANNOUNCED_CODES: readonly FindingCode[] = ["failover", "backup_job"];
 /** Findings that expire after a day, whether or not they were resolved. */
@@ -47,6 +52,7 @@ export function findingsToAnnounce(findings: readonly FindingJson[]): AnnouncedF
 
 function toAnnounced(symptom: SymptomJson): AnnouncedFinding {
   const { code, member, subject, title, text, command } = symptom;
+  // `is_work` marks an expected, transient condition, which should not raise an alarm.
   const severity = symptom.is_work ? "notice" : symptom.severity;
   const finding = { code, severity, member, title, text, command };
   return subject === undefined ? finding : { ...finding, subject };
@@ -67,11 +73,13 @@ export function findingNotifications(
   const announcedSeverities = new Map(announced.map((finding) => [findingKey(finding), finding.severity]));
 
   // Of several findings with one key, the most severe counts.
-  for (const [key, [worst]] of Map.groupBy(current.toSorted(worstFirst), findingKey)) {
+  for (const [key, findings] of Map.groupBy(current.toSorted(worstFirst), findingKey)) {
+    const [worst] = findings;
     // A lower severity is announced too. Otherwise a relapse would go unnoticed.
     if (worst && worst.severity !== announcedSeverities.get(key)) notifications.set(`began ${key}`, began(worst));
   }
 
+  // A finding ends only if it has neither changed into another one, nor become impossible to detect.
   const present = [...current, ...symptoms];
   for (const finding of announced) {
     const mayPersist = present.some((symptom) => continues(symptom, finding) || mayMask(symptom, finding));
@@ -105,7 +113,7 @@ function mayMask(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolea
   const isSameNode = symptom.member === announced.member;
   switch (symptom.code) {
     case "not_writable":
-      // Most rules need a primary that accepts writes.
+      // Most rules need a primary that accepts writes. The one for an unreachable node ("silent") does not.
       return announced.code !== "silent";
     case "silent":
     case "unmeasured":
@@ -120,8 +128,8 @@ function mayMask(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolea
 }
 
 /**
- * Returns a notification for each primary that has opened after `announcedEpoch`. An attempt that never opened has no
- * notification, so any commits that it may have lost are reported with the next primary.
+ * Returns a notification for each primary that began to accept clients after `announcedEpoch`. An attempt that did not
+ * get that far has no notification, so any commits that it may have lost are reported with the next primary.
  */
 export function primaryChangeNotifications(
   history: readonly HistoryRecord[],
@@ -141,7 +149,7 @@ export function primaryChangeNotifications(
 
 function primaryChanged(record: HistoryRecord, nameOf: NameOf): WebhookNotification {
   const { epoch, kind, reason, detail } = record;
-  const from = record.from === 0 ? null : nameOf(record.from);
+  const from = record.from === NO_PRIMARY ? null : nameOf(record.from);
   const to = nameOf(record.to);
   const possibleLoss = record.possibleLoss && describeLoss(record.possibleLoss);
   const change = { epoch, kind, reason, from, to, possible_loss: possibleLoss };
@@ -156,7 +164,7 @@ function primaryChanged(record: HistoryRecord, nameOf: NameOf): WebhookNotificat
 }
 
 function describeChange({ kind, from, to }: HistoryRecord, nameOf: NameOf): string {
-  if (from === 0 || from === to) return kind === "bootstrap" ? "bootstrap" : "restart";
+  if (from === NO_PRIMARY || from === to) return kind === "bootstrap" ? "bootstrap" : "restart";
   return `${kind === "forced" ? "forced failover" : kind} from ${nameOf(from)}`;
 }
 

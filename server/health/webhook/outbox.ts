@@ -34,10 +34,13 @@ export function createMessage(node: LocalNode, notification: WebhookNotification
 /**
  * A queue with at-least-once delivery: a message is stored before it is sent, and removed afterwards. The owner
  * provides the storage, through `state` and `change`.
+ *
+ * Calls must not overlap. `state` must return the same `target` object until the target is set again, because the
+ * backoff is tied to its identity.
  */
 export class Outbox {
   /** When each pending notification was first seen, by its key. */
-  #sinceMs = new Map<string, number>();
+  #firstSeenMs = new Map<string, number>();
   /** The last message delivered. It is not sent again if its removal cannot be stored, as on a full disk. */
   #deliveredId: string | null = null;
   /** The backoff after a failed delivery; null after a success. */
@@ -49,7 +52,10 @@ export class Outbox {
     private readonly change: (command: WebhookCommand) => Promise<unknown>,
   ) {}
 
-  /** Queues a notification. `count` is that of the state from which it was derived. */
+  /**
+   * Queues a notification. `count` is the message count of the state from which it was derived. If another message has
+   * been queued since, the notification may be a duplicate, and is ignored.
+   */
   async add(notification: WebhookNotification, count: number, atMs?: number): Promise<void> {
     await this.change({ type: "add", count, message: createMessage(this.node, notification, atMs) });
   }
@@ -62,8 +68,10 @@ export class Outbox {
     const nowMs = this.node.clock.nowMs();
     const state = this.state();
     const pending = findingNotifications(state.open, current, symptoms);
-    const sinceMs = (key: string): number => this.#sinceMs.get(key) ?? nowMs;
-    this.#sinceMs = new Map(pending.keys().map((key) => [key, sinceMs(key)]));
+
+    // Start a timer for each new difference, and drop the timers of those that have disappeared.
+    const sinceMs = (key: string): number => this.#firstSeenMs.get(key) ?? nowMs;
+    this.#firstSeenMs = new Map(pending.keys().map((key) => [key, sinceMs(key)]));
 
     let count = state.count;
     for (const [key, notification] of pending) {
@@ -75,22 +83,24 @@ export class Outbox {
 
   /** Discards the timers, for example when this node loses the leadership. */
   resetTimers(): void {
-    this.#sinceMs.clear();
+    this.#firstSeenMs.clear();
     this.#retry = null;
   }
 
   /** Sends the oldest message, if it is due. */
   async sendNext(): Promise<void> {
     const { node } = this;
-    const { target, waiting: [message], failure: recordedFailure } = this.state();
+    const { target, waiting, failure } = this.state();
+    const [message] = waiting;
     if (!target || !message) return;
 
     // Setting the target, even to the same URL, clears the recorded failure and so ends the backoff.
-    const isBackingOff = this.#retry?.target === target && recordedFailure !== null;
+    const isBackingOff = this.#retry?.target === target && failure !== null;
     const retry = isBackingOff ? this.#retry : null;
     if (retry && node.clock.nowMs() < retry.atMs) return;
 
     const result = await this.#deliverOnce(target, message);
+    // A shutdown aborts the request, which is no fault of the receiver. The message stays queued.
     if (node.signal.aborted) return;
     if (result.kind === "delivered") {
       this.#retry = null;
@@ -102,7 +112,7 @@ export class Outbox {
     this.#retry = { target, failures, atMs: node.clock.nowMs() + backoffMs(failures, RETRY) };
 
     // A failure that repeats is logged and stored only once.
-    if (result.reason === recordedFailure) return;
+    if (result.reason === failure) return;
     LOG.warning("The webhook fails, and the message is sent again later", { reason: result.reason });
     await this.change({ type: "tried", id: message.id, failure: result.reason });
   }

@@ -15,6 +15,7 @@ export const MAX_WAITING_MESSAGES = 100;
 
 export interface WebhookTarget {
   readonly url: string;
+  /** Signs each message. */
   readonly secret: string;
 }
 
@@ -45,7 +46,7 @@ export interface WebhookState {
   readonly target: WebhookTarget | null;
   /** The number of messages ever queued. It serves as a version: see the `add` command. */
   readonly count: number;
-  /** The epoch of the last change of primary that was announced. */
+  /** The epoch (sequence number) of the last change of primary that was announced. */
   readonly epoch: number;
   /** The findings that were announced as begun, and not yet as ended. At most one for each `findingKey`. */
   readonly open: readonly AnnouncedFinding[];
@@ -75,6 +76,7 @@ export const NO_WEBHOOK: WebhookState = {
   failure: null,
 };
 
+/** The webhook's part of the replicated state machine. */
 export const WEBHOOK = valuePart<WebhookState, WebhookCommand, { readonly kind: "done" }>({
   id: 16,
   name: "webhook",

@@ -39,6 +39,7 @@ export class Webhook {
   readonly #localOutbox: Outbox;
   readonly #path: string;
   #localState = NO_WEBHOOK;
+  /** What `observe` saw last. The replicated values are immutable, so a change shows as a new object. */
   #observed: { webhook: WebhookState; history: readonly HistoryRecord[] } | null = null;
 
   constructor(private readonly node: LocalNode, private readonly cluster: () => ClusterJson) {
@@ -80,6 +81,7 @@ export class Webhook {
         await this.#announceNodeFaults().catch(logFailure);
         await this.#announceClusterChanges().catch(logFailure);
       }
+      // While the webhook is off there is nothing to poll, so sleep until `observe` or a shutdown wakes the loop.
       await this.#waker.sleep(isOn ? delayToNextTick(clock.nowMs(), CHART_INTERVAL_MS) : undefined);
     }
   }
@@ -87,35 +89,44 @@ export class Webhook {
   /** Copies the target to the local state, where it is available after a restart without a quorum. */
   async #syncTarget(): Promise<void> {
     const { node } = this;
+    // Without a leader the replicated state may be out of date, so keep the saved target.
     if (node.raft.leadership().leaderId === 0) return;
     if (isDeepStrictEqual(node.state(WEBHOOK).target, this.#localState.target)) return;
 
     // Use a linearizable read: while the log is replayed, the state passes through former targets.
     const target = await node.read(() => node.state(WEBHOOK).target);
+    // The local outbox announces no changes of primary, so its epoch is unused.
     await this.#changeLocalState({ type: "set", target, epoch: 0 });
   }
 
+  /** Announces the faults that keep this node from writing to the replicated outbox. */
   async #announceNodeFaults(): Promise<void> {
-    const { name: member, raft, isDiskFull } = this.node;
+    const { name, raft, isDiskFull } = this.node;
     const faults: AnnouncedFinding[] = [];
     const addFault = (code: FindingCode, title: string, text: string): void => {
-      faults.push({ code, severity: "problem", member, title, text, command: "pgraft ctl status" });
+      faults.push({ code, severity: "problem", member: name, title, text, command: "pgraft ctl status" });
     };
     if (raft.leadership().leaderId === 0) {
-      addFault("no_leader", `${member} has no leader`, this.cluster().service?.text ?? "It reaches no majority");
+      addFault("no_leader", `${name} has no leader`, this.cluster().service?.text ?? "It reaches no majority");
     }
-    if (isDiskFull) addFault("raft_disk", `${member} can't write its Raft log`, "Its disk is full");
+    if (isDiskFull) addFault("raft_disk", `${name} can't write its Raft log`, "Its disk is full");
 
     await this.#localOutbox.queueFindingChanges(faults);
     await this.#localOutbox.sendNext();
   }
 
+  /** On the leader, announces changes of primary and then the findings. */
   async #announceClusterChanges(): Promise<void> {
     const { node } = this;
     const outbox = this.#clusterOutbox;
-    if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return outbox.resetTimers();
+    const isLeader = node.raft.leadership().role === "leader";
+    if (!isLeader || node.state(WEBHOOK).target === null) {
+      // The findings are not observed in the meantime, so their debounce periods must start again.
+      outbox.resetTimers();
+      return;
+    }
 
-    // A new leader may not have applied what the former one has delivered.
+    // Use a linearizable read: a new leader may not have applied the record of its predecessor's deliveries yet.
     const { epoch, count } = await node.read(() => node.state(WEBHOOK));
     const changes = primaryChangeNotifications(
       node.state(CLUSTER).history,

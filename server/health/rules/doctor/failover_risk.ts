@@ -5,6 +5,7 @@
  * @module
  */
 import { formatRoundedBytes, quoteShellWord } from "../../../../base/mod.ts";
+import type { MoveRisks } from "../../../router/search/move_risks.ts";
 import type { SlotFacts } from "../../measure/server_facts.ts";
 import { type Facts, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
@@ -28,7 +29,10 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
     const title = `the logical slot ${slot.name} is at risk on ${name}`;
     const versionLacksFailoverSlots = slot.isFailover === null;
     if (slot.isFailover) {
-      if (server.slots.some((local) => local.name === slot.name && local.isUsable && local.isFailover)) continue;
+      const isSynchronized = server.slots.some((local) =>
+        local.name === slot.name && local.isUsable && local.isFailover
+      );
+      if (isSynchronized) continue;
       yield {
         severity: "warning",
         code: "slot_copy",
@@ -37,7 +41,12 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
           `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
         command: serverLog(member),
       };
-    } else if (member === primary && versionLacksFailoverSlots) {
+      continue;
+    }
+
+    // Any other slot is lost whichever standby takes over, so it is reported once, for the primary.
+    if (member.id !== primary?.id) continue;
+    if (versionLacksFailoverSlots) {
       yield {
         severity: "warning",
         code: "slot_failover",
@@ -45,7 +54,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
         text: "Before PostgreSQL 17 a change of primary loses every logical slot, and its reader must start over",
         command: "pgraft ctl upgrade --help",
       };
-    } else if (member === primary) {
+    } else {
       yield {
         severity: "warning",
         code: "slot_failover",
@@ -77,6 +86,7 @@ function* checkSlotWalLimit({ members }: Facts): Drafts {
 }
 
 function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Drafts {
+  // Role defaults are replicated, so the standbys would only repeat the finding.
   if (member.id !== primary?.id) return;
   for (const scope of member.weakCommits?.map(quoteRoleDefault) ?? []) {
     yield {
@@ -92,8 +102,15 @@ function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Draft
 /** Reports what keeps the routers from moving sessions to the new primary in a switchover. */
 function* checkSessionMoves({ doctor }: Facts): Drafts {
   const risks = doctor?.risks;
+  // The primary did not respond. The doctor then shows this check as incomplete.
   if (!risks) return;
 
+  yield* checkSessionObstacles(risks);
+  yield* checkUnloggedRelations(risks);
+  yield* checkAllExamined(risks);
+}
+
+function* checkSessionObstacles(risks: MoveRisks): Drafts {
   for (const { database, reason, text } of risks.obstacles) {
     yield {
       severity: "warning",
@@ -105,8 +122,11 @@ function* checkSessionMoves({ doctor }: Facts): Drafts {
         : "pgraft ctl config set pgraft.stateless=NAMES",
     };
   }
+}
 
+function* checkUnloggedRelations(risks: MoveRisks): Drafts {
   for (const { database, relation, bytes, cache } of risks.unlogged) {
+    // The operator has declared in `pgraft.unlogged_caches` that its content may be lost.
     if (cache) continue;
 
     yield {
@@ -118,7 +138,10 @@ function* checkSessionMoves({ doctor }: Facts): Drafts {
       command: "pgraft ctl config set pgraft.unlogged_caches=NAMES",
     };
   }
+}
 
+/** Reports the databases that the scan skipped or did not reach. */
+function* checkAllExamined(risks: MoveRisks): Drafts {
   const skipped = risks.unexamined.map(({ database }) => database);
   if (risks.next) skipped.push(`those from ${risks.next} on`);
   if (skipped.length === 0) return;

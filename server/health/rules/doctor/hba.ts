@@ -12,6 +12,9 @@ import type { Facts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 
 const RULE_TEMPLATE = "'host DATABASE USER NETWORK scram-sha-256'";
+/** The fixed bytes of 127.0.0.0/8 and of ::1/128. */
+const IPV4_LOOPBACK_PREFIX = [127];
+const IPV6_LOOPBACK_PREFIX = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 
 export const HBA_RULES: readonly Rule[] = [
   { check: "hba", cluster: checkHbaRules },
@@ -26,6 +29,7 @@ function* checkHbaRules({ doctor }: Facts): Drafts {
   yield* checkEachRule(rules);
 }
 
+/** Reports ident map entries that map every OS user to the superuser. They are stored among the pg_hba rules. */
 function* checkIdentMaps(hba: readonly NamedHbaRule[]): Drafts {
   for (const { name } of hba.filter(({ rule }) => rule.startsWith(EVERYBODY_MAP))) {
     yield {
@@ -54,49 +58,50 @@ function* checkAnyClientAdmitted(rules: readonly ParsedHbaRule[]): Drafts {
 function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
   for (const [index, rule] of rules.entries()) {
     const { name, type, address, method } = rule;
-    const earlier = rules.slice(0, index).find((other) => hidesRule(other, rule));
-    const unsafe = `the rule ${name} is unsafe`;
-    const replace = `pgraft ctl config set ${quoteShellWord(`hba.${name}`)}=${RULE_TEMPLATE}`;
-    if (earlier) {
+    const shadowing = rules.slice(0, index).find((other) => hidesRule(other, rule));
+    const unsafeTitle = `the rule ${name} is unsafe`;
+    const replaceCommand = `pgraft ctl config set ${quoteShellWord(`hba.${name}`)}=${RULE_TEMPLATE}`;
+    if (shadowing) {
       yield {
         severity: "warning",
         code: "hba_unused",
         title: `the rule ${name} never applies`,
-        text: `${earlier.name} comes first and matches all its clients`,
+        text: `${shadowing.name} comes first and matches all its clients`,
         command: `pgraft ctl hba remove ${quoteShellWord(name)}`,
       };
     } else if (method === "trust" && isLocalAddress(address)) {
       yield {
         severity: "warning",
         code: "hba_trust",
-        title: unsafe,
+        title: unsafeTitle,
         text: "It lets every user of a member's machine in without a password",
-        command: replace,
+        command: replaceCommand,
       };
     } else if (method === "trust") {
       yield {
         severity: "problem",
         code: "hba_trust",
-        title: unsafe,
+        title: unsafeTitle,
         text: "It lets other machines in without a password",
-        command: replace,
+        command: replaceCommand,
       };
     } else if (method === "password" && type !== "hostssl") {
       yield {
         severity: "warning",
         code: "hba_password",
-        title: unsafe,
+        title: unsafeTitle,
         text: "It has passwords sent in clear text",
-        command: replace,
+        command: replaceCommand,
       };
     }
   }
 }
 
+/** Whether an address matches only clients on the server's own machine. */
 function isLocalAddress(address: HbaAddress): boolean {
   if (address.kind !== "network") return address.kind === "samehost";
-  const { address: bytes, mask } = address;
-  // The prefix of 127.0.0.0/8, or of ::1/128.
-  const loopback = bytes.length === 4 ? [127] : [...new Uint8Array(15), 1];
-  return loopback.every((byte, index) => bytes[index] === byte && mask[index] === 255);
+  const bytes = address.address;
+  const loopback = bytes.length === 4 ? IPV4_LOOPBACK_PREFIX : IPV6_LOOPBACK_PREFIX;
+  // The mask must cover the whole prefix, or the network would include other addresses too.
+  return loopback.every((byte, index) => bytes[index] === byte && address.mask[index] === 0xff);
 }

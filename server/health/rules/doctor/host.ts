@@ -40,23 +40,32 @@ function* checkDisksMeasured({ name, state, disks = [] }: MemberFacts): Drafts {
 function* checkClocks({ id, name, links = [] }: MemberFacts, facts: Facts): Drafts {
   for (const link of links) {
     const { to, clock } = link;
+    if (!clock || !isClockOff(link)) continue;
+
     // If both nodes see the offset, only the one with the lower ID reports it.
     const isDuplicate = to < id && memberOf(facts, to)?.links?.some((back) => back.to === id && isClockOff(back));
-    if (!clock || !isClockOff(link) || isDuplicate) continue;
+    if (isDuplicate) continue;
 
-    const offset = `${(Math.abs(clock.aheadMs) / 1000).toFixed(1)} s ${clock.aheadMs > 0 ? "behind" : "ahead of"}`;
+    const seconds = (Math.abs(clock.aheadMs) / 1000).toFixed(1);
+    // `aheadMs` describes the peer's clock, whereas the title describes this member's.
+    const direction = clock.aheadMs > 0 ? "behind" : "ahead of";
     yield {
       severity: "warning",
       code: "clock",
-      title: `the clock of ${name} is ${offset} that of ${facts.nameOf(to)}`,
+      title: `the clock of ${name} is ${seconds} s ${direction} that of ${facts.nameOf(to)}`,
       text: "So now() jumps at a failover. On both machines",
       command: "timedatectl set-ntp true",
     };
   }
 }
 
-function* checkLimits({ name, runs, maxOpenFiles, server }: MemberFacts): Drafts {
-  const needed = Math.max(MIN_OPEN_FILES, FILES_PER_CONNECTION * (server?.maxConnections ?? 0));
+function* checkLimits(member: MemberFacts): Drafts {
+  yield* checkOpenFiles(member);
+  yield* checkSlotCount(member);
+}
+
+function* checkOpenFiles({ name, runs, maxOpenFiles, server }: MemberFacts): Drafts {
+  const needed = server ? Math.max(MIN_OPEN_FILES, FILES_PER_CONNECTION * server.maxConnections) : MIN_OPEN_FILES;
   if (maxOpenFiles && maxOpenFiles < needed) {
     const limit = runs === "systemd" || !runs ? "LimitNOFILE" : "its limit nofile";
     yield {
@@ -67,6 +76,9 @@ function* checkLimits({ name, runs, maxOpenFiles, server }: MemberFacts): Drafts
       command: commandsFor({ name, runs }).raiseFileLimit,
     };
   }
+}
+
+function* checkSlotCount({ name, server }: MemberFacts): Drafts {
   if (!server || server.slots.length < BUSY_SHARE * server.maxSlots) return;
 
   yield {

@@ -11,6 +11,7 @@ import type { Drafts, Rule } from "../rule.ts";
 
 /** With less memory, tuning would not even double the stock buffers. */
 const MIN_TUNED_BYTES = 1024 * MB;
+const DEFAULT_SHARED_BUFFERS = "128MB";
 const TUNE = "pgraft ctl tune";
 
 export const SETUP_RULES: readonly Rule[] = [
@@ -33,8 +34,12 @@ function* checkBackupsConfigured({ backup, members }: Facts): Drafts {
 
 function* checkTuning({ members }: Facts): Drafts {
   const databaseNodes = members.filter(({ kind }) => kind === "data");
-  const minMemoryBytes = Math.min(...databaseNodes.map(({ machine }) => machine?.memoryBytes ?? 0));
-  const hasDefaultBuffers = members.some(({ server }) => server?.sharedBuffers === "128MB");
+  const memorySizes = databaseNodes.map(({ machine }) => machine?.memoryBytes).filter((bytes) => bytes !== undefined);
+  // The parameters must suit the smallest machine, so there is no advice unless all were measured.
+  if (memorySizes.length < databaseNodes.length) return;
+
+  const minMemoryBytes = Math.min(...memorySizes);
+  const hasDefaultBuffers = members.some(({ server }) => server?.sharedBuffers === DEFAULT_SHARED_BUFFERS);
   if (minMemoryBytes < MIN_TUNED_BYTES || !hasDefaultBuffers) return;
 
   const memory = formatRoundedBytes(minMemoryBytes);
@@ -47,14 +52,17 @@ function* checkTuning({ members }: Facts): Drafts {
   };
 }
 
+/** Reports a machine that is too small for its `shared_buffers`. */
 function* checkMemory({ name, machine, server }: MemberFacts): Drafts {
-  const misfit = machine && server && findResourceConflict(machine, { shared_buffers: server.sharedBuffers });
-  if (misfit) {
+  if (!machine || !server) return;
+
+  const conflict = findResourceConflict(machine, { shared_buffers: server.sharedBuffers });
+  if (conflict) {
     yield {
       severity: "warning",
       code: "small_machine",
       title: `${name} has too little memory`,
-      text: `There, ${misfit.text}`,
+      text: `There, ${conflict.text}`,
       command: TUNE,
     };
   }

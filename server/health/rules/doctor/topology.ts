@@ -17,10 +17,13 @@ export const TOPOLOGY_RULES: readonly Rule[] = [
 ];
 
 function* checkRedundancy({ members, service, sync, paused, candidates }: Facts): Drafts {
+  // An outage, or commits that wait for no standby, already have a more urgent finding.
   if (service?.writable === false || sync?.degraded) return;
+
   // Missing evidence, a pause and a lack of candidates also leave no spare node, but are reported elsewhere.
   const isLayoutAtFault = service?.code !== "protection_unknown" && !paused && candidates !== 0;
-  if (members.filter(({ raft }) => raft !== "learner").length < MIN_VOTERS) {
+  const voters = members.filter(({ raft }) => raft !== "learner");
+  if (voters.length < MIN_VOTERS) {
     yield {
       severity: "warning",
       code: "few_voters",
@@ -42,20 +45,23 @@ function* checkRedundancy({ members, service, sync, paused, candidates }: Facts)
 function* checkReachability({ name, links = [] }: MemberFacts, facts: Facts): Drafts {
   const allLinks = facts.members.flatMap((member) => member.links ?? []);
   for (const { to, port, address, error } of links) {
-    const other = memberOf(facts, to);
-    // A member or a PostgreSQL that is down has its own finding.
-    const respondsItself = port === "Raft" ? other?.links : other?.server;
-    const isReachedByOthers = allLinks.some((link) => link.to === to && link.port === port && link.error === null);
-    if (error === null || !(respondsItself || isReachedByOthers)) continue;
+    if (error === null) continue;
 
-    const { host = "HOST", port: number = "PORT" } = splitHostPort(address) ?? {};
+    const other = memberOf(facts, to);
+    // Blame the network only if the target is known to be up: it sent the doctor its own measurements, or another
+    // node reached the same port. A target that is down has its own finding.
+    const ownMeasurements = port === "Raft" ? other?.links : other?.server;
+    const isReachedByOthers = allLinks.some((link) => link.to === to && link.port === port && link.error === null);
+    if (!ownMeasurements && !isReachedByOthers) continue;
+
+    const target = splitHostPort(address);
     yield {
       severity: "problem",
       code: "unreachable",
       title: `${name} can't reach ${port} on ${other?.name}`,
       text:
         `At ${address}: ${error}. Correct the firewall, or listen and advertise in [${port.toLowerCase()}] there, until this succeeds`,
-      command: `nc -zv ${quoteShellWord(host)} ${number}`,
+      command: `nc -zv ${quoteShellWord(target?.host ?? "HOST")} ${target?.port ?? "PORT"}`,
     };
   }
 }

@@ -13,24 +13,36 @@ export const VERSION_RULES: readonly Rule[] = [
   { check: "versions", member: checkVersions, cluster: checkEndOfLife },
 ];
 
-function* checkVersions(
-  { id, name, runs, version, postgresql_version: postgresVersion }: MemberFacts,
-  facts: Facts,
-): Drafts {
-  const newestAgent = newestOf(facts, "version");
-  if (version && version !== newestAgent) {
+function* checkVersions(member: MemberFacts, facts: Facts): Drafts {
+  yield* checkPgraftVersion(member, facts);
+  yield* checkPostgresVersion(member, facts);
+}
+
+function* checkPgraftVersion({ name, runs, version }: MemberFacts, facts: Facts): Drafts {
+  const newest = newestOf(facts, "version");
+  if (version && version !== newest) {
     yield {
       severity: "warning",
       code: "old_pgraft",
       title: `pgraft on ${name} is behind`,
-      text: `It runs pgraft ${version}, and another member ${newestAgent}. Install that, then:`,
+      text: `It runs pgraft ${version}, and another member ${newest}. Install that, then:`,
       command: commandsFor({ name, runs }).restart,
     };
   }
-  if (!postgresVersion || isUpgradePause(facts) || id === facts.upgrade?.kept?.id) return;
+}
+
+function* checkPostgresVersion(member: MemberFacts, facts: Facts): Drafts {
+  const { id, name } = member;
+  const postgresVersion = member.postgresql_version;
+  if (!postgresVersion) return;
+
+  // Versions differ on purpose during a major upgrade, and on the member that keeps the old one until it is finished.
+  const keepsOldVersion = id === facts.upgrade?.kept?.id;
+  if (isUpgradePause(facts) || keepsOldVersion) return;
 
   const newest = newestOf(facts, "postgresql_version");
   const fixedIn = syncRaceFixedIn(postgresVersion);
+  // A release that can lose commits is reported first, even if all members run it.
   if (fixedIn !== null) {
     yield {
       severity: "problem",
@@ -65,7 +77,8 @@ function* checkEndOfLife(facts: Facts): Drafts {
   }
 }
 
+/** The highest version that any member reports. Digits compare as numbers, so 17.10 is newer than 17.9. */
 function newestOf({ members }: Facts, field: "version" | "postgresql_version"): string | undefined {
-  const versions = members.flatMap((member) => member[field] ?? []);
+  const versions = members.map((member) => member[field]).filter((version) => typeof version === "string");
   return versions.sort((a, b) => b.localeCompare(a, "en", { numeric: true }))[0];
 }

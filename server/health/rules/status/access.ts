@@ -44,10 +44,11 @@ function* checkClusterSecret({ isSecretExposed }: Facts): Drafts {
 }
 
 function* checkTokens({ nowMs, expiringTokens }: Facts): Drafts {
-  const due = expiringTokens.flatMap(({ name, expiresAtMs }) => {
+  const due: string[] = [];
+  for (const { name, expiresAtMs } of expiringTokens) {
     const days = (expiresAtMs - nowMs) / DAY_MS;
-    return days > EXPIRY_WARNING_DAYS ? [] : `${name} ${describeExpiry(days)}`;
-  });
+    if (days <= EXPIRY_WARNING_DAYS) due.push(`${name} ${describeExpiry(days)}`);
+  }
   if (due.length === 0) return;
 
   yield {
@@ -60,7 +61,10 @@ function* checkTokens({ nowMs, expiringTokens }: Facts): Drafts {
   };
 }
 
-function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts): Drafts {
+function* checkCertificates({ name, nowMs, certificates }: MemberFacts): Drafts {
+  // Both are absent until the member has been measured. Expiry is judged by its own clock.
+  if (nowMs === undefined || !certificates) return;
+
   // Several servers may share a file.
   const distinct = new Map(
     certificates.map((certificate) => [`${certificate.path} ${certificate.expiresAtMs}`, certificate]),
@@ -70,10 +74,12 @@ function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts)
     const days = (expiresAtMs - nowMs) / DAY_MS;
     if (days > EXPIRY_WARNING_DAYS) continue;
 
-    const expires = days > 0 ? "expires" : "expired";
+    const isValid = days > 0;
+    const isUrgent = days < 1;
+    const expires = isValid ? "expires" : "expired";
     const draft: Draft = {
-      severity: days > 0 ? "warning" : "problem",
-      code: days < 1 ? "certificate_ends" : "certificate",
+      severity: isValid ? "warning" : "problem",
+      code: isUrgent ? "certificate_ends" : "certificate",
       title: `a certificate of ${owner} ${describeExpiry(days)}`,
       text:
         "New connections fail once it has expired, which can stop routers and failover. Replace it and its key; that needs no restart. " +

@@ -6,11 +6,11 @@
  */
 import { nodeArgument } from "../../../../base/mod.ts";
 import { recoveryCommand } from "../../../ha/availability/outage.ts";
-import { isNodeUnreachable } from "../../../ha/schemas.ts";
+import { isNodeUnreachable, type LayoutJson } from "../../../ha/schemas.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import { EXPLAIN } from "../suggested_commands.ts";
 import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
-import type { Cause, Drafts, Rule } from "../rule.ts";
+import type { Cause, Draft, Drafts, Rule } from "../rule.ts";
 import { outageOf } from "./causes.ts";
 
 const MAX_SITE_LAG_SECONDS = 30;
@@ -26,41 +26,51 @@ function* checkAvailability(facts: Facts): Drafts {
   // A cluster without database nodes has no service status, and needs only a quorum.
   const rejectsWrites = service ? !service.writable : members.some(({ kind }) => kind === "data");
 
-  if (facts.isRemoved) {
-    yield {
-      severity: "problem",
-      code: "no_majority",
-      title: "this node is no member any more",
-      text: facts.hasUnsavedCommits
-        ? "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back"
-        : "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
-      command: "pgraft ctl --api MEMBER status",
-    };
-  } else if (lacksQuorum(facts)) {
-    const missing = members.filter(isNodeUnreachable).map(({ name }) => name).join(", ");
-    yield {
-      severity: "problem",
-      code: "no_majority",
-      title: "there is no majority",
-      text: `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
-        "If they run and only this node is cut off, they may take writes: open their pages. " +
-        `If they are lost for good, ${recoveryCommand(facts)} goes on without them, and can lose commits`,
-      command: missing ? commandsFor(...members.filter(isNodeUnreachable)).start : EXPLAIN,
-    };
-  } else if (rejectsWrites) {
-    const causes = whyNotWritable(facts);
-    if (isUpgradePause(facts)) causes.push({ code: "upgrade" });
-    yield {
-      severity: "problem",
-      code: "not_writable",
-      title: "clients can't write",
-      text: [service?.text ?? "There is no database yet", facts.serviceHint].filter(Boolean).join(". "),
-      command: EXPLAIN,
-      causes,
-    };
-  } else {
-    yield* checkFaultTolerance(facts);
-  }
+  // The order matters. To a removed node the quorum seems lost, and recovering from that would split the cluster.
+  // A lost quorum in turn explains rejected writes, and fault tolerance is relevant only while writes succeed.
+  if (facts.isRemoved) yield removedFinding(facts);
+  else if (lacksQuorum(facts)) yield noQuorumFinding(facts);
+  else if (rejectsWrites) yield notWritableFinding(facts);
+  else yield* checkFaultTolerance(facts);
+}
+
+function removedFinding(facts: Facts): Draft {
+  return {
+    severity: "problem",
+    code: "no_majority",
+    title: "this node is no member any more",
+    text: facts.hasUnsavedCommits
+      ? "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back"
+      : "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
+    command: "pgraft ctl --api MEMBER status",
+  };
+}
+
+function noQuorumFinding(facts: Facts): Draft {
+  const unreachable = facts.members.filter(isNodeUnreachable);
+  const missing = unreachable.map(({ name }) => name).join(", ");
+  return {
+    severity: "problem",
+    code: "no_majority",
+    title: "there is no majority",
+    text: `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
+      "If they run and only this node is cut off, they may take writes: open their pages. " +
+      `If they are lost for good, ${recoveryCommand(facts)} goes on without them, and can lose commits`,
+    command: missing ? commandsFor(...unreachable).start : EXPLAIN,
+  };
+}
+
+function notWritableFinding(facts: Facts): Draft {
+  const causes = whyNotWritable(facts);
+  if (isUpgradePause(facts)) causes.push({ code: "upgrade" });
+  return {
+    severity: "problem",
+    code: "not_writable",
+    title: "clients can't write",
+    text: [facts.service?.text ?? "There is no database yet", facts.serviceHint].filter(Boolean).join(". "),
+    command: EXPLAIN,
+    causes,
+  };
 }
 
 /** Reports why a writable cluster would lose commits or stop if its primary failed. */
@@ -69,6 +79,8 @@ function* checkFaultTolerance(facts: Facts): Drafts {
   const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
   const tagged = memberToUntag(facts);
 
+  // "Degraded" means that commits wait for no standby. Tags are checked first: if they are the cause, bringing a
+  // standby back would not help.
   if (sync?.degraded && tagged) {
     yield {
       severity: "problem",
@@ -110,7 +122,11 @@ function* checkFaultTolerance(facts: Facts): Drafts {
 
 function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
   if (!layout || !service?.writable) return;
-  const { survive, zones, sites } = layout;
+  yield* checkZones(layout);
+  yield* checkRemoteSites(layout, members);
+}
+
+function* checkZones({ survive, zones }: LayoutJson): Drafts {
   if (zones?.degraded) {
     yield {
       severity: "problem",
@@ -128,9 +144,14 @@ function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
       command: EXPLAIN,
     };
   }
+}
 
-  for (const { name, behind_seconds: seconds, members: ids } of sites.filter(({ active }) => !active)) {
-    const siteMembers = members.filter(({ id }) => ids.includes(id));
+/** Checks the sites without the primary. Their members should have no Raft vote, and should keep up with its WAL. */
+function* checkRemoteSites({ sites }: LayoutJson, members: readonly MemberFacts[]): Drafts {
+  for (const site of sites.filter(({ active }) => !active)) {
+    const { name } = site;
+    const seconds = site.behind_seconds;
+    const siteMembers = members.filter(({ id }) => site.members.includes(id));
     if (siteMembers.some(({ raft }) => raft !== "learner")) {
       yield {
         severity: "warning",
@@ -154,14 +175,17 @@ function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
 }
 
 /**
- * Returns a node whose tags should be cleared, if tags leave fewer than two nodes in the primary's site that can
- * confirm commits (R6).
+ * Returns a node whose tags should be cleared, if tags are why commits wait for no standby.
+ *
+ * A commit waits for floor(n / 2) standbys, where n counts the database nodes in the primary's site that have neither
+ * `nosync` nor `cascade_from`. With n below 2, that is none (R6 in docs/internals/rules.md).
  */
 function memberToUntag(facts: Facts): MemberFacts | undefined {
   const site = memberOf(facts, facts.primary?.id)?.site;
   const local = facts.members.filter((member) => member.kind === "data" && member.site === site);
   const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
   if (local.length - tagged.length >= 2) return undefined;
+  // Prefer a node that is up, so that the change helps immediately: a streaming standby, or else the primary.
   return tagged.find(({ state }) => state === "streaming") ?? tagged.find(({ open }) => open) ?? tagged[0];
 }
 
@@ -175,10 +199,11 @@ function whyNotWritable(facts: Facts): Cause[] {
       return members.map(({ id }) => ({ code: "silent", memberId: id }));
     case "commits_wait":
       return sync?.standbys.flatMap((id) => outageOf(memberOf(facts, id))) ?? [];
-    case "logins_refused":
-      return primary?.server && primary.server.connections >= primary.server.connectionLimit
-        ? [{ code: "connections", memberId: primary.id }]
-        : [];
+    case "logins_refused": {
+      if (!primary?.server) return [];
+      const isAtLimit = primary.server.connections >= primary.server.connectionLimit;
+      return isAtLimit ? [{ code: "connections", memberId: primary.id }] : [];
+    }
     default:
       return outageOf(primary);
   }

@@ -11,7 +11,7 @@ import { type Facts, MB, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { outageOf, outageOrLagOf } from "./causes.ts";
 
-/** A standby lags if it is one WAL segment behind, or this long. */
+/** A standby is reported once it is behind by either amount. The size is that of one WAL segment. */
 const MAX_LAG_BYTES = 16 * MB;
 const MAX_LAG_MS = 10_000;
 
@@ -43,10 +43,12 @@ function* checkRouter(member: MemberFacts): Drafts {
   };
 }
 
+/** Reports blocked statements. `nowMs` is the time at which the node took the measurement that contains `locks`. */
 function* checkLocks({ id, name, locks, nowMs = 0 }: MemberFacts): Drafts {
   if (!locks) return;
 
-  const { holder: holderPid, longestMs } = locks;
+  // The PID is 0 or null if no session holds the lock, in which case there is nothing to terminate.
+  const holderPid = locks.holder;
   const node = nodeArgument(id, name);
   yield {
     severity: "warning",
@@ -54,7 +56,7 @@ function* checkLocks({ id, name, locks, nowMs = 0 }: MemberFacts): Drafts {
     title: `statements on ${name} are blocked by a lock`,
     text: `${describeWaiters(locks)}. ${describeHolder(locks)}`,
     command: holderPid ? `pgraft ctl session terminate ${node} ${holderPid}` : `pgraft ctl session list ${node}`,
-    since_ms: nowMs - longestMs,
+    since_ms: nowMs - locks.longestMs,
   };
 }
 
@@ -69,18 +71,25 @@ function describeHolder({ holder, holderState }: LockWaits): string {
   return `Session ${holder} holds the lock, and is ${activity}. Terminating it rolls its transaction back`;
 }
 
+/** Reports a standby that is far behind, and says whether receiving or replaying the WAL is the bottleneck. */
 function* checkReplicationLag(member: MemberFacts, facts: Facts): Drafts {
-  const { id, name, upstream_id: upstream } = member;
-  const bytes = bytesBehind(member) ?? 0;
-  const source = memberOf(facts, upstream);
-  const lagMs = senderTo(id, source?.server)?.replayLagMs ?? 0;
-  const isLagging = bytes >= MAX_LAG_BYTES || (bytes > 0 && lagMs >= MAX_LAG_MS);
+  const { id, name } = member;
+  const bytes = bytesBehind(member);
+  // Without known outstanding WAL there is nothing to report, whatever delay was measured last.
+  if (!bytes || bytes < 0) return;
+
+  // The delay is measured by the upstream's WAL sender. If it is unknown, only the size decides.
+  const upstream = memberOf(facts, member.upstream_id);
+  const lagMs = senderTo(id, upstream?.server)?.replayLagMs ?? 0;
+  const isLagging = bytes >= MAX_LAG_BYTES || lagMs >= MAX_LAG_MS;
   if (!isLagging) return;
 
-  const isReplaySlow = (member.replay_lag_bytes ?? 0) > (member.lag_bytes ?? 0);
+  const unreceivedBytes = member.lag_bytes ?? 0;
+  const unreplayedBytes = member.replay_lag_bytes ?? 0;
+  const isReplaySlow = unreplayedBytes > unreceivedBytes;
   const causes = outageOf(member);
   // A cascading standby cannot receive WAL faster than its upstream.
-  if (!isReplaySlow && source?.role === "standby") causes.push(...outageOrLagOf(source));
+  if (!isReplaySlow && upstream?.role === "standby") causes.push(...outageOrLagOf(upstream));
 
   const time = lagMs < 1000 ? "" : ` and ${Math.round(lagMs / 1000)} s`;
   const advice = isReplaySlow

@@ -20,39 +20,51 @@ export const DATABASE_RULES: readonly Rule[] = [
 function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts {
   const { id, server } = member;
   if (!server || id !== primary?.id) return;
-  if (server.readOnlyFile) {
-    const text = `Writes fail, because ${server.readOnlyFile} turns default_transaction_read_only on`;
-    const remedy = "pgraft ctl config set default_transaction_read_only=off";
-    yield {
-      severity: "problem",
-      code: "read_only",
-      title: `the primary ${member.name} is read-only`,
-      text,
-      command: remedy,
-    };
-  }
-  if (server.oldestXidAge > MAX_XID_AGE) {
-    yield {
-      severity: "problem",
-      code: "wraparound",
-      subject: "primary",
-      title: "transaction IDs run out",
-      text: `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; ` +
-        `near 2 billion PostgreSQL refuses writes. Run this ${asSuperuser(member)}`,
-      command: `vacuumdb ${clientOptions(member)} --all`,
-    };
-  }
-  if (server.isArchiveFailing) {
-    yield {
-      severity: "problem",
-      code: "archive_command",
-      subject: "primary",
-      title: "archive_command fails",
-      text: "Its archive lacks the newest commits. Archiving fails or hangs, so WAL piles up",
-      command: serverLog(member),
-    };
-  }
 
+  yield* checkReadOnly(member);
+  yield* checkWraparound(member);
+  yield* checkArchiving(member);
+  yield* checkSubscriptions(member);
+}
+
+function* checkReadOnly({ name, server }: MemberFacts): Drafts {
+  if (!server?.readOnlyFile) return;
+  yield {
+    severity: "problem",
+    code: "read_only",
+    title: `the primary ${name} is read-only`,
+    text: `Writes fail, because ${server.readOnlyFile} turns default_transaction_read_only on`,
+    command: "pgraft ctl config set default_transaction_read_only=off",
+  };
+}
+
+function* checkWraparound(member: MemberFacts): Drafts {
+  const { server } = member;
+  if (!server || server.oldestXidAge <= MAX_XID_AGE) return;
+  yield {
+    severity: "problem",
+    code: "wraparound",
+    subject: "primary",
+    title: "transaction IDs run out",
+    text: `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; ` +
+      `near 2 billion PostgreSQL refuses writes. Run this ${asSuperuser(member)}`,
+    command: `vacuumdb ${clientOptions(member)} --all`,
+  };
+}
+
+function* checkArchiving(member: MemberFacts): Drafts {
+  if (!member.server?.isArchiveFailing) return;
+  yield {
+    severity: "problem",
+    code: "archive_command",
+    subject: "primary",
+    title: "archive_command fails",
+    text: "Its archive lacks the newest commits. Archiving fails or hangs, so WAL piles up",
+    command: serverLog(member),
+  };
+}
+
+function* checkSubscriptions(member: MemberFacts): Drafts {
   for (const { name, database } of member.failingSubscriptions ?? []) {
     yield {
       severity: "problem",
@@ -65,7 +77,11 @@ function* checkPrimaryDatabase(member: MemberFacts, { primary }: Facts): Drafts 
   }
 }
 
-/** A warning is the only sign that a commit returned without waiting for its standbys (T1), so clients must see it. */
+/**
+ * Reports a `client_min_messages` that suppresses warnings. If a commit's wait for synchronous standbys is cancelled,
+ * PostgreSQL still reports success, and a warning is the client's only sign that the commit may not be replicated (T1
+ * in docs/internals/rules.md).
+ */
 function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
   const { id, server } = member;
   if (!server || id !== primary?.id) return;
@@ -83,6 +99,7 @@ function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
     yield draftFor("all sessions", "Lower it", "pgraft ctl config set client_min_messages=warning");
   }
 
+  // Defaults that were set with ALTER ROLE or ALTER DATABASE override the server-wide value.
   for (const scope of server.hiddenWarnings.map(quoteRoleDefault)) {
     const reset = quoteShellWord(`alter role ${scope} reset client_min_messages`);
     yield draftFor(scope, `Run this ${asSuperuser(member)}`, `${queryOn(member)} ${reset}`);

@@ -26,6 +26,7 @@ function* checkDiskSpace(member: MemberFacts, facts: Facts): Drafts {
   // Directories with equal figures are taken to be on one disk, and get one finding.
   const reported = new Set<string>();
   for (const disk of member.disks ?? []) {
+    // A disk that could not be measured has its own finding, `disk_unknown`.
     if (disk.usage === null) continue;
 
     const figures = `${megabytes(disk.usage.freeBytes)} of ${megabytes(disk.usage.sizeBytes)} free`;
@@ -47,20 +48,27 @@ function* checkDiskSpace(member: MemberFacts, facts: Facts): Drafts {
   }
 }
 
-/** Returns null if the disk has enough space. */
+/** Returns the worst shortage that applies, so the order of the checks matters; null if there is enough space. */
 function classifyShortage(member: MemberFacts, disk: Disk, { freeBytes, sizeBytes }: DiskUsage): Shortage | null {
   if (isDiskFull(member, disk)) return freeBytes < FULL_DISK_BYTES ? "full" : "quota";
   if (freeBytes < CRITICAL_DISK_SHARE * sizeBytes) return "critical";
   if (freeBytes < LOW_DISK_SHARE * sizeBytes) return "low";
 
-  const maxWalBytes = member.server?.maxWalBytes ?? 0;
-  return disk.path.endsWith("/pg_wal") && freeBytes < maxWalBytes ? "below_max_wal_size" : null;
+  // WAL may grow to max_wal_size in normal operation. That setting is known only while PostgreSQL responds.
+  const { server } = member;
+  const holdsWal = disk.path.endsWith("/pg_wal");
+  if (holdsWal && server && freeBytes < server.maxWalBytes) return "below_max_wal_size";
+  return null;
 }
 
 /** Whether a full disk has stopped a standby. Freeing space on the primary cannot help it, since it replays nothing. */
 function isStuckStandby(member: MemberFacts, { primary }: Facts): boolean {
   const { id, state, disks = [] } = member;
-  if (primary === null || primary.id === id || state === "cloning" || state === "streaming") return false;
+  const hasCloneSource = primary !== null && primary.id !== id;
+  const isMakingProgress = state === "cloning" || state === "streaming";
+  if (!hasCloneSource || isMakingProgress) return false;
+
+  // A new clone replaces only PostgreSQL's files, so it frees nothing in pgraft's own directory ("node").
   return disks.some((disk) => disk.directory !== "node" && isDiskFull(member, disk));
 }
 

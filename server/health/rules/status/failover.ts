@@ -1,6 +1,10 @@
 /**
  * Health rules for the aftermath of a failover. They read the history, and report an event for one day.
  *
+ * A history record describes one change of primary. Its times are when the old primary was lost (`lostAtMs`), when a
+ * successor was authorized to promote (`grantedAtMs`), and when that began to accept clients (`openedAtMs`). The last
+ * two are null if the change did not get that far.
+ *
  * @module
  */
 import type { NameOf } from "../../../../base/mod.ts";
@@ -18,7 +22,7 @@ const PLANNED_REASONS: readonly HistoryRecord["reason"][] = [
   "restart",
   "upgrade",
 ];
-const HISTORY = "pgraft ctl history";
+const SHOW_HISTORY = "pgraft ctl history";
 
 export const FAILOVER_RULES: readonly Rule[] = [
   { check: "changes", cluster: checkSingleSurvivor },
@@ -34,7 +38,8 @@ function findRecentFailover({ history, nowMs }: Facts): HistoryRecord | undefine
   const lossy = recent.findLast(({ possibleLoss }) => possibleLoss);
   if (lossy) return lossy;
 
-  return recent.findLast(({ reason, openedAtMs }) => openedAtMs !== null && !PLANNED_REASONS.includes(reason));
+  const completed = recent.filter(({ openedAtMs }) => openedAtMs !== null);
+  return completed.findLast(({ reason }) => !PLANNED_REASONS.includes(reason));
 }
 
 /**
@@ -60,7 +65,7 @@ function* checkRecentFailover(facts: Facts): Drafts {
 
   const { nameOf } = facts;
   const { from, to, possibleLoss, lostAtMs } = record;
-  const finding = { code: "failover", command: HISTORY, since_ms: lostAtMs } as const;
+  const finding = { code: "failover", command: SHOW_HISTORY, since_ms: lostAtMs } as const;
   const summary = summarizeFailover(record, facts);
   if (possibleLoss === null) {
     yield {
@@ -86,12 +91,12 @@ function losslessTitle({ from, to, kind }: HistoryRecord, nameOf: NameOf): strin
 }
 
 /** Describes the cause, the downtime, and whether the old primary has rejoined. */
-function summarizeFailover({ from, detail, gapMs: downtime, kind }: HistoryRecord, facts: Facts): string {
+function summarizeFailover({ from, detail, gapMs, kind }: HistoryRecord, facts: Facts): string {
   const parts = [`${describeEpochEnd(detail, facts.nameOf)}.`];
 
   // The recorded downtime of a forced failover may omit the time until the operator acted.
-  if (downtime !== null && kind !== "forced") {
-    const seconds = Math.ceil(downtime / 100) / 10;
+  if (gapMs !== null && kind !== "forced") {
+    const seconds = Math.ceil(gapMs / 100) / 10; // Rounded up to a tenth.
     parts.push(`Writes paused for about ${seconds} s.`);
   }
   if (memberOf(facts, from)?.state === "streaming") parts.push(`By now ${facts.nameOf(from)} is back as a standby.`);
@@ -108,7 +113,7 @@ function* checkDamage({ history, nowMs, nameOf }: Facts): Drafts {
       title: "a disk has lost writes",
       text: `${describeDamage(damaged.damage, nameOf)}. That copy is replaced by a clone. ` +
         "Check the disk before you trust it again",
-      command: HISTORY,
+      command: SHOW_HISTORY,
       since_ms: damaged.lostAtMs,
     };
   }

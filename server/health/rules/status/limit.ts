@@ -9,8 +9,10 @@ import { doubleParameter } from "../suggested_commands.ts";
 import { BUSY_SHARE, type Facts, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 
-/** The wait for a CPU from which a node is reported. Throttling by a CPU quota confirms a shorter wait. */
-const CPU_WAIT_MS = { throttled: 250, otherwise: 1000 };
+/** A node is reported if its processes wait this long to be scheduled. */
+const CPU_WAIT_MS = 1000;
+/** The threshold is lower for a node that has exhausted its CPU quota, which is further evidence of a shortage. */
+const THROTTLED_CPU_WAIT_MS = 250;
 
 export const LIMIT_RULES: readonly Rule[] = [
   { check: "limits", member: checkConnections, cluster: checkKeyQuota },
@@ -31,7 +33,8 @@ function* checkConnections({ name, server }: MemberFacts): Drafts {
   };
 }
 
-function* checkKeyQuota({ keys: { bytes, quotaBytes } }: Facts): Drafts {
+function* checkKeyQuota({ keys }: Facts): Drafts {
+  const { bytes, quotaBytes } = keys;
   if (bytes <= BUSY_SHARE * quotaBytes) return;
   yield {
     severity: "warning",
@@ -44,13 +47,14 @@ function* checkKeyQuota({ keys: { bytes, quotaBytes } }: Facts): Drafts {
 }
 
 function* checkCpu(member: MemberFacts): Drafts {
-  const { id, name, cpuWaitMs = 0, throttledAtCores: cores } = member;
-  const thresholdMs = cores ? CPU_WAIT_MS.throttled : CPU_WAIT_MS.otherwise;
-  if (isNodeUnreachable(member) || cpuWaitMs < thresholdMs) return;
+  const { id, name, cpuWaitMs, throttledAtCores } = member;
+  // The last figure of an unreachable node is out of date.
+  if (isNodeUnreachable(member) || cpuWaitMs === undefined) return;
 
-  let remedy = "Give it more processors";
-  if (cores) remedy = `It uses up its CPU limit of ${cores} cores: raise the limit`;
-  else if (member.runs === "kubernetes") remedy += " with a higher CPU request";
+  const thresholdMs = throttledAtCores ? THROTTLED_CPU_WAIT_MS : CPU_WAIT_MS;
+  if (cpuWaitMs < thresholdMs) return;
+
+  const remedy = cpuRemedy(member);
   yield {
     severity: "warning",
     code: "cpu",
@@ -59,4 +63,10 @@ function* checkCpu(member: MemberFacts): Drafts {
       `Its processes wait up to ${cpuWaitMs} ms for a processor. ${remedy}, or find the statements that keep it busy`,
     command: `pgraft ctl session list ${nodeArgument(id, name)}`,
   };
+}
+
+function cpuRemedy({ throttledAtCores, runs }: MemberFacts): string {
+  if (throttledAtCores) return `It uses up its CPU limit of ${throttledAtCores} cores: raise the limit`;
+  if (runs === "kubernetes") return "Give it more processors with a higher CPU request";
+  return "Give it more processors";
 }

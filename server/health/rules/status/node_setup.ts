@@ -14,13 +14,15 @@ export const NODE_SETUP_RULES: readonly Rule[] = [
 
 function* checkNodeSetup(member: MemberFacts, facts: Facts): Drafts {
   yield* checkInstallation(member);
+  yield* checkCollations(member);
   yield* checkConfiguration(member, facts);
+  yield* checkRoleHook(member);
   yield* checkOperatorFlags(member);
 }
 
 /** Reports missing packages and locales. Replication works without them, so they would surface only in a failover. */
 function* checkInstallation(member: MemberFacts): Drafts {
-  const { id, name, lackingExtensions = [] } = member;
+  const { name, lackingExtensions = [] } = member;
   for (const [database, lacking] of Map.groupBy(lackingExtensions, (extension) => extension.database)) {
     yield {
       severity: "problem",
@@ -41,7 +43,11 @@ function* checkInstallation(member: MemberFacts): Drafts {
       command: serverLog(member),
     };
   }
+}
 
+/** Reports databases whose recorded collation version differs from the one that the node's libraries provide. */
+function* checkCollations(member: MemberFacts): Drafts {
+  const { id, name } = member;
   const mismatches = member.server?.otherCollations ?? [];
   const [first] = mismatches;
   if (first) {
@@ -58,8 +64,9 @@ function* checkInstallation(member: MemberFacts): Drafts {
   }
 }
 
+/** Reports settings that PostgreSQL has rejected, whether from ALTER SYSTEM or from the cluster configuration. */
 function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
-  const { id, name, config, role_change: hook } = member;
+  const { id, name, config } = member;
   for (const parameter of member.server?.disabled ?? []) {
     yield {
       severity: "warning",
@@ -83,6 +90,12 @@ function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
       causes: affected.map((other) => ({ code: "config", memberId: other.id })),
     };
   }
+}
+
+/** Reports a failure of the operator's `on_role_change` command. The field `trouble` has the error message. */
+function* checkRoleHook(member: MemberFacts): Drafts {
+  const { id, name } = member;
+  const hook = member.role_change;
   if (hook?.trouble) {
     yield {
       severity: "problem",
@@ -94,6 +107,7 @@ function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
   }
 }
 
+/** Reports an unfinished removal and maintenance mode. `isKeptStopped` means that an operator stopped PostgreSQL. */
 function* checkOperatorFlags({ id, name, leaving, maintenance, isKeptStopped }: MemberFacts): Drafts {
   if (leaving) {
     yield {

@@ -1,6 +1,9 @@
 /**
  * The health rule that reports a node whose pgraft or PostgreSQL is out of service, or cannot be measured.
  *
+ * Two fields of a member carry errors: `trouble` is what the node reports about its own PostgreSQL, and `failure` is
+ * why it could not be measured.
+ *
  * @module
  */
 import { nodeArgument } from "../../../../base/mod.ts";
@@ -26,55 +29,83 @@ export const NODE_STATE_RULES: readonly Rule[] = [
   { check: "members", member: checkNodeState },
 ];
 
-/** Yields at most one finding, which says why a node is out of service. */
+/**
+ * Yields at most one finding, which says why a node is out of service. The order matters: the state of an unreachable
+ * node is out of date, and a deliberate stop must be recognised before a stopped server is taken for a fault.
+ */
 function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
-  const { id, name, kind, role, state, trouble, failure } = member;
-  const isDisconnectedStandby = kind === "data" && role !== "primary" && state !== "streaming";
-  const isKeptForRollback = id === facts.upgrade?.kept?.id;
-
+  const { id, kind, role, state, trouble, failure } = member;
   if (isNodeUnreachable(member)) {
-    // Without a quorum, one finding names all missing nodes.
-    if (lacksQuorum(facts)) return;
-
-    yield {
-      severity: "problem",
-      code: "silent",
-      title: `pgraft on ${name} does not answer`,
-      text: failure ?? "Check its machine and its network, and start pgraft there",
-      command: commandsFor(member).start,
-    };
-  } else if (isUpgradePause(facts) && state !== "failed") {
-    // The upgrade has stopped PostgreSQL on purpose.
+    // Without a quorum, one cluster-wide finding names all missing nodes.
+    if (!lacksQuorum(facts)) yield unreachableDraft(member);
     return;
-  } else if (facts.upgrade && isKeptForRollback && state !== "failed") {
-    yield {
-      severity: "warning",
-      code: "upgrade_kept",
-      title: `${name} is kept on PostgreSQL ${facts.upgrade.formerMajor}`,
-      text: "It confirms no commits, serves no reads and can't take over. pgraft ctl upgrade rollback returns to it, " +
-        "and discards all commits since the upgrade. Do that, or:",
-      command: FINISH_UPGRADE,
-    };
-  } else if (member.isKeptStopped && state === "stopped") {
-    yield {
-      severity: "problem",
-      code: "server",
-      title: `an operator has stopped the server of ${name}`,
-      text: "It counts as lost until you start it",
-      command: `pgraft ctl nodes start ${nodeArgument(id, name)}`,
-    };
-  } else if (trouble || !isServing(member) || isDisconnectedStandby) {
-    yield {
-      severity: "problem",
-      code: "server",
-      title: `the server of ${name} ${describeServerState(member)}`,
-      text: explainServerState(member),
-      command: serverLog(member),
-      causes: whyNotServing(member, facts),
-    };
+  }
+
+  // A major upgrade stops servers on purpose, but it does not explain one that has failed.
+  if (state !== "failed") {
+    if (isUpgradePause(facts)) return;
+
+    const { upgrade } = facts;
+    if (upgrade && upgrade.kept?.id === id) {
+      yield keptForRollbackDraft(member, upgrade);
+      return;
+    }
+  }
+
+  const isStoppedByOperator = member.isKeptStopped && state === "stopped";
+  const isDisconnectedStandby = kind === "data" && role !== "primary" && state !== "streaming";
+  const isOutOfService = Boolean(trouble) || !isServing(member) || isDisconnectedStandby;
+  if (isStoppedByOperator) {
+    yield stoppedByOperatorDraft(member);
+  } else if (isOutOfService) {
+    yield outOfServiceDraft(member, facts);
   } else if (failure || lacksMeasurement(member, facts)) {
+    // This comes last, because each case above also explains a missing measurement.
     yield unmeasuredDraft(member, facts);
   }
+}
+
+function unreachableDraft(member: MemberFacts): Draft {
+  const { name, failure } = member;
+  return {
+    severity: "problem",
+    code: "silent",
+    title: `pgraft on ${name} does not answer`,
+    text: failure ?? "Check its machine and its network, and start pgraft there",
+    command: commandsFor(member).start,
+  };
+}
+
+function keptForRollbackDraft({ name }: MemberFacts, upgrade: NonNullable<Facts["upgrade"]>): Draft {
+  return {
+    severity: "warning",
+    code: "upgrade_kept",
+    title: `${name} is kept on PostgreSQL ${upgrade.formerMajor}`,
+    text: "It confirms no commits, serves no reads and can't take over. pgraft ctl upgrade rollback returns to it, " +
+      "and discards all commits since the upgrade. Do that, or:",
+    command: FINISH_UPGRADE,
+  };
+}
+
+function stoppedByOperatorDraft({ id, name }: MemberFacts): Draft {
+  return {
+    severity: "problem",
+    code: "server",
+    title: `an operator has stopped the server of ${name}`,
+    text: "It counts as lost until you start it",
+    command: `pgraft ctl nodes start ${nodeArgument(id, name)}`,
+  };
+}
+
+function outOfServiceDraft(member: MemberFacts, facts: Facts): Draft {
+  return {
+    severity: "problem",
+    code: "server",
+    title: `the server of ${member.name} ${describeServerState(member)}`,
+    text: explainServerState(member),
+    command: serverLog(member),
+    causes: whyNotServing(member, facts),
+  };
 }
 
 function describeServerState(member: MemberFacts): string {
@@ -96,9 +127,12 @@ function whyNotServing(member: MemberFacts, facts: Facts): Cause[] {
   // A cluster-wide outage explains a node that merely waits, but not one that has an error of its own.
   const isClusterDown = facts.primary === null || lacksQuorum(facts);
   const isClosedPrimary = role === "primary" && state === "running" && !open;
-  const isWaiting = unreachableUpstream || !trouble || state === "sealed" || isClosedPrimary;
+  // A sealed server has stopped streaming for a failover, and waits until the next primary is chosen.
+  const awaitsFailover = state === "sealed";
+  const isWaiting = unreachableUpstream || !trouble || awaitsFailover || isClosedPrimary;
   if (isClusterDown && isWaiting) causes.push(...WRITES_STOP);
 
+  // A server that does not respond in time may be starved of CPU.
   if (member.trouble_code === "unanswered") causes.push({ code: "cpu", memberId: member.id });
   return causes;
 }

@@ -17,6 +17,7 @@ export const SETTING_RULES: readonly Rule[] = [
 function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts): Drafts {
   if (sync?.mode === "off") {
     yield {
+      // The mode is a deliberate choice, so only `pgraft ctl doctor` warns about it.
       severity: doctor ? "warning" : "notice",
       code: "asynchronous",
       title: "replication is asynchronous",
@@ -56,10 +57,15 @@ function* checkAlterSystem({ members }: Facts): Drafts {
     title: `ALTER SYSTEM was used on ${affected.map(({ name }) => name).join(" and ")}`,
     text: describeAltered(new Set(affected.flatMap(alteredOn))),
     command: "pgraft ctl config adopt",
+    // If ALTER SYSTEM has made the primary read-only, that more specific finding takes precedence.
     causes: affected.map(({ id }) => ({ code: "read_only", memberId: id })),
   };
 }
 
+/**
+ * Describes the effect of ALTER SYSTEM on each parameter. It has none on those that pgraft manages (`owned`) or sets at
+ * server start (`fixed`). The rest are `effective`, but only on the server where the command was run.
+ */
 function describeAltered(parameters: ReadonlySet<string>): string {
   const { owned, fixed, effective } = Object.groupBy(parameters, (name) => {
     if (ownedReason(name)) return "owned";

@@ -14,48 +14,61 @@ export const SLOT_RULES: readonly Rule[] = [
   { check: "slots", member: checkSlots },
 ];
 
-function* checkSlots(member: MemberFacts, { primary, members }: Facts): Drafts {
-  const title = `a replication slot on ${member.name} holds WAL back`;
-  const danger = "That WAL takes disk space. If you drop a slot, its reader must start over";
+type Slot = NonNullable<MemberFacts["server"]>["slots"][number];
+
+function* checkSlots(member: MemberFacts, facts: Facts): Drafts {
+  const isPrimary = member.id === facts.primary?.id;
   for (const slot of member.server?.slots ?? []) {
-    const { name, managed, active } = slot;
     // A slot that is synchronized from the primary has no reader, and only PostgreSQL can drop it.
     if (slot.isCopy) continue;
 
-    // Only on the primary does a member need its slot while it is not connected.
-    if (managed && !active && member.id !== primary?.id) continue;
+    // A disconnected member depends on its slot on the primary, but not on those that standbys keep for it.
+    const isSpare = slot.managed && !slot.active && !isPrimary;
+    if (!isSpare) yield* checkSlot(slot, member, facts);
+  }
+}
 
-    const readers = members.filter(({ id }) => slotName(id) === name);
-    const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
-    // PostgreSQL allows only letters, digits and underscores in the name.
-    const drop = `${queryOn(member)} "select pg_drop_replication_slot('${name}')"`;
-    if (slot.wal_status === "lost") {
-      yield {
-        severity: "problem",
-        code: "slot_lost",
-        title: `a replication slot on ${member.name} is lost`,
-        text: `The slot ${name} has lost WAL that its reader needs${managed ? "" : `. Drop it ${asSuperuser(member)}`}`,
-        command: managed ? KEEP_SIZE : drop,
-        causes: readers.flatMap(outageOf),
-      };
-    } else if (!managed && !active) {
-      yield {
-        severity: "warning",
-        code: "slot",
-        title,
-        text: `${danger}. Nobody reads the slot ${name}, which ${keeps}. ` +
-          `If its reader is gone for good, run this ${asSuperuser(member)}`,
-        command: drop,
-      };
-    } else if (slot.retained_bytes > (slot.safe_bytes ?? Infinity)) {
-      yield {
-        severity: "warning",
-        code: "slot",
-        title,
-        text: `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or:`,
-        command: KEEP_SIZE,
-        causes: readers.flatMap(outageOrLagOf),
-      };
-    }
+/** Yields at most one finding. A lost slot retains no WAL, so that case precedes the two about retention. */
+function* checkSlot(slot: Slot, member: MemberFacts, { members }: Facts): Drafts {
+  const { name, managed, active } = slot;
+  const isAbandoned = !managed && !active;
+  // `safe_bytes` is how much more WAL may be written before the slot is lost. It is null if there is no limit.
+  const isPastHalfOfLimit = slot.safe_bytes !== null && slot.retained_bytes > slot.safe_bytes;
+  const readers = members.filter(({ id }) => slotName(id) === name);
+
+  const title = `a replication slot on ${member.name} holds WAL back`;
+  const danger = "That WAL takes disk space. If you drop a slot, its reader must start over";
+  const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
+  // The name needs no escaping: PostgreSQL allows only letters, digits and underscores in it.
+  const drop = `${queryOn(member)} "select pg_drop_replication_slot('${name}')"`;
+
+  if (slot.wal_status === "lost") {
+    const loss = `The slot ${name} has lost WAL that its reader needs`;
+    yield {
+      severity: "problem",
+      code: "slot_lost",
+      title: `a replication slot on ${member.name} is lost`,
+      text: managed ? loss : `${loss}. Drop it ${asSuperuser(member)}`,
+      command: managed ? KEEP_SIZE : drop,
+      causes: readers.flatMap(outageOf),
+    };
+  } else if (isAbandoned) {
+    yield {
+      severity: "warning",
+      code: "slot",
+      title,
+      text: `${danger}. Nobody reads the slot ${name}, which ${keeps}. ` +
+        `If its reader is gone for good, run this ${asSuperuser(member)}`,
+      command: drop,
+    };
+  } else if (isPastHalfOfLimit) {
+    yield {
+      severity: "warning",
+      code: "slot",
+      title,
+      text: `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or:`,
+      command: KEEP_SIZE,
+      causes: readers.flatMap(outageOrLagOf),
+    };
   }
 }
