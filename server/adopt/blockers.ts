@@ -2,6 +2,9 @@
  * Finds what prevents an adoption in the source or on the command line. Each blocker is a message that ends with its
  * fix. The members' machines are checked in `member/member_checks.ts`.
  *
+ * An adoption puts an existing database, the source, under pgraft's management. The source is a Patroni cluster, a
+ * server on this machine, or a remote server that the members replicate until the cut-over to the new cluster.
+ *
  * @module
  */
 import { formatHostPort, isUnspecified, parseHostPort } from "../../base/mod.ts";
@@ -43,10 +46,14 @@ function listenProblems({ node, host }: InspectedMember, overrides: SettingTexts
   const setting = "postgresql.listen";
   const current = parseHostPort(node.settings[setting] ?? "");
   const future = parseHostPort(overrides[setting] ?? node.settings[setting] ?? "");
+  // This check only compares two valid addresses. It does not validate the setting.
   if (!current || !future) return [];
 
   const keepsHost = future.host === current.host && !isUnspecified(current.host);
-  if (future.port === current.port && (keepsHost || future.host === listenHostFor(host))) return [];
+  const usesDefaultHost = future.host === listenHostFor(host);
+  const staysReachable = future.port === current.port && (keepsHost || usesDefaultHost);
+  if (staysReachable) return [];
+
   const listen = formatHostPort({ ...current, host: listenHostFor(host) });
   return [`PostgreSQL would not listen where the members reach it: give --postgresql-listen ${listen}`];
 }
@@ -54,7 +61,9 @@ function listenProblems({ node, host }: InspectedMember, overrides: SettingTexts
 /** Checks that a member of a Patroni cluster agrees with the primary. */
 function patroniProblems(member: InspectedMember, primary: InspectedMember, overrides: SettingTexts): string[] {
   const problems = listenProblems(member, overrides);
-  if (member.server.systemId !== primary.server.systemId || member.members.length !== primary.members.length) {
+  const hasSameDatabase = member.server.systemId === primary.server.systemId;
+  const hasSameMemberCount = member.members.length === primary.members.length;
+  if (!hasSameDatabase || !hasSameMemberCount) {
     problems.push(`It has another database or other members than ${primary.name}: see patronictl list`);
   }
 
@@ -68,7 +77,8 @@ function patroniProblems(member: InspectedMember, primary: InspectedMember, over
 }
 
 /** Checks that a remote source has a slot and two WAL senders to spare for each replica, as pg_basebackup needs. */
-function capacityProblems({ server: { running, slots, senders } }: InspectedMember, replicas: number): string[] {
+function capacityProblems({ server }: InspectedMember, replicas: number): string[] {
+  const { running, slots, senders } = server;
   const minimums = { max_replication_slots: slots.length + replicas, max_wal_senders: senders + 2 * replicas };
   return Object.entries(minimums)
     .filter(([name, minimum]) => Number(running[name]?.value) < minimum)
@@ -79,9 +89,11 @@ function capacityProblems({ server: { running, slots, senders } }: InspectedMemb
 export function listBlockers(
   primary: InspectedMember,
   members: readonly InspectedMember[],
-  { given: overrides, accepted, attempt }: AdoptionRequest,
+  request: AdoptionRequest,
 ): string[] {
-  const { source: { kind }, server } = primary;
+  const { server } = primary;
+  const { kind } = primary.source;
+  const overrides = request.given;
   const blockers = Object.keys(overrides)
     .filter((name) => isReserved(name, kind))
     .map((name) => `pgraft adopt sets ${name} itself: leave that flag out`);
@@ -100,12 +112,14 @@ export function listBlockers(
   }
 
   if (kind === "remote") {
-    // Before a cut-over, the replicas have their slots and senders already.
-    if (attempt === undefined) blockers.push(...capacityProblems(primary, members.length));
+    // When the checks are repeated before the cut-over, the replicas already have their slots and senders.
+    const isFirstCheck = request.attempt === undefined;
+    if (isFirstCheck) blockers.push(...capacityProblems(primary, members.length));
     const retainsUnlimitedWal = server.running["max_slot_wal_keep_size"]?.value === "-1";
-    if (retainsUnlimitedWal && !accepted.includes("max_slot_wal_keep_size")) {
+    if (retainsUnlimitedWal && !request.accepted.includes("max_slot_wal_keep_size")) {
       blockers.push(
-        "If a copy stops, its slot fills the source's disk with WAL: set max_slot_wal_keep_size there, or give --accept max_slot_wal_keep_size",
+        "If a copy stops, its slot fills the source's disk with WAL: " +
+          "set max_slot_wal_keep_size there, or give --accept max_slot_wal_keep_size",
       );
     }
   }

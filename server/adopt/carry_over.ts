@@ -1,6 +1,8 @@
 /**
  * Translates the source server's parameters and pg_hba rules into settings of the new cluster.
  *
+ * The source is the existing PostgreSQL server that `pgraft adopt` takes over.
+ *
  * @module
  */
 import { EVERYBODY_MAP } from "../../pg/instance/mod.ts";
@@ -23,17 +25,21 @@ interface SuperuserRule {
   readonly method: string | null;
 }
 
-/** Finds the first rule that can match the superuser on the Unix socket. pgraft's own rule will shadow it. */
+/**
+ * Finds the first rule that can match the superuser on the Unix socket, or null if none can. PostgreSQL uses the first
+ * matching rule and pgraft puts its own on top, so this is the rule that the adoption will shadow.
+ */
 export function findSuperuserRule({ hba, superuser }: ServerFacts): SuperuserRule | null {
   for (const rule of Object.values(importHba(hba, "").settings)) {
     const text = rule.replaceAll('"', "");
     const [type, database, users = "", ...method] = text.split(" ");
     if (type !== "local" || database === "replication") continue;
 
-    const isNamed = users.split(",").some((user) => user === "all" || user === superuser);
+    const namesSuperuser = users.split(",").some((user) => user === "all" || user === superuser);
+    // `+name` matches the members of a role, and `/…` is a regular expression. Either may include the superuser.
     const hasGroupOrPattern = /(?:^|,)[+/]/.test(users);
-    if (isNamed && database === "all") return { text, method: method.join(" ") };
-    if (isNamed || hasGroupOrPattern) return { text, method: null };
+    if (namesSuperuser && database === "all") return { text, method: method.join(" ") };
+    if (namesSuperuser || hasGroupOrPattern) return { text, method: null };
   }
   return null;
 }
@@ -41,10 +47,12 @@ export function findSuperuserRule({ hba, superuser }: ServerFacts): SuperuserRul
 function isDroppedParameter(source: Source["kind"], name: string): boolean {
   // A single primary never runs this command, but the new standbys would, and would delete from its archive.
   if (name === "archive_cleanup_command") return source !== "patroni";
-  return source === "remote" && (ARCHIVING.test(name) || TLS_FILES.includes(name));
+  // Replicas of a remote source must not write into its archive, and do not have the files of its machine.
+  if (source === "remote") return ARCHIVING.test(name) || TLS_FILES.includes(name);
+  return false;
 }
 
-/** Translates the server's parameters. */
+/** Returns the settings for the server's parameters, except those that would be wrong in the new cluster. */
 export function carryParameters(source: Source["kind"], server: ServerFacts): SettingTexts {
   const parameters = { ...server.parameters };
   // PostgreSQL accepts the level in any case, but pgraft only in lower case.

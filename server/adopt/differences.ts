@@ -11,7 +11,9 @@ import { listParameterDifferences } from "./parameter_differences.ts";
 /** Debian generates this self-signed certificate at installation. */
 const SNAKEOIL = "/ssl-cert-snakeoil.pem";
 
-function listContentDifferences({ source, server: { unlogged, slots } }: Comparison): Difference[] {
+/** Lists the data that physical replication does not preserve. */
+function listContentDifferences({ source, server }: Comparison): Difference[] {
+  const { unlogged, slots } = server;
   const differences: Difference[] = [];
   if (unlogged.length > 0) {
     differences.push({
@@ -34,11 +36,19 @@ function listContentDifferences({ source, server: { unlogged, slots } }: Compari
   return differences;
 }
 
-function listCertificateDifferences({ server: { running }, config: { postgresql, raft } }: Comparison): Difference[] {
+/** Compares the paths of the server certificates. An empty path means that TLS is off. */
+function listCertificateDifferences({ server, config }: Comparison): Difference[] {
+  const { running } = server;
+  const { postgresql, raft } = config;
   const before = running["ssl"]?.value === "on" ? running["ssl_cert_file"]?.value ?? "" : "";
   const after = postgresql.tlsCert ?? "";
   if (before === after) return [];
-  const isHarmless = before === "" || (before.endsWith(SNAKEOIL) && after !== "");
+
+  // No client can rely on a certificate that did not exist. Debian's placeholder only provides encryption, which
+  // any other certificate does too.
+  const enablesTls = before === "";
+  const replacesPlaceholder = before.endsWith(SNAKEOIL) && after !== "";
+  const isHarmless = enablesTls || replacesPlaceholder;
   return [{
     name: "certificate",
     before,

@@ -25,6 +25,7 @@ import { type KnownCluster, listOtherAddresses, readCluster } from "./known_clus
 export interface EjectionDialog {
   /** Shows the consequences, one sentence per line, and returns whether to proceed. Nothing has changed yet. */
   confirm(lines: readonly string[]): Promise<boolean>;
+  /** Shows a line of progress. */
   note(line: string): Promise<void>;
 }
 
@@ -32,6 +33,7 @@ export interface EjectionDialog {
  * Ejects the stopped node on this machine. Returns null if the operator declines. A second run completes an interrupted
  * ejection, and only describes a completed one.
  *
+ * @param parts The parts of the replicated state machine, which are needed to replay the Raft log.
  * @throws {Error} If this node or another member is running, or the data directory is incomplete.
  */
 export async function ejectLocalNode(
@@ -39,10 +41,11 @@ export async function ejectLocalNode(
   parts: readonly StatePart[],
   { confirm, note }: EjectionDialog,
 ): Promise<EjectedDatabase | null> {
-  const { node: { name, dataDir }, postgresql } = config;
+  const { postgresql } = config;
+  const { name } = config.node;
   if (!postgresql.managed) throw new Error(`${name} has no database: eject a node that has one`);
   using _lock = await lockLocalNode(config);
-  if (await isNodeRunning(dataDir)) {
+  if (await isNodeRunning(config.node.dataDir)) {
     throw new Error(`${name} runs: disable its service, or run pgraft stop --postgres`);
   }
 
@@ -68,6 +71,7 @@ export async function ejectLocalNode(
 
 /** Throws unless the directory holds a database that no interrupted operation has left incomplete. */
 async function requireCompleteDataDir(dataDir: string): Promise<void> {
+  // A path that cannot be resolved is checked as it is, so that a missing directory gets one of the errors below.
   const realPath = await Deno.realPath(dataDir).catch(nullIfSystemError);
   const unfinished = await whyUnfinished(realPath ?? dataDir);
   if (unfinished !== null) throw new Error(unfinished);
@@ -84,11 +88,14 @@ async function convertDataDir(
   note: EjectionDialog["note"],
 ): Promise<void> {
   await writeEjectionStage(config, "begun");
+  // Without a readable log, the server keeps the parameters and pg_hba rules that it last ran with.
   const state = cluster.kind === "read" ? cluster.state : null;
   const newest = state && newestConfig(state);
+  // A grant records the choice of a primary, and the timeline that the cluster assigned to it.
+  const assignedTimelines = state === null ? [] : state.grants.map(({ timeline }) => timeline);
   await ejectDataDir(instance, {
     config: newest && { parameters: new Map(Object.entries(newest.parameters)), hba: newest.hba },
-    newestTimeline: Math.max(0, ...state?.grants.map(({ timeline }) => timeline) ?? []),
+    newestTimeline: Math.max(0, ...assignedTimelines),
     backupTarget: config.backup.target,
     note,
   }).catch((cause) => {

@@ -14,6 +14,7 @@ import { REMOVAL_FILE } from "../members/membership.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { KnownCluster } from "./known_cluster.ts";
 
+/** An ejection cannot fence the other nodes, so the operator is told this both before and after it. */
 export const SPLIT_BRAIN_WARNING = "All other nodes must stay off for good, and only one copy may be ejected: " +
   "otherwise two servers take writes, and nothing can merge them";
 
@@ -30,7 +31,8 @@ export async function describeEjection(
   cluster: KnownCluster,
   database: EjectableDataDir,
 ): Promise<string[]> {
-  const { node: { name, dataDir }, postgresql } = config;
+  const { postgresql } = config;
+  const { name, dataDir } = config.node;
   const isRemoved = await pathExists(join(dataDir, REMOVAL_FILE));
   const lines = [
     `${name} would leave its cluster for good, and ${postgresql.dataDir} would become a plain PostgreSQL's`,
@@ -67,31 +69,37 @@ async function describeMissingCommits(
   }
 
   const { state, nameOf } = cluster;
-  const winner = newestGrant(state)?.winner;
-  if (winner === undefined || database.systemId !== state.systemId) {
+  // A grant records the choice of a primary, and its winner is the data directory that was chosen.
+  const lastPrimary = newestGrant(state)?.winner;
+  if (lastPrimary === undefined || database.systemId !== state.systemId) {
     return [walEnd, "This is not the cluster's current database, so it may lack any of that one's commits"];
   }
 
-  // The agent's state only makes the description more precise, so no damage to it may prevent the ejection.
+  // LSNs are comparable only within an epoch (one primary's term of office), and the agent's state tells which epoch
+  // this node followed. That only makes the description more precise, so damage to it must not prevent the ejection.
   const [saved] = await Promise.allSettled([loadDurableState(join(node.dataDir, "ha"))]);
   const position = saved.status === "fulfilled" ? positionOf(state, saved.value.epoch, lsn) : null;
   const { flushed } = state;
   const lines = [position ? `This copy is at ${formatPosition(position)}` : walEnd];
+
+  // A known loss comes first: the cluster has recorded that standbys flushed WAL beyond the end of this directory.
   if (position && flushed && comparePositions(position, flushed) < 0) {
     return [...lines, `It lacks commits: they were acknowledged at least up to ${formatPosition(flushed)}`];
   }
-  if (isSameDataDir(winner, dataDirIdOf(state, node.id))) {
+  // A primary has every commit of its own epoch, but its Raft log may have missed a later failover.
+  if (isSameDataDir(lastPrimary, dataDirIdOf(state, node.id))) {
     return [
       ...lines,
       "It is the last primary that it knows of. If another node took over later, it lacks all commits since",
     ];
   }
-  return [...lines, `It may lack the last commits that the primary ${nameOf(winner.id)} has acknowledged`];
+  return [...lines, `It may lack the last commits that the primary ${nameOf(lastPrimary.id)} has acknowledged`];
 }
 
 /** Describes an ejected data directory. */
 export async function describeResult(data: DataDir, warnings: readonly string[]): Promise<EjectedDatabase> {
-  const { path, options: { binaries, listen } } = data;
+  const { path } = data;
+  const { binaries, listen } = data.options;
   const command = [join(binaries.dir, "pg_ctl"), "-D", path, "-l", data.file("server.log"), "start"];
   return {
     lines: [

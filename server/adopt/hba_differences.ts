@@ -23,6 +23,7 @@ const PRESERVED_METHODS = ["peer", "ident", "trust"];
 export function listRuleDifferences(comparison: Comparison): Difference[] {
   const { source, server, config, overrides } = comparison;
   const sourceRules = importHba(server.hba, server.ident).settings;
+  // Rules from the command line are what the operator has asked for, so they are shown but are not a risk.
   if (overridesHba(overrides)) {
     const before = Object.values(sourceRules).map(redactRule).join(" | ");
     const after = config.postgresql.hba.map(({ rule }) => redactRule(rule)).join(" | ");
@@ -35,9 +36,11 @@ export function listRuleDifferences(comparison: Comparison): Difference[] {
 }
 
 /** Describes how the superuser logs in on the Unix socket, where pgraft's rule shadows the source's. */
-function superuserDifference({ server, config: { postgresql } }: Comparison): Difference {
+function superuserDifference({ server, config }: Comparison): Difference {
+  const { postgresql } = config;
   const shadowed = findSuperuserRule(server);
-  const isPreserved = shadowed === null || PRESERVED_METHODS.includes(shadowed.method ?? "");
+  // A rule that only may match the superuser has no known method, and so counts as a risk.
+  const isPreserved = shadowed === null || PRESERVED_METHODS.some((method) => method === shadowed.method);
   return {
     name: "hba.superuser",
     before: redactRule(shadowed?.text ?? ""),
@@ -62,12 +65,15 @@ function movedRuleDifferences(sourceRules: SettingTexts): Difference[] {
 export function standbyRuleDifferences(
   primary: InspectedMember,
   members: readonly InspectedMember[],
-  { given: overrides }: AdoptionRequest,
+  request: AdoptionRequest,
 ): Difference[] {
+  const overrides = request.given;
+  if (overridesHba(overrides)) return [];
+
   const rulesOf = ({ server }: InspectedMember): string =>
     Object.values(carryRules(server, overrides).settings).join(" | ");
-  const others = members.filter((member) => !overridesHba(overrides) && rulesOf(member) !== rulesOf(primary));
-  return others.map(({ name }) => ({
+  const differing = members.filter((member) => rulesOf(member) !== rulesOf(primary));
+  return differing.map(({ name }) => ({
     name: `hba.${name}`,
     before: `the rules of ${name}`,
     after: `those of ${primary.name}`,
@@ -77,8 +83,10 @@ export function standbyRuleDifferences(
 
 /** Whether a rule admits different clients on another machine: it uses samehost or samenet, or trusts local users. */
 function dependsOnMachine(rule: string): boolean {
+  // The lines of pg_ident.conf are stored among the rules, with this prefix.
   if (rule.startsWith("map ")) return false;
   const namesOwnNetwork = / same(?:host|net) /.test(rule);
+  // For example `local all all trust`, or `host all all 127.0.0.1/32 trust`.
   const trustsLocalUsers = /^(?:local|\w+ \S+ \S+ (?:127\.|::1|localhost)).* trust$/.test(rule);
   return namesOwnNetwork || trustsLocalUsers;
 }

@@ -2,6 +2,8 @@
  * The first phase of a dry run: finds the future members, assigns their node IDs, and collects their reports on the
  * source.
  *
+ * The source is what `pgraft adopt` takes over: a remote server, a single server on this machine, or a Patroni cluster.
+ *
  * @module
  */
 import { slotPrefix } from "./messages.ts";
@@ -14,16 +16,19 @@ export async function inspectMembers(
   request: AdoptionRequest,
   attemptId: string,
 ): Promise<InspectedMember[]> {
-  const { from, given, password, patroniService: service } = request;
+  const { from, given, password } = request;
+  const service = request.patroniService;
   if (from !== null) return await inspectRemoteSource(runStep, request, from, attemptId);
 
+  // A null member is this machine. Its report tells whether Patroni runs the server.
   const local = await runStep(null, "inspectSource", { kind: "here", service, given, password });
   if (local.source.kind === "local") return [{ ...local, host: await request.address(), id: 1 }];
 
-  // The local Patroni has listed the members. Each inspects its own PostgreSQL.
+  // The local Patroni has listed the members. Each inspects its own PostgreSQL, with the password in patroni.yml.
   return await fromAllMembers(local.members.map(async (member, index) => {
     const report = await runStep(member, "inspectSource", { kind: "here", service, given, password: null });
-    if (report.name === member.name && report.source.kind === "patroni") return { ...report, ...member, id: index + 1 };
+    const reachedMember = report.name === member.name && report.source.kind === "patroni";
+    if (reachedMember) return { ...report, ...member, id: index + 1 };
     throw new Error(
       `${member.name}: ${member.host} leads to ${report.name}, and each member needs a machine of its own, with Patroni`,
     );
@@ -50,8 +55,9 @@ async function inspectRemoteSource(
     attempt,
   });
   return hosts.map((host, index) => {
-    const source = { ...report.source, slot: `${slotPrefix(attemptId)}${index + 1}` };
-    return { ...report, source, name: `node${index + 1}`, host, id: index + 1 };
+    const id = index + 1;
+    const source = { ...report.source, slot: `${slotPrefix(attemptId)}${id}` };
+    return { ...report, source, name: `node${id}`, host, id };
   });
 }
 

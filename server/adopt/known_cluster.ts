@@ -22,8 +22,9 @@ export type KnownCluster =
   }
   | { readonly kind: "unreadable"; readonly why: string };
 
-/** An address of another member, at which nothing may be listening. */
+/** An address of another member. An ejection is refused while anything listens there. */
 interface OtherAddress {
+  /** Names the listener in error messages. */
   readonly what: string;
   readonly address: HostPort;
 }
@@ -36,19 +37,22 @@ export async function readCluster(config: NodeConfig, parts: readonly StatePart[
   const machine = new NodeMachine(parts);
   try {
     await using resources = new AsyncDisposableStack();
-    const { raft, former } = resources.adopt(await openAsSingleMember(config, machine), (group) => group.close());
-    await raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-    return { kind: "read", state: machine.get(CLUSTER), members: former.members, nameOf: namesIn(machine) };
+    // As the only member, the node needs no quorum to apply its log. `former` is the real membership.
+    const opened = resources.adopt(await openAsSingleMember(config, machine), (group) => group.close());
+    // An empty read returns once the log has been applied to `machine`.
+    await opened.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
+    return { kind: "read", state: machine.get(CLUSTER), members: opened.former.members, nameOf: namesIn(machine) };
   } catch (error) {
     return { kind: "unreadable", why: messageOf(error) };
   }
 }
 
 /** Lists the other members' addresses from the Raft log, or from the configuration file if the log is unreadable. */
-export function listOtherAddresses({ node, cluster: file }: NodeConfig, cluster: KnownCluster): OtherAddress[] {
-  const isOther = ({ id }: { readonly id: number }): boolean => id !== node.id;
+export function listOtherAddresses(config: NodeConfig, cluster: KnownCluster): OtherAddress[] {
+  const isOther = ({ id }: { readonly id: number }): boolean => id !== config.node.id;
   if (cluster.kind === "unreadable") {
-    const addresses = [...file.members.filter(isOther).map(({ address }) => address), ...file.join];
+    const initial = config.cluster.members.filter(isOther).map(({ address }) => address);
+    const addresses = [...initial, ...config.cluster.join];
     return addresses.map((address) => ({ what: "a node", address }));
   }
 
@@ -58,6 +62,7 @@ export function listOtherAddresses({ node, cluster: file }: NodeConfig, cluster:
     const address = parseHostPort(member.address);
     if (address) addresses.push({ what: `the agent of ${nameOf(member.id)}`, address });
   }
+  // PostgreSQL can outlive its agent, so it is probed separately.
   for (const { id, host, port } of [...state.members.values()].filter(isOther)) {
     addresses.push({ what: `the PostgreSQL of ${nameOf(id)}`, address: { host, port } });
   }

@@ -2,6 +2,10 @@
  * The protocol between `pgraft adopt` and the members: each step's input and output, and the records that a member
  * persists. Both sides validate against these schemas. Start with {@linkcode STEP_MESSAGES}.
  *
+ * The source is the server or Patroni cluster being adopted. An attempt is one run of the adoption, which may span
+ * several commands. A step is one request to one future member. The cut-over is the switch from a remote source to its
+ * replicas.
+ *
  * @module
  */
 import * as v from "valibot";
@@ -14,8 +18,10 @@ export function slotPrefix(attemptId: string): string {
   return `adopt_${attemptId.slice(0, 8)}_`;
 }
 
+/** Strings by name, such as settings or libpq keywords. */
 export const TEXTS = v.record(v.string(), v.string());
 export const LINES = v.pipe(v.array(v.string()), v.readonly());
+/** Translated settings, with a note for everything that could not be translated. */
 const IMPORTED = v.object({ settings: TEXTS, notes: LINES });
 /** The name of a host or a unit becomes an argument, so it must not look like an option. */
 const SAFE_ARGUMENT = v.pipe(v.string(), v.regex(/^[\w:][\w.:@\\-]*$/));
@@ -24,7 +30,9 @@ const MEMBER = v.object({ name: v.string(), host: SAFE_ARGUMENT });
 const PATRONI = v.object({
   kind: v.literal("patroni"),
   service: SAFE_ARGUMENT,
+  /** The path of patroni.yml. */
   file: v.string(),
+  /** Whether the service started at boot. A rollback restores this. */
   isEnabled: v.boolean(),
 });
 
@@ -69,6 +77,7 @@ const PLAN = v.object({
 /** What each member keeps of an attempt, so that another process can undo or finish it. */
 export const ADOPTION_RECORD = v.object({ plan: PLAN, name: v.string(), user: v.string(), source: SOURCE });
 
+/** The source's shutdown checkpoint, which is the last record of its WAL. Steps receive it as `end`. */
 const CHECKPOINT = v.object({ systemId: v.string(), timeline: v.number(), checkpointLsn: v.number() });
 
 /** The decision to roll an attempt back, as it is stored. */
@@ -90,6 +99,7 @@ export const SLOTS = v.array(v.object({ name: v.string(), isLogical: v.boolean()
 const NEEDS = v.object({
   major: v.number(),
   architecture: v.string(),
+  /** The size of the data directory, without the external tablespaces. */
   bytes: v.number(),
   libraries: LINES,
   collations: v.array(COLLATION),
@@ -106,6 +116,7 @@ const SERVER_FACTS = v.object({
   running: v.record(v.string(), v.object({ value: v.string(), byDefault: v.string(), isPending: v.boolean() })),
   /** What its files, its command line and its environment set. */
   parameters: TEXTS,
+  /** The contents of pg_hba.conf and pg_ident.conf. */
   hba: v.string(),
   ident: v.string(),
   slots: SLOTS,
@@ -133,6 +144,7 @@ const SOURCE_REPORT = v.object({
 const PASSWORD = v.nullable(v.string());
 
 const INSPECT_REQUEST = v.variant("kind", [
+  /** A source on this machine. `service` is Patroni's unit, or null to detect it. */
   v.object({ kind: v.literal("here"), service: v.nullable(SAFE_ARGUMENT), given: TEXTS, password: PASSWORD }),
   /** With `attempt`, the member uses the password that it stored for that attempt. */
   v.object({
@@ -156,7 +168,9 @@ const CHECK_REQUEST = v.object({
 /** The result of the preflight checks on one machine. */
 const MACHINE_FACTS = v.object({
   addresses: LINES,
+  /** The IP address of the host that this node advertises for PostgreSQL. */
   routerAddress: v.string(),
+  /** Whether the node's user can write to the system's directory for PostgreSQL sockets. */
   hasPublicSocket: v.boolean(),
   problems: LINES,
 });
@@ -175,7 +189,7 @@ const ATTEMPT_AT_CHECKPOINT = v.object({ id: v.string(), end: CHECKPOINT });
 const CUT_OVER_REQUEST = v.object({ id: v.string(), end: CHECKPOINT, isVouched: v.boolean() });
 const DONE = v.void();
 
-/** The input and the output of each step. */
+/** The input and the output of each step. `member/steps.ts` implements them, and `coordinator/` orders them. */
 export const STEP_MESSAGES = {
   // Preflight checks and preparation
   inspectSource: { input: INSPECT_REQUEST, output: SOURCE_REPORT },

@@ -28,6 +28,7 @@ function isSupportedTag(tag: string, value: string): boolean {
 function translateTag(tag: string, value: string, members: readonly InspectedMember[]): string[] {
   if (FLAG_TAGS.includes(tag)) return isPatroniTrue(value) ? [`${tag}=true`] : [];
   if (tag === "replicatefrom") {
+    // Patroni names the upstream standby, and pgraft uses its ID. A name that is not a member yields no tag.
     return members.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);
   }
 
@@ -42,6 +43,7 @@ export function tagCommandsOf(members: readonly InspectedMember[]): string[][] {
   const commands: string[][] = [];
   for (const { id, tags } of members) {
     const supported = Object.entries(tags).filter(([tag, value]) => isSupportedTag(tag, value));
+    // Two tags can both translate to nofailover=true.
     const args = new Set(supported.flatMap(([tag, value]) => translateTag(tag, value, members)));
     if (args.size > 0) commands.push([String(id), ...args]);
   }
@@ -49,8 +51,10 @@ export function tagCommandsOf(members: readonly InspectedMember[]): string[][] {
 }
 
 /** Returns the listen addresses that `pgraft init` would write. Under Patroni they come from patroni.yml instead. */
-function addressesOf({ source, host, server: { running } }: InspectedMember): SettingTexts {
+function addressesOf({ source, host, server }: InspectedMember): SettingTexts {
+  const { running } = server;
   if (source.kind === "patroni") return {};
+  // A server that was restricted to this one address must not become reachable at others.
   const listensOnHostOnly = source.kind === "local" && running["listen_addresses"]?.value === host;
   const port = Number(running["port"]?.value);
   const settings: Record<string, string> = {
@@ -81,24 +85,26 @@ export function nodeConfigOf(
   member: InspectedMember,
   primary: InspectedMember,
   members: readonly InspectedMember[],
-  { given: overrides, directory }: AdoptionRequest,
+  request: AdoptionRequest,
 ): Imported {
-  const port = parseHostPort(overrides["raft.listen"] ?? "")?.port ?? PORTS.raft;
+  const overrides = request.given;
+  const raftPort = parseHostPort(overrides["raft.listen"] ?? "")?.port ?? PORTS.raft;
   const nodeDir = overrides["node.data_dir"] ?? NODE_SETTINGS.dataDir.default ?? "";
   const clusterSettings: Record<string, string> = {
-    "cluster.members": members.map(({ id, host }) => `${id}@${formatHostPort({ host, port })}`).join(", "),
+    "cluster.members": members.map(({ id, host }) => `${id}@${formatHostPort({ host, port: raftPort })}`).join(", "),
     "cluster.adopt": "true",
-    "cluster.secret_file": join(directory, INIT_FILES.secret),
+    "cluster.secret_file": join(request.directory, INIT_FILES.secret),
   };
   if (members.length === 1) clusterSettings["cluster.bootstrap_file"] = join(nodeDir, "may_bootstrap");
 
+  // Later entries take precedence, so the operator's overrides come last.
   const settings = {
     ...addressesOf(member),
     ...carryParameters(member.source.kind, member.server),
     ...carryRules(primary.server, overrides).settings,
     "node.id": String(member.id),
     ...clusterSettings,
-    "raft.listen": formatHostPort({ host: listenHostFor(member.host), port }),
+    "raft.listen": formatHostPort({ host: listenHostFor(member.host), port: raftPort }),
     "raft.auto_tls": "true",
     "postgresql.superuser": member.server.superuser,
     "postgresql.os_user": member.user,

@@ -45,11 +45,14 @@ export function listParameterDifferences(comparison: Comparison): Difference[] {
 }
 
 /** Returns the parameter values after the adoption. A parameter that is absent has PostgreSQL's default. */
-function futureValues({ server, config: { node, cluster, postgresql }, machine }: Comparison): Map<string, string> {
+function futureValues({ server, config, machine }: Comparison): Map<string, string> {
+  const { node, cluster, postgresql } = config;
   const { parameters, dataDir, listen } = postgresql;
+  // `least` holds the minimum limits that a standby must match. A primary has none.
   const inputs = { parameters, least: new Map(), major: server.needs.major };
   const runDir = `${node.dataDir}/run`;
   const tls = postgresql.tlsCert === null ? {} : tlsSettings({ runDir });
+  // Later entries take precedence. Values that the node chooses at run time are described in words.
   return new Map([
     ...DEFAULT_SETTINGS,
     ["max_slot_wal_keep_size", "half of the free disk space"],
@@ -83,7 +86,10 @@ function futureValues({ server, config: { node, cluster, postgresql }, machine }
 function riskOf(comparison: Comparison, name: string, before: string, after: string): string | null {
   const { source, server, config, overrides } = comparison;
   if (`postgresql.parameters.${name}` in overrides) return null;
-  if (server.running[name]?.isPending && ownedReason(name) === null) {
+
+  // The adoption restarts the server, which activates a pending value unless pgraft sets that parameter itself.
+  const isSetByPgraft = ownedReason(name) !== null;
+  if (server.running[name]?.isPending && !isSetByPgraft) {
     return "the server's files have a value that waits for a restart";
   }
 
@@ -106,6 +112,7 @@ function riskOf(comparison: Comparison, name: string, before: string, after: str
     case "ssl_crl_dir":
       return "revoked client certificates are no longer known";
     case "synchronous_standby_names":
+      // Patroni maintains this list, as pgraft will. A list that the operator has written is lost.
       return source === "patroni" || before === "" ? null : "commits will not wait for these standbys";
     case "synchronous_commit":
       return before === "remote_apply" ? "a standby may not yet show what a client has just committed" : null;
@@ -118,13 +125,15 @@ function riskOf(comparison: Comparison, name: string, before: string, after: str
 
 /** Names the addresses of this machine at which remote clients gain or lose access. */
 function listenRisk({ source, server, machine }: Comparison, before: string, after: string): string | null {
+  // The clients of a remote source have to move to another address in any case.
   if (source === "remote") return null;
   const acceptingRules = parseHba(server.hba).filter(({ method }) => method !== "reject");
   const risks: string[] = [];
   for (const address of machine.addresses) {
     const willListen = listensAt(after, address);
     if (isLoopback(address) || listensAt(before, address) === willListen) continue;
-    if (acceptingRules.some((rule) => mayBeRemote(rule.address, ipBytes(address)?.length ?? 0))) {
+    // The change matters only if pg_hba admits another machine.
+    if (acceptingRules.some((rule) => mayBeRemote(rule.address, address))) {
       risks.push(`other machines can ${willListen ? "now" : "no longer"} log in at ${address}`);
     }
   }
@@ -136,19 +145,20 @@ function listensAt(listenAddresses: string, address: string): boolean {
   return listenAddresses.split(",").some((host) => ["*", address, wildcard].includes(host.trim()));
 }
 
-/** Whether a rule's address can match another machine, in the address family with `addressBytes` bytes. */
-function mayBeRemote(rule: HbaAddress, addressBytes: number): boolean {
+/** Whether a rule's address can match another machine, in the address family of `listenAddress`. */
+function mayBeRemote(rule: HbaAddress, listenAddress: string): boolean {
   if (rule.kind !== "network") return rule.kind !== "samehost";
   const { address, mask } = rule;
-  if (address.length !== addressBytes) return false;
+  if (address.length !== ipBytes(listenAddress)?.length) return false;
 
   // Within 127.0.0.0/8, or exactly ::1/128.
-  const isLoopbackOnly = addressBytes === IPV4_BYTES
+  const isLoopbackOnly = address.length === IPV4_BYTES
     ? address[0] === 127 && mask[0] === 255
     : address.slice(0, -1).every((byte) => byte === 0) && address.at(-1) === 1 && mask.at(-1) === 255;
   return !isLoopbackOnly;
 }
 
+/** Returns the risk of opening a Unix socket where there was none, or of moving it away from local clients. */
 function socketRisk({ source, server }: Comparison, before: string, after: string): string | null {
   const hasLocalRules = /^\s*local\s/m.test(server.hba);
   if (server.running["unix_socket_directories"]?.value === "" && hasLocalRules) {

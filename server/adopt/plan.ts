@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { formatHostPort, messageOf } from "../../base/mod.ts";
+import { formatHostPort, messageOf, present } from "../../base/mod.ts";
 import type { Imported } from "../compat/import.ts";
 import { findUnroutableRules, type UnroutableRule } from "../ha/config/router_rules.ts";
 import { configOfSettings } from "../members/local/require_config.ts";
@@ -19,6 +19,7 @@ import { nodeConfigOf, tagCommandsOf } from "./node_settings.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";
 import { fromAllMembers, type RunMemberStep } from "./transport.ts";
 
+/** A future node: its machine, its OS user, the server that it replaces, and its configuration. */
 interface DraftNode {
   readonly member: AdoptionMember;
   readonly user: string;
@@ -35,7 +36,9 @@ export interface AdoptionDraft {
   readonly differences: readonly Difference[];
   /** The addresses that the primary will listen on. */
   readonly ports: readonly string[];
+  /** The pg_hba rules that do not work for connections through pgraft's routers. */
   readonly unroutable: readonly UnroutableRule[];
+  /** The reasons why the adoption must not start, as sentences for the operator. */
   readonly blockers: readonly string[];
 }
 
@@ -46,6 +49,7 @@ export interface AdoptionDraft {
  */
 export async function draftAdoption(runStep: RunMemberStep, request: AdoptionRequest): Promise<AdoptionDraft> {
   const { given, accepted, attempt } = request;
+  // When the checks are repeated for a prepared attempt, it keeps its ID, from which its slots are named.
   const id = attempt ?? crypto.randomUUID();
   const members = await inspectMembers(runStep, request, id);
   const primary = findPrimary(members);
@@ -56,11 +60,12 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
     member: memberOf(member),
     config: nodeConfigOf(member, primary, members, request),
   }));
-  const { server, source: { kind } } = primary;
+  const { server } = primary;
+  const { kind } = primary.source;
   const config = await configOfSettings(nodeConfigOf(primary, primary, members, request).settings);
 
   const machines = await checkMachines(runStep, nodes, request);
-  const [machine = { addresses: [], hasPublicSocket: false }] = machines;
+  const machine = present(machines[0], "the primary's machine");
   const differences = [
     ...listDifferences({ source: kind, server, config, machine, overrides: given }),
     ...standbyRuleDifferences(primary, members, request),
@@ -100,9 +105,13 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
   return { plan, nodes, differences, ports, unroutable, blockers };
 }
 
-/** Returns where a node's steps run. Null is this machine, which is the primary unless the source is Patroni. */
-function destinationOf(node: DraftNode, [primary]: readonly DraftNode[]): AdoptionMember | null {
-  return node === primary && node.source.kind !== "patroni" ? null : node.member;
+/**
+ * Returns where a node's steps run. Null is this machine, which is the primary unless the source is Patroni. `node`
+ * must be an element of `nodes`, in which the primary is first.
+ */
+function destinationOf(node: DraftNode, nodes: readonly DraftNode[]): AdoptionMember | null {
+  const isPrimary = node === nodes[0];
+  return isPrimary && node.source.kind !== "patroni" ? null : node.member;
 }
 
 /** Checks each machine against its future settings. Each problem is prefixed with its member's name. */
@@ -112,9 +121,9 @@ function checkMachines(
   { password, attempt }: AdoptionRequest,
 ): Promise<StepOutput<"checkMachine">[]> {
   return fromAllMembers(nodes.map(async (node) => {
-    const { member, source, server, config: { settings } } = node;
+    const { member, source, server, config } = node;
     const machine = await runStep(destinationOf(node, nodes), "checkMachine", {
-      settings,
+      settings: config.settings,
       source,
       server,
       password: source.kind === "remote" ? password : null,

@@ -9,9 +9,11 @@ import { sendSignal } from "../../base/mod.ts";
 import { collectOutput, feed, settleWithin, spawnCommand } from "../../pg/instance/mod.ts";
 import { MEMBER_WAIT_MS } from "./messages.ts";
 
+/** Longer than a wait on the member, so that the member's more specific error normally arrives first. */
 const STEP_TIMEOUT_MS = 2 * MEMBER_WAIT_MS;
 const STEP_RESPONSE = v.object({ error: v.optional(v.string()), output: v.optional(v.unknown()) });
 
+/** A request: the coordinator's version, the configuration directory, and the step's name and input. */
 export const STEP_REQUEST = v.object({
   version: v.string(),
   directory: v.string(),
@@ -23,11 +25,12 @@ export const READY_MARK = "pgraft:ready\n";
 
 /** The process of one step. It loads the program and waits for its request, or exits when its stdin is closed. */
 export class StepProcess {
-  hasEnded = false;
+  #hasEnded = false;
   readonly #child: Deno.ChildProcess;
   readonly #ended: Promise<[stdout: string, stderr: string, Deno.CommandStatus]>;
   #onReady: (() => void) | undefined;
 
+  /** @param command The arguments of `sh -c`: a script, optionally followed by `$0` and its parameters. */
   constructor(command: readonly string[]) {
     // Ctrl-C does not reach the child, so a step that has begun runs to its end.
     this.#child = spawnCommand("sh", ["-c", ...command], { env: Deno.env.toObject(), directory: Deno.cwd() });
@@ -40,8 +43,13 @@ export class StepProcess {
     };
     const { stdout, stderr, status } = this.#child;
     this.#ended = Promise.all([collectOutput(stdout), collectOutput(stderr, onStderr), status]).finally(() => {
-      this.hasEnded = true;
+      this.#hasEnded = true;
     });
+  }
+
+  /** Whether the process has exited, which it may do before any request if SSH loses its connection. */
+  get hasEnded(): boolean {
+    return this.#hasEnded;
   }
 
   /** Sends the request, and returns the step's output. May be called only once. */
@@ -50,15 +58,18 @@ export class StepProcess {
     const exchange = feed(this.#child.stdin.getWriter(), JSON.stringify(request)).then(() => this.#ended);
     const ended = await settleWithin(STEP_TIMEOUT_MS, exchange);
     if (ended === null) {
+      // The negative PID addresses the whole process group.
       sendSignal(-this.#child.pid, "SIGKILL");
       throw new Error(`A step did not end within ${STEP_TIMEOUT_MS / 1000} s: check the disk and the machine's load`);
     }
 
-    const [stdout, stderr, { code }] = ended.value;
+    const [stdout, stderr, status] = ended.value;
     // A login script may print something first.
     const last = stdout.trim().split("\n").at(-1) ?? "";
-    if (code !== 0 || !last.startsWith("{")) {
-      const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${code}`;
+    // A step reports its own failure in the response. No response means that SSH, sudo or the program failed.
+    const hasResponded = status.code === 0 && last.startsWith("{");
+    if (!hasResponded) {
+      const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${status.code}`;
       throw new Error(
         `It cannot be asked (${why}). It needs pgraft, and root or sudo without a password, or else --dir`,
       );

@@ -14,7 +14,10 @@ const AS_ROOT = `[ "$(id -u)" = 0 ] && ${AS_CALLER}; exec sudo -n pgraft adopt-s
 /** SSH must never prompt, and must detect a dead member within seconds. */
 const SSH_OPTIONS = ["BatchMode=yes", "ConnectTimeout=10", "ServerAliveInterval=5"].flatMap((option) => ["-o", option]);
 
-/** Runs a step on a member, or on this machine if `member` is null. An error names the member. */
+/**
+ * Runs a step on a member, whose name then prefixes any error, or on this machine if `member` is null. `onReady` is
+ * called when a step that waits for the operator has begun to wait.
+ */
 export type RunMemberStep = <N extends StepName>(
   member: AdoptionMember | null,
   step: N,
@@ -31,7 +34,9 @@ export interface MemberSteps {
 
 /** How the members are reached. */
 interface TransportOptions {
+  /** The SSH command. A shell interprets it, so it may include options. */
   readonly ssh: string;
+  /** The coordinator's version of pgraft, which is sent with each request. */
   readonly version: string;
   /** The configuration directory, the same on all members. */
   readonly directory: string;
@@ -42,8 +47,11 @@ interface TransportOptions {
 /** Returns the arguments of `sh -c` that start a step's process on `host`, or on this machine if it is null. */
 function commandFor(host: string | null, { ssh, needsRoot }: TransportOptions): string[] {
   const line = needsRoot ? AS_ROOT : AS_CALLER;
+  // Another machine. "sh" fills `$0`, and the remaining arguments reach SSH without being parsed again.
   if (host !== null) return [`exec ${ssh} "$@"`, "sh", ...SSH_OPTIONS, host, line];
+  // This machine, through sudo.
   if (needsRoot && Deno.uid() !== 0) return [line];
+  // This machine, with the privileges and the executable of this process.
   return ['exec "$@"', "sh", ...ownCommand(), "adopt-step"];
 }
 
@@ -53,6 +61,7 @@ export function connectMembers(options: TransportOptions): MemberSteps {
   const localHosts = new Set([Deno.hostname(), ...Deno.networkInterfaces().map(({ address }) => address)]);
   const hostOf = (member: AdoptionMember | null): string | null =>
     member === null || localHosts.has(member.host) ? null : member.host;
+  // Each of these serves one request. An unused one exits when this process does, because its stdin closes.
   const warmProcesses = new Map<string, StepProcess>();
   const keyOf = (member: AdoptionMember | null, step: StepName): string => `${hostOf(member)} ${step}`;
   const spawn = (member: AdoptionMember | null): StepProcess => new StepProcess(commandFor(hostOf(member), options));
@@ -66,6 +75,7 @@ export function connectMembers(options: TransportOptions): MemberSteps {
       const warm = warmProcesses.get(key);
       warmProcesses.delete(key);
       try {
+        // A process that ended while it waited has received no request, so it is safe to replace.
         const process = warm && !warm.hasEnded ? warm : spawn(member);
         const output = await process.send({ version, directory, step, input }, onReady);
         return v.parse(STEP_MESSAGES[step].output, output);

@@ -5,6 +5,13 @@
  * The primary's machine durably records a single decision: to start pgraft, or to roll back. So neither a command that
  * was killed nor two concurrent ones can do both.
  *
+ * ```text
+ *   prepare() --> undecided --commit()--> committed: only --finish is possible
+ *                     +--------abort()--> rolling back: only --undo is possible
+ * ```
+ *
+ * A single local server is the exception: it can be rolled back for as long as it is the only member (`local.ts`).
+ *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -29,7 +36,9 @@ export type AdoptionOutcome =
   | {
     readonly kind: "open";
     readonly plan: AdoptionPlan;
+    /** Join tokens for further nodes, if the cluster has only one. */
     readonly tokens: readonly string[];
+    /** Whether systemd runs the primary's node. */
     readonly isService: boolean;
   };
 
@@ -76,11 +85,13 @@ export class Attempt {
     onReady?: () => void,
   ): Promise<StepOutput<N>> {
     if (member.name !== this.localName) return this.transport.runStep(member, step, input, onReady);
+    // The transport addresses this machine as null, so it cannot add the name.
     return this.transport.runStep(null, step, input, onReady).catch((cause) => {
       throw new Error(`${member.name}: ${messageOf(cause)}`, { cause });
     });
   }
 
+  /** Runs a step on `members` concurrently, and waits for all even if some fail. The outputs are in their order. */
   runStepOnAll<N extends StepName>(
     members: readonly AdoptionMember[],
     step: N,
@@ -152,6 +163,7 @@ export class Attempt {
 
   /** Records the decision to start pgraft. This is the point of no return. */
   async commit(end: ShutdownCheckpoint): Promise<void> {
+    // If this fails, the decision may or may not have been recorded. --undo finds out which.
     const decided = await this.#proposeDecision(end).catch(
       rethrowWithAdvice(
         "PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish",

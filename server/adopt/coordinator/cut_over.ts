@@ -53,6 +53,7 @@ export async function cutOver(attempt: Attempt, { plan, nodes }: AdoptionDraft):
   await requirePendingCutOver(attempt);
 
   attempt.warmUp(attempt.members, "stopReplica", "takeOverData", "start");
+  // Do as much as possible while the source still serves clients. A checkpoint now shortens the shutdown.
   await fromAllMembers(nodes.map(({ member, config }) => attempt.runStep(member, "replaceConfig", { id, config })));
   await attempt.runStepOnAll(attempt.members, "checkpoint", { id });
 
@@ -72,6 +73,8 @@ export async function cutOver(attempt: Attempt, { plan, nodes }: AdoptionDraft):
 /** Waits for the source's shutdown checkpoint. Unlike other steps, this one is abandoned at once on an interrupt. */
 async function awaitShutdown(attempt: Attempt): Promise<ShutdownCheckpoint> {
   const { id, primary } = attempt.plan;
+  // Prompt only once the member is watching, or it could miss the shutdown. The callback cannot await the output, so
+  // the `finally` block does.
   const prompts: Promise<void>[] = [];
   const shutdown = attempt.runStep(primary, "awaitShutdown", { id }, () => {
     prompts.push(
@@ -101,11 +104,19 @@ async function awaitShutdown(attempt: Attempt): Promise<ShutdownCheckpoint> {
 export async function cutOverAt(attempt: Attempt, checkpointLsn: Lsn): Promise<AdoptionOutcome> {
   const { systemId, timeline, source } = attempt.plan;
   if (source !== "remote") throw new Error("Only an adoption with --from has a cut-over");
+  // An earlier command has already decided, so its decision is resumed and not made again.
   if (await attempt.readDecision() !== null) return await finishRemote(attempt, checkpointLsn);
   return await completeCutOver(attempt, { systemId, timeline, checkpointLsn }, { isVouched: true });
 }
 
-/** Stops every standby at the source's last record, verifies that the source is still down, and starts pgraft. */
+/**
+ * Stops every standby at the source's last record, verifies that the source is still down, and starts pgraft. Each
+ * phase leaves fewer ways back, which the advice in its errors reflects:
+ *
+ * 1. After `stopReplica`, the replicas can still resume streaming.
+ * 2. After `takeOverData` they cannot, but the source may still be restarted.
+ * 3. After the commit, the source must never run again.
+ */
 async function completeCutOver(
   attempt: Attempt,
   end: ShutdownCheckpoint,
@@ -120,6 +131,7 @@ async function completeCutOver(
   );
   try {
     await attempt.runStepOnAll(attempt.members, "takeOverData", { id, end });
+    // Check as late as possible: a source that has restarted may accept commits that the new cluster would lack.
     await attempt.runStep(primary, "requireSourceDown", { id, end, isVouched });
   } catch (error) {
     throw withAdvice(

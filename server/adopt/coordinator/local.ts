@@ -21,6 +21,7 @@ export async function adoptLocal(
   try {
     return await restartUnderPgraft(attempt);
   } catch (error) {
+    // Report the original error, followed by the outcome of the rollback, even if that failed too.
     const rollbackResult = await undoLocal(attempt).catch(messageOf);
     throw withAdvice(error, rollbackResult);
   }
@@ -38,6 +39,7 @@ export async function finishLocal(attempt: Attempt): Promise<AdoptionOutcome> {
 /** Hands the data directory back to the former service, unless another member has joined. */
 export async function undoLocal(attempt: Attempt): Promise<string> {
   const { id, primary } = attempt.plan;
+  // Check before anything is stopped, so that a refusal causes no downtime. `releaseServer` checks again.
   await attempt.runStep(primary, "requireAlone", { id });
   await attempt.rollBack(async () => {
     await attempt.runStep(primary, "releaseServer", { id });

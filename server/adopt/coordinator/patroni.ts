@@ -12,7 +12,7 @@ import { withAdvice } from "./advice.ts";
 import type { AdoptionOutcome, Attempt } from "./attempt.ts";
 import { rollForward } from "./start.ts";
 
-/** Stops Patroni and starts pgraft. */
+/** Stops Patroni, commits the attempt (the point of no return), and starts pgraft. */
 export async function adoptPatroni(
   attempt: Attempt,
   draft: AdoptionDraft,
@@ -28,6 +28,7 @@ export async function adoptPatroni(
   try {
     end = await stopPatroni(attempt);
   } catch (error) {
+    // Report the original error, followed by the outcome of the rollback, even if that failed too.
     const rollbackResult = await rollBackToPatroni(attempt).catch(messageOf);
     throw withAdvice(error, rollbackResult);
   }
@@ -66,6 +67,7 @@ async function stopPatroni(attempt: Attempt): Promise<ShutdownCheckpoint> {
   const end = await attempt.runStep(primary, "stopPrimary", { id });
   await attempt.beginPhase(`Shutting down the standbys at the primary's last record, ${formatLsn(end.checkpointLsn)}`);
   await attempt.runStepOnAll(standbys, "stopStandby", { id, end });
+  // This is the last moment at which an interrupt can still roll back.
   attempt.signal.throwIfAborted();
   return end;
 }
@@ -81,6 +83,7 @@ async function restorePatroni(attempt: Attempt): Promise<void> {
   const restored = standbys.map((standby) => attempt.runStep(standby, "restorePatroni", { id }));
   const resume = async (): Promise<void> => {
     await attempt.runStep(primary, "restorePatroni", { id });
+    // Wait for the standbys, but resume even if some have failed. `fromAllMembers` below reports their errors.
     await Promise.all(restored.map(endOf));
     await attempt.runStep(primary, "resumePatroni", { id });
     await attempt.say("Patroni has a leader and is not paused");

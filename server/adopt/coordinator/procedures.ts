@@ -18,7 +18,10 @@ import { adoptPatroni, finishPatroni, undoPatroni } from "./patroni.ts";
 import { adoptRemote, undoRemote } from "./remote.ts";
 
 interface AdoptionProcedure {
-  /** Carries out a draft. For a remote source it stops once the standbys stream; `cutOver` does the rest. */
+  /**
+   * Carries out the result of a dry run. For a remote source it stops once the standbys stream. The switch to them,
+   * called the cut-over, is a separate command (`cut_over.ts`).
+   */
   adopt(attempt: Attempt, draft: AdoptionDraft, password: string | null): Promise<AdoptionOutcome>;
   /** Rolls the attempt back, and returns a sentence that describes the result. */
   undo(attempt: Attempt): Promise<string>;

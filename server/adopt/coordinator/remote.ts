@@ -14,7 +14,7 @@ const PROGRESS_EVERY_MS = 2000;
 /** The most WAL that a standby may have left to replay at a cut-over. Replaying it adds to the downtime. */
 const MAX_LAG_BYTES = 64 * 2 ** 20;
 
-/** Returns once all members stream from the source. */
+/** Writes the members' files and starts their replicas. Returns once all have caught up with the source. */
 export async function adoptRemote(
   attempt: Attempt,
   draft: AdoptionDraft,
@@ -27,7 +27,8 @@ export async function adoptRemote(
 /** Deletes the replicas and their slots, unless a cut-over has been committed. */
 export async function undoRemote(attempt: Attempt): Promise<string> {
   const { id, primary } = attempt.plan;
-  // The decision is final, so check the source first: if it is lost, a cut-over must remain possible.
+  // The decision to roll back is final, so check the source first. If it is lost, the replicas hold the only data, and
+  // a cut-over must remain possible.
   await attempt.runStep(primary, "requireSource", { id });
   await attempt.abort();
   await attempt.rollBack(() => attempt.runStepOnAll(attempt.members, "removeReplica", { id }));
@@ -38,14 +39,15 @@ export async function undoRemote(attempt: Attempt): Promise<string> {
 export async function followSource(attempt: Attempt): Promise<AdoptionOutcome> {
   try {
     await attempt.runStepOnAll(attempt.members, "startReplica", { id: attempt.plan.id });
-    let shown: readonly string[] = [];
+    let previousLines: readonly string[] = [];
     while (true) {
       attempt.signal.throwIfAborted();
       const { replicas, lines } = await readReplicaStatus(attempt);
+      // Print only the members whose status has changed.
       for (const line of lines) {
-        if (!shown.includes(line)) await attempt.say(line);
+        if (!previousLines.includes(line)) await attempt.say(line);
       }
-      shown = lines;
+      previousLines = lines;
 
       if (replicas.some(({ kind }) => kind === "stopped")) throw new Error("A copy has stopped");
       if (replicas.every(hasCaughtUp)) return { kind: "streaming" };
@@ -76,6 +78,7 @@ export async function requirePendingCutOver(attempt: Attempt): Promise<void> {
   }
 }
 
+/** Whether a replica streams, and is close enough to the source for a cut-over. */
 export function hasCaughtUp(progress: StepOutput<"progress">): boolean {
   return progress.kind === "streaming" && progress.lagBytes <= MAX_LAG_BYTES;
 }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { formatLsn } from "../../../base/mod.ts";
+import { formatLsn, present } from "../../../base/mod.ts";
 import type { ShutdownCheckpoint } from "../../../pg/instance/mod.ts";
 import { rethrowWithAdvice } from "./advice.ts";
 import type { AdoptionOutcome, Attempt } from "./attempt.ts";
@@ -13,12 +13,16 @@ import type { AdoptionOutcome, Attempt } from "./attempt.ts";
 export async function startCluster(attempt: Attempt, end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
   const { plan } = attempt;
   const { id, primary } = plan;
-  // The cluster is bootstrapped only when all nodes run (R34), so no standby can come too late for epoch 1.
-  const [started] = await attempt.runStepOnAll(attempt.members, "start", { id, end });
+  // The cluster is bootstrapped only once all initial members run (R34 in docs/internals/rules.md), so they can start
+  // in any order. The primary is the first member, so the first output is its own.
+  const [primaryStart] = await attempt.runStepOnAll(attempt.members, "start", { id, end });
   await attempt.runStep(primary, "awaitPrimary", { id });
   await attempt.say("The primary has passed its first barrier: clients can write");
-  const [cleanup] = await attempt.runStepOnAll(attempt.members, "cleanUp", { id });
-  return { kind: "open", plan, tokens: cleanup?.tokens ?? [], isService: started?.isService ?? false };
+  const [primaryCleanup] = await attempt.runStepOnAll(attempt.members, "cleanUp", { id });
+
+  const { isService } = present(primaryStart, "the primary's start");
+  const { tokens } = present(primaryCleanup, "the primary's cleanup");
+  return { kind: "open", plan, tokens, isService };
 }
 
 /** Starts the cluster after the point of no return. An error tells the operator how to resume. */

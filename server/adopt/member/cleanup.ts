@@ -24,6 +24,7 @@ export async function cleanUp(record: AdoptionRecord, files: AdoptionFiles): Pro
   const node = await files.enterNode(record.user);
   if (record.source.kind === "patroni") await cleanUpAfterPatroni(node, record);
   if (record.source.kind === "remote") {
+    // The work directory holds the source's password, which is no longer needed.
     await destroyPath(node.workDir, { kind: "scratch" });
     await waitForStreaming(node.config);
   }
@@ -39,9 +40,13 @@ async function cleanUpAfterPatroni({ config, instance }: AdoptingNode, { plan, n
   await waitForStreaming(config);
   const slots = [plan.primary, ...plan.standbys].map((member) => quoteLiteral(patroniSlotName(member.name)));
   try {
-    await instance.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots
-      where slot_type = 'physical' and not active and slot_name in (${slots.join(", ")})
-      and slot_name !~ '^pgraft_[0-9]+$'`);
+    // A Patroni member may have been named like one of pgraft's own slots, which must stay.
+    await instance.query(`select pg_catalog.pg_drop_replication_slot(slot_name)
+      from pg_catalog.pg_replication_slots
+      where slot_type = 'physical'
+        and not active
+        and slot_name in (${slots.join(", ")})
+        and slot_name !~ '^pgraft_[0-9]+$'`);
   } finally {
     await instance.close();
   }
@@ -60,7 +65,8 @@ export async function clearNodeDirectory({ user }: AdoptionRecord, files: Adopti
   for (const name of await listNames(dataDir)) {
     const path = join(dataDir, name);
     const { isDirectory, isSymlink } = await Deno.lstat(path);
-    const isRemovable = isDirectory || isSymlink ? NODE_FOLDERS.includes(name) : name !== BACKUP_KEYS_FILE;
+    const mayBeDirectory = isDirectory || isSymlink;
+    const isRemovable = mayBeDirectory ? NODE_FOLDERS.includes(name) : name !== BACKUP_KEYS_FILE;
     if (isRemovable) await destroyPath(path, { kind: "operator", command: "pgraft adopt --undo" });
   }
 }

@@ -22,6 +22,12 @@ const SPARE = { share: 0.1, bytes: 256 * 2 ** 20 };
 
 type Needs = ServerFacts["needs"];
 
+/** How much data will be written to the file system that contains `path`. */
+interface DiskDemand {
+  readonly path: string;
+  readonly bytes: number;
+}
+
 async function nearestExistingPath(path: string): Promise<string> {
   return await pathExists(path) ? path : await nearestExistingPath(dirname(path));
 }
@@ -29,16 +35,18 @@ async function nearestExistingPath(path: string): Promise<string> {
 /** Checks that the data directory and the tablespace directories are empty, writable and large enough. */
 export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: string): Promise<string[]> {
   const problems: string[] = [];
+  // The base backup is staged beside the data directory and then renamed, which cannot replace a mount point.
   const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
   if (await pathExists(dataDir) && mounts.includes(await Deno.realPath(dataDir))) {
     problems.push(`${dataDir} is a mount point, and a copy is made beside its directory: choose a directory inside it`);
   }
 
   // Directories on the same device share its free space, so add up their sizes by device.
-  const disks = new Map<number, { readonly path: string; readonly bytes: number }>();
+  const disks = new Map<number, DiskDemand>();
   for (const directory of [{ location: dataDir, bytes }, ...tablespaces]) {
     const path = await nearestExistingPath(directory.location);
-    if (directory.location !== dataDir && !canWriteDirectory(path)) {
+    const isTablespace = directory.location !== dataDir;
+    if (isTablespace && !canWriteDirectory(path)) {
       problems.push(
         `The source has a tablespace in ${directory.location}: make that directory here, for PostgreSQL's user`,
       );
@@ -49,7 +57,12 @@ export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: st
     disks.set(dev, { path, bytes: directory.bytes + (disks.get(dev)?.bytes ?? 0) });
   }
 
-  for (const { path, bytes } of disks.values()) {
+  return [...problems, ...await freeSpaceProblems(disks.values())];
+}
+
+async function freeSpaceProblems(disks: Iterable<DiskDemand>): Promise<string[]> {
+  const problems: string[] = [];
+  for (const { path, bytes } of disks) {
     const neededBytes = bytes * (1 + SPARE.share) + SPARE.bytes;
     const freeBytes = await freeBytesAt(path);
     if (freeBytes >= neededBytes) continue;
@@ -89,6 +102,7 @@ export async function installationProblems({ libraries, collations }: Needs, bin
       "SELECT setting AS found FROM pg_catalog.pg_config WHERE name = 'PKGLIBDIR'",
     );
     const problems = [
+      // If the directory is unknown, its libraries are reported as missing, which blocks the adoption.
       ...await libraryProblems(libraries, libraryDir ?? ""),
       ...await collationProblems(collations, query),
     ];
@@ -108,10 +122,11 @@ async function libraryProblems(libraries: Needs["libraries"], libraryDir: string
   return problems;
 }
 
-/** Creates each collation, and compares its version with the source's. */
+/** Creates each collation, and compares its version with the source's. One with a null version only has to exist. */
 async function collationProblems(collations: Needs["collations"], query: ScratchQuery): Promise<string[]> {
   const problems: string[] = [];
   for (const [index, { provider, locale, version }] of collations.entries()) {
+    // As in pg_collation.collprovider. ICU does not support SQL_ASCII, so it is tested in the UTF8 database.
     const isIcu = provider === "i";
     const localVersion = await query(
       isIcu ? "postgres" : "ascii",

@@ -37,15 +37,11 @@ export async function checkConnectivity({ id, settings }: StepInput<"checkConnec
     },
   });
   try {
-    await Promise.all(others.map((member) => {
-      const address = formatHostPort(member.address);
-      return waitOnMember(`an answer from ${address}; open that port between the members`, async () => {
-        const response = await fetch(`http://${address}/${greetingOf(node.id)}`, {
-          signal: AbortSignal.timeout(CALL_TIMEOUT_MS),
-        });
-        return await response.text() === greetingOf(member.id);
-      }, CONNECTIVITY_TIMEOUT_MS);
-    }));
+    await Promise.all(
+      others.map((member) =>
+        awaitGreeting(formatHostPort(member.address), { sent: greetingOf(node.id), expected: greetingOf(member.id) })
+      ),
+    );
     await waitOnMember(
       `the others to reach port ${raft.listen.port}`,
       () => expectedCalls.size === 0,
@@ -54,4 +50,15 @@ export async function checkConnectivity({ id, settings }: StepInput<"checkConnec
   } finally {
     await server.shutdown();
   }
+}
+
+/** Calls another member until it responds with the expected greeting. It may not be listening yet. */
+function awaitGreeting(
+  address: string,
+  { sent, expected }: { readonly sent: string; readonly expected: string },
+): Promise<void> {
+  return waitOnMember(`an answer from ${address}; open that port between the members`, async () => {
+    const response = await fetch(`http://${address}/${sent}`, { signal: AbortSignal.timeout(CALL_TIMEOUT_MS) });
+    return await response.text() === expected;
+  }, CONNECTIVITY_TIMEOUT_MS);
 }

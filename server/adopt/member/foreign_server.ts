@@ -10,12 +10,16 @@ import { DOWNTIME_WAIT_MS, runOnMember, succeeds, type Texts, waitOnMember } fro
 
 const STOP_TIMEOUT_S = 120;
 const CONNECT_TIMEOUT_S = 15;
+/** Selects only the session settings that every major version has, because the server's may not be known yet. */
+const UNKNOWN_MAJOR = 0;
+/** No psqlrc (X), unaligned output (A), rows only (t), no password prompt (w), and no status messages (q). */
+const PSQL_FLAGS = "-XAtwq";
 
 /** A server that pgraft does not manage. Queries go through psql, so that the operator's libpq options all work. */
 export class ForeignServer {
   constructor(readonly binDir: string, readonly connection: Texts, readonly password: string | null = null) {}
 
-  /** The connection string, which has no password. */
+  /** Returns the connection string, with `keywords` taking precedence. It is visible in `ps`, so it has no password. */
   conninfo(keywords: Texts = {}): string {
     return conninfo({
       dbname: "postgres",
@@ -27,21 +31,21 @@ export class ForeignServer {
 
   /** Runs a statement with pgraft's own session settings, and returns psql's unaligned output. */
   query(sql: string, keywords: Texts = {}): Promise<string> {
-    // The server's major version may not be known yet, so pass 0.
-    return this.queryAsClient(sql, keywords, clientEnvironment(0, "superuser"));
+    return this.queryAsClient(sql, keywords, clientEnvironment(UNKNOWN_MAJOR, "superuser"));
   }
 
   /** Runs a statement with the server's own settings. It must not depend on `search_path`. */
   queryAsClient(sql: string, keywords: Texts = {}, env: Texts = {}): Promise<string> {
     const variables: Record<string, string> = { ...env, PGCLIENTENCODING: "UTF8" };
     if (this.password !== null) variables["PGPASSWORD"] = this.password;
-    return runOnMember(join(this.binDir, "psql"), ["-XAtwq", "-d", this.conninfo(keywords), "-c", sql], variables);
+    return runOnMember(join(this.binDir, "psql"), [PSQL_FLAGS, "-d", this.conninfo(keywords), "-c", sql], variables);
   }
 }
 
 /** Waits until a standby has replayed its primary's last record. */
 export function awaitReplay(standby: ForeignServer, end: ShutdownCheckpoint): Promise<void> {
   const lsn = formatLsn(end.checkpointLsn);
+  // `lsn` is the start of the record, and the replay position is the end of the last one replayed. Hence `>`.
   const hasReplayed = async (): Promise<boolean> =>
     await standby.query(`select pg_catalog.pg_last_wal_replay_lsn() > '${lsn}'`) === "t";
   return waitOnMember(`the standby to replay the primary's last record, at ${lsn}`, hasReplayed, DOWNTIME_WAIT_MS);

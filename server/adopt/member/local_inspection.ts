@@ -23,35 +23,40 @@ import { showUnit } from "./services.ts";
 
 /** Inspects the server that runs on this machine. Changes nothing. */
 export async function inspectLocalServer(
-  { given: overrides, password }: StepInput<"inspectSource">,
+  input: StepInput<"inspectSource">,
 ): Promise<SourceReport> {
+  const overrides = input.given;
   const pid = await findPostmaster(overrides["postgresql.data_dir"]);
   const unit = await findUnit(pid);
-  const user = findAccount((await Deno.stat(`/proc/${pid}`)).uid ?? -1)?.name;
-  if (user === undefined) throw new Error(`The user of PostgreSQL's process ${pid} has no name: add it to /etc/passwd`);
+  const user = await findProcessOwner(pid);
   continueAs(user);
 
+  // A postmaster's working directory is its data directory. If it has exited meanwhile, reading `exe` throws.
   const dataDir = cwdOf(pid) ?? "";
   const binDir = dirname(await Deno.readLink(`/proc/${pid}/exe`));
   if (await wasManaged(dataDir)) {
     throw new Error(`pgraft runs the database in ${dataDir} already: see pgraft ctl status`);
   }
   const connection = { ...await readAddress(dataDir), user: overrides["postgresql.superuser"] ?? user };
-  const server = await inspectServer(new ForeignServer(binDir, connection, password)).catch((cause) => {
+  const server = await inspectServer(new ForeignServer(binDir, connection, input.password)).catch((cause) => {
     throw new Error(`${cause.message}. --postgresql-superuser names another role, and PGPASSWORD gives a password`, {
       cause,
     });
   });
 
   const valueOf = (name: string): string => server.running[name]?.value ?? "";
+  // On Debian, start.conf determines whether the server starts at boot.
   const startPath = join(dirname(valueOf("config_file")), "start.conf");
   const startText = await readTextFileIfExists(startPath);
+  // The original command may have relied on its environment or on relative paths, so state these explicitly.
   const flags = settingFlags(["config_file", "hba_file", "ident_file", "port"].map((name) => [name, valueOf(name)]));
+  // Drop the program, and the empty string after the final NUL of /proc/PID/cmdline.
+  const originalArgs = readCommandLine(pid).slice(1, -1);
   const source: SourceOf<"local"> = {
     kind: "local",
     unit,
     startFile: startText === null ? null : { path: startPath, text: startText },
-    args: [...readCommandLine(pid).slice(1, -1), "-D", dataDir, ...flags],
+    args: [...originalArgs, "-D", dataDir, ...flags],
     logFile: await findLogFile(pid, dataDir),
     connection,
   };
@@ -69,6 +74,13 @@ export async function inspectLocalServer(
     tags: {},
     problems: await listProblems(source, server, { user, dataDir }),
   };
+}
+
+async function findProcessOwner(pid: number): Promise<string> {
+  const { uid } = await Deno.stat(`/proc/${pid}`);
+  const account = uid === null ? null : findAccount(uid);
+  if (account) return account.name;
+  throw new Error(`The user of PostgreSQL's process ${pid} has no name: add it to /etc/passwd`);
 }
 
 /** Lists what the adoption does not carry over. */
@@ -128,7 +140,8 @@ function isPostmaster(pid: number): boolean {
  * the cgroup of whichever service started the shell.
  */
 async function findUnit(pid: number): Promise<SourceOf<"local">["unit"]> {
-  const [, service] = /\/([^/\n]+\.service)$/m.exec(await Deno.readTextFile(`/proc/${pid}/cgroup`)) ?? [];
+  const cgroups = await Deno.readTextFile(`/proc/${pid}/cgroup`);
+  const service = /\/([^/\n]+\.service)$/m.exec(cgroups)?.[1];
   if (service === undefined || !await pathExists("/run/systemd/system")) return null;
   const { MainPID, UnitFileState } = await showUnit(service);
   return MainPID === String(pid) ? { service, isEnabled: UnitFileState === "enabled" } : null;

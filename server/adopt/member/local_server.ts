@@ -39,10 +39,12 @@ export async function disableStartFile({ startFile }: SourceOf<"local">): Promis
  * and it is safe to hand it back to the former service.
  */
 export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts: readonly StatePart[]): Promise<void> {
+  // If pgraft has never run this database, no other member can have newer data.
   if (!await isManaged(agentDirOf(config))) return;
   const refusal = new Error(
     "The cluster has grown or was upgraded, so there is no way back: pgraft eject leaves pgraft",
   );
+  // A major upgrade changes the system identifier. An unreadable control file cannot rule that out.
   const control = await readControl(config.postgresql.dataDir);
   if (!control.ok || control.value.systemId !== plan.systemId) throw refusal;
   // If this node was removed, the other members have continued without it.
@@ -66,20 +68,28 @@ export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts
 
 /** Stops the node, and restores the original configuration files and Debian's start.conf. Idempotent. */
 export async function releaseServer(
-  { config, instance: { data }, workDir }: AdoptingNode,
+  { config, instance, workDir }: AdoptingNode,
   { startFile }: SourceOf<"local">,
   plan: AdoptionPlan,
   parts: readonly StatePart[],
 ): Promise<void> {
+  const { data } = instance;
   const originals = join(workDir, ORIGINALS_DIR);
+  // Without saved originals, the files were either never replaced or have been restored already.
   if (await pathExists(originals)) {
     await stopLocalNode(config, { postgres: true });
+    // Check after the stop, when no member can join any more.
     await requireAlone(config, plan, parts);
     if (await isManaged(agentDirOf(config))) {
+      // Turn the directory back into a plain server's. The only member loses no commits, so nothing needs confirming.
       await ejectLocalNode(config, parts, { confirm: () => Promise.resolve(true), note: () => Promise.resolve() });
       // Keep the certificate if the original configuration uses it, as it does after an earlier ejection.
-      const isUsed = (await readTextFileIfExists(join(originals, "postgresql.conf")))?.includes(TLS_DIRECTORY);
-      if (data.options.tls && !isUsed) await destroyPath(data.file(TLS_DIRECTORY), { kind: "scratch" });
+      const originalUsesCertificate = (await readTextFileIfExists(join(originals, "postgresql.conf")))?.includes(
+        TLS_DIRECTORY,
+      );
+      if (data.options.tls && !originalUsesCertificate) {
+        await destroyPath(data.file(TLS_DIRECTORY), { kind: "scratch" });
+      }
     }
 
     await restoreConfigFiles(data, originals);

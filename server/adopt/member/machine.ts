@@ -14,6 +14,7 @@ import { MEMBER_WAIT_MS } from "../messages.ts";
 export const DOWNTIME_WAIT_MS = 30_000;
 const POLL_MS = 50;
 
+/** Strings by name, such as environment variables or libpq keywords. */
 export type Texts = Readonly<Record<string, string>>;
 
 /** A program exited with a non-zero code. */
@@ -32,21 +33,29 @@ export async function succeeds(probe: Promise<unknown>): Promise<boolean> {
   return await probe.catch(nullIfProgramFailed) !== null;
 }
 
-/** Handles the errors of {@linkcode runOnMember}. */
+/**
+ * A `catch` handler for {@linkcode runOnMember}. Returns null if the program failed, timed out or could not be started,
+ * and rethrows any other error.
+ */
 export function nullIfProgramFailed(error: unknown): null {
   if (error instanceof ProgramError || error instanceof InstanceError) return null;
   return nullIfSystemError(error);
 }
 
+interface DetachedOptions {
+  readonly logFile: string;
+  /** The working directory. */
+  readonly directory?: string;
+  readonly env?: Texts;
+}
+
 /** Starts a program that outlives this step, and appends its output to a file. */
 export async function startDetached(
   command: readonly string[],
-  { logFile, directory = "/", env = {} }: {
-    readonly logFile: string;
-    readonly directory?: string;
-    readonly env?: Texts;
-  },
+  { logFile, directory = "/", env = {} }: DetachedOptions,
 ): Promise<void> {
+  // The shell exits as soon as it has forked. Its exit code shows that the log could be opened, but not that the
+  // program works: callers must poll for that.
   const script = 'log=$1; shift; umask 077; exec >>"$log" 2>&1 </dev/null; "$@" &';
   const { code, stderr } = await runCommand("/bin/sh", ["-c", script, "sh", logFile, ...command], {
     timeoutMs: DOWNTIME_WAIT_MS,
@@ -75,8 +84,12 @@ export async function waitOnMember(
   throw new Error(`Waited ${timeoutMs / 1000} s in vain for ${what}${lastError}`);
 }
 
-/** Runs the rest of this step as `user`. Root's privileges are dropped permanently. */
+/**
+ * Runs the rest of this step as `user`. Root's privileges are dropped permanently, so work that needs them must come
+ * first. May be called again with the same user.
+ */
 export function continueAs(user: string): void {
+  // The user may have no access to the current directory.
   Deno.chdir("/");
   if (Deno.uid() === 0) return becomeUser(nodeAccount(user), { lowPorts: false });
   if (currentUserAndGroup().user !== user) throw new Error(`The database is ${user}'s: run this as ${user} or as root`);

@@ -15,7 +15,7 @@ import { checkPortsAvailable } from "../../members/local/ports.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readTlsFiles } from "../../platform/tls/files.ts";
 import { verifyTls } from "../../platform/tls/verify.ts";
-import type { StepInput, StepOutput } from "../messages.ts";
+import type { Source, StepInput, StepOutput } from "../messages.ts";
 import { installationProblems, storageProblems } from "./compatibility.ts";
 import { ForeignServer } from "./foreign_server.ts";
 import { continueAs } from "./machine.ts";
@@ -57,17 +57,47 @@ async function parentDirProblems(dataDir: string): Promise<string[]> {
   return problem === null ? [] : [problem];
 }
 
+/** Throws if one of the node's ports is taken, except for those that the source will release. */
+function checkPorts(config: NodeConfig, source: Source["kind"]): void {
+  switch (source) {
+    case "remote":
+      // The source holds no port here, so all must be free, as for `pgraft init`.
+      return checkPortsAvailable(config, "init");
+    case "local":
+      // As for `pgraft serve`, PostgreSQL's port may be in use.
+      return checkPortsAvailable(config, "serve");
+    case "patroni": {
+      // Patroni also holds the API's port. Port 0 still tests that the address can be bound.
+      const api = { ...config.api, listen: { ...config.api.listen, port: 0 } };
+      return checkPortsAvailable({ ...config, api }, "serve");
+    }
+  }
+}
+
+/** Throws if the source's major version is not installed, or its release is unsafe in the synchronous mode. */
+async function checkPostgresVersion({ postgresql, cluster }: NodeConfig, major: number): Promise<void> {
+  const { version } = await findBinaries(postgresql.binDir, major);
+  refuseSyncRace(version, cluster.synchronousMode);
+}
+
+/** Validates PostgreSQL's settings, except for the certificates that pgraft has yet to generate. */
+async function settingProblems(config: NodeConfig): Promise<string[]> {
+  const problems = await validatePostgresSettings(await withoutPendingAutoTls(config));
+  return problems.map(({ message }) => message);
+}
+
 /** Returns the additional checks for a machine that replicates a remote source. */
 function replicaChecks(
   config: NodeConfig,
-  { source, server: { needs, systemId }, password, isPrepared }: StepInput<"checkMachine">,
+  { source, server, password, isPrepared }: StepInput<"checkMachine">,
 ): Check[] {
   if (source.kind !== "remote") return [];
+  const { needs, systemId } = server;
   const { binDir, dataDir } = config.postgresql;
   const { arch } = Deno.build;
   const replicationProblems = async (): Promise<string[]> => {
-    const server = new ForeignServer((await findBinaries(binDir)).dir, source.connection, password);
-    const output = await server.queryAsClient("IDENTIFY_SYSTEM", { replication: "true" }).catch(messageOf);
+    const client = new ForeignServer((await findBinaries(binDir)).dir, source.connection, password);
+    const output = await client.queryAsClient("IDENTIFY_SYSTEM", { replication: "true" }).catch(messageOf);
     if (output.startsWith(`${systemId}|`)) return [];
     return [
       `The source does not let this machine copy it: add a rule for replication to its pg_hba.conf. It said: ${output}`,
@@ -94,11 +124,12 @@ export async function checkMember(
 ): Promise<StepOutput<"checkMachine">> {
   const { source, server, isPrepared } = input;
   const config = await configOfSettings(input.settings);
-  const { postgresql, cluster, api } = config;
+  const { postgresql } = config;
   const problems: string[] = [];
 
   // These checks may need root.
   if (!isPrepared) problems.push(...await problemsOf(() => files.requireUnused()));
+  // pg_wal may be a link to another disk. It does not exist before a remote source has been copied.
   const realWalDir = await Deno.realPath(join(postgresql.dataDir, "pg_wal")).catch(nullIfSystemError);
   const walDir = realWalDir ?? postgresql.dataDir;
   const directories = [postgresql.dataDir, walDir, ...server.needs.tablespaces.map(({ location }) => location)];
@@ -108,21 +139,19 @@ export async function checkMember(
 
   // The others must see the machine as the node's user will.
   continueAs(postgresql.osUser);
-  // Patroni still holds the API's port, so check any free port in its place.
-  const ports = source.kind === "patroni" ? { ...config, api: { ...api, listen: { ...api.listen, port: 0 } } } : config;
   const checks: Check[] = [
     () => isPrepared ? [] : nodeDirProblems(config),
     () => parentDirProblems(postgresql.dataDir),
-    () => checkPortsAvailable(ports, source.kind === "remote" ? "init" : "serve"),
-    async () =>
-      refuseSyncRace((await findBinaries(postgresql.binDir, server.needs.major)).version, cluster.synchronousMode),
-    async () => (await validatePostgresSettings(await withoutPendingAutoTls(config))).map(({ message }) => message),
+    () => checkPorts(config, source.kind),
+    () => checkPostgresVersion(config, server.needs.major),
+    () => settingProblems(config),
     () => verifyCertificate(config),
     ...replicaChecks(config, input),
   ];
   for (const check of checks) problems.push(...await problemsOf(check));
 
   return {
+    // IPv6 link-local addresses are left out.
     addresses: Deno.networkInterfaces().map(({ address }) => address).filter((address) => !address.startsWith("fe80:")),
     routerAddress: (await lookup(postgresql.advertise.host)).address,
     hasPublicSocket: canWriteDirectory(PUBLIC_SOCKET_DIR),

@@ -8,7 +8,7 @@ import type { MemberJson } from "../../ha/schemas.ts";
 import { queryLocalCluster } from "../../members/local/node_access.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { isNodeRunning } from "../../platform/os/node_lock.ts";
-import type { AdoptionRecord, StepOutput } from "../messages.ts";
+import { type AdoptionRecord, MEMBER_WAIT_MS, type StepOutput } from "../messages.ts";
 import { continueAs, startDetached, waitOnMember } from "./machine.ts";
 import type { AdoptionFiles } from "./record.ts";
 import { PGRAFT_SERVICE, systemctl, usesPgraftService } from "./services.ts";
@@ -37,10 +37,10 @@ export async function startNode(files: AdoptionFiles): Promise<StepOutput<"start
   return { isService: false };
 }
 
-/** Waits until the primary has passed its barrier and accepts connections. */
+/** Waits until the primary is open, which means that it accepts connections and writes from clients. */
 export async function waitForPrimary({ user, source }: AdoptionRecord, files: AdoptionFiles): Promise<void> {
   continueAs(user);
-  const timeoutMs = source.kind === "local" ? SINGLE_NODE_START_MS : undefined;
+  const timeoutMs = source.kind === "local" ? SINGLE_NODE_START_MS : MEMBER_WAIT_MS;
   await waitForMembers(
     await files.config(),
     "the primary to open",
@@ -58,11 +58,12 @@ export function waitForStreaming(config: NodeConfig): Promise<void> {
   );
 }
 
+/** Polls the local node until its view of the members meets a condition. The node may still be starting. */
 function waitForMembers(
   config: NodeConfig,
   what: string,
   condition: (members: readonly MemberJson[]) => boolean,
-  timeoutMs?: number,
+  timeoutMs = MEMBER_WAIT_MS,
 ): Promise<void> {
   return waitOnMember(`${what}; see pgraft ctl explain`, async () => {
     const cluster = await queryLocalCluster(config);

@@ -20,13 +20,20 @@ const MAX_BACKLOG_BYTES = 256 * 1024 * 1024;
 const MAX_SLOT_NAME_LENGTH = 63;
 /** The index of the socket directory among the lines of postmaster.pid. */
 const SOCKET_LINE = 4;
+/** The response of Patroni's `/patroni`, which describes one member. */
 const STATUS = v.object({ pause: v.optional(v.boolean(), false) });
 
 /** Yields `primary`, `following` for a standby that streams and replays without delay, or else null. */
-const ROLE_SQL = `select case when not pg_catalog.pg_is_in_recovery() then 'primary'
-  when exists (select from pg_catalog.pg_stat_wal_receiver where status = 'streaming'
-    and latest_end_lsn - pg_catalog.pg_last_wal_replay_lsn() < ${MAX_BACKLOG_BYTES})
-    and pg_catalog.current_setting('recovery_min_apply_delay') = '0' and not pg_catalog.pg_is_wal_replay_paused() then 'following' end`;
+const ROLE_SQL = `select case
+  when not pg_catalog.pg_is_in_recovery() then 'primary'
+  when exists (
+      select from pg_catalog.pg_stat_wal_receiver
+      where status = 'streaming' and latest_end_lsn - pg_catalog.pg_last_wal_replay_lsn() < ${MAX_BACKLOG_BYTES}
+    )
+    and pg_catalog.current_setting('recovery_min_apply_delay') = '0'
+    and not pg_catalog.pg_is_wal_replay_paused()
+    then 'following'
+  end`;
 
 /** The response of Patroni's `/cluster`. */
 const CLUSTER = v.object({
@@ -34,7 +41,7 @@ const CLUSTER = v.object({
   members: v.array(v.object({ name: v.string(), role: v.string(), host: v.string() })),
 });
 
-/** Returns a server's role. A standby is "lagging" if it does not stream, or its replay is paused, delayed or behind. */
+/** Returns a server's role. A standby is "lagging" if it does not stream, or replay is paused, delayed or behind. */
 export async function queryRole(server: ForeignServer): Promise<"primary" | "following" | "lagging"> {
   const role = await server.query(ROLE_SQL);
   return role === "primary" || role === "following" ? role : "lagging";
@@ -85,10 +92,12 @@ export class LocalPatroni {
     return new LocalPatroni(keys, name, dataDir, dirname(program));
   }
 
+  /** Returns the members that Patroni knows, and whether the cluster is paused. */
   cluster(): Promise<v.InferOutput<typeof CLUSTER>> {
     return this.get(CLUSTER, "/cluster");
   }
 
+  /** Reads a JSON resource of the REST API, and validates it. */
   async get<S extends v.GenericSchema>(schema: S, path: string): Promise<v.InferOutput<S>> {
     return v.parse(schema, JSON.parse(await this.#send("GET", path)));
   }
@@ -106,6 +115,7 @@ export class LocalPatroni {
       method,
       headers: login.size > 0 ? { authorization: `Basic ${secret.toBase64()}` } : {},
       body: body === undefined ? null : JSON.stringify(body),
+      // The only POST is /restart, which responds once PostgreSQL has started.
       signal: AbortSignal.timeout(method === "POST" ? MEMBER_WAIT_MS : READ_TIMEOUT_MS),
     }).catch((cause) => {
       throw new Error(`Patroni does not answer at ${url}: ${messageOf(cause)}`, { cause });
@@ -126,6 +136,7 @@ export class LocalPatroni {
     const tcpHost = isUnspecified(listen.host) ? "localhost" : listen.host;
     const host = usesSocket && socketDir ? socketDir : tcpHost;
 
+    // The remaining keys, such as sslmode, are libpq keywords already.
     const { username, password = null, ...options } = Object.fromEntries(
       keysBelow(keys, "postgresql.authentication.superuser"),
     );
@@ -171,6 +182,7 @@ export class LocalPatroni {
     // Unless it is paused, Patroni starts PostgreSQL automatically.
     if (!(await this.cluster()).pause) return false;
     if (await succeeds(this.#query("select 1"))) return false;
+    // A standby accepts no writes, so it is always safe to start.
     if (this.name !== formerPrimary) return true;
 
     // Never start a second primary if an operator has promoted another member.
@@ -184,6 +196,7 @@ export class LocalPatroni {
   async resume(): Promise<void> {
     if (!(await this.cluster()).pause) return;
     await waitOnMember("Patroni to have a leader", async () => await this.#leader() !== null, PATRONI_WAIT_MS);
+    // Null removes the key from the dynamic configuration.
     await this.#send("PATCH", "/config", { pause: null });
   }
 }

@@ -10,7 +10,7 @@ import { readCommandLine, readTextFileIfExists } from "../../../base/mod.ts";
 import { mergeImported } from "../../compat/import.ts";
 import { effectivePatroniKeys, flattenPatroniKeys, keysBelow, type PatroniKeys } from "../../compat/patroni_file.ts";
 import { importPatroniNode } from "../../compat/patroni_import.ts";
-import type { SourceOf, SourceReport } from "../messages.ts";
+import type { ServerFacts, SourceOf, SourceReport } from "../messages.ts";
 import { LocalPatroni, patroniSlotName, queryRole } from "./patroni.ts";
 import { inspectServer } from "./preflight.ts";
 import { showUnit, systemctl } from "./services.ts";
@@ -40,21 +40,12 @@ export async function inspectPatroni(service: string): Promise<SourceReport> {
   const server = await inspectServer(postgres);
 
   const isLeader = members.some(({ name, role }) => name === local.name && role === "leader");
-  const userSlots = server.slots.filter((slot) => !members.some(({ name }) => patroniSlotName(name) === slot.name));
-  const idleSlots = userSlots.filter(({ isLogical, isActive }) => server.isPrimary && !isLogical && !isActive);
-  const startFile = join(dirname(server.running["config_file"]?.value ?? ""), "start.conf");
+  const memberSlots = new Set(members.map(({ name }) => patroniSlotName(name)));
+  const otherSlots = server.slots.filter(({ name }) => !memberSlots.has(name));
+  // On the primary, an unused physical slot of no listed member may belong to a member that is down.
+  const idleSlots = otherSlots.filter(({ isLogical, isActive }) => server.isPrimary && !isLogical && !isActive);
 
-  const problems: string[] = [];
-  if (pause) problems.push("Patroni is paused, so somebody may be at work: patronictl resume");
-  if (isLeader !== server.isPrimary) {
-    problems.push("Patroni and PostgreSQL disagree on the role: wait until the cluster has settled");
-  }
-  for (const key of ["standby_cluster", "citus"]) {
-    if (keysBelow(keys, key).size > 0) problems.push(`pgraft cannot run a cluster with ${key}`);
-  }
-  if (/^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "")) {
-    problems.push(`Debian would start PostgreSQL at boot: write manual into ${startFile}`);
-  }
+  const problems = await setupProblems(keys, server, { isPaused: pause, isLeader });
   if (await queryRole(postgres) === "lagging") {
     problems.push("The standby does not stream, or its replay is paused, delayed or far behind: let it catch up");
   }
@@ -69,7 +60,7 @@ export async function inspectPatroni(service: string): Promise<SourceReport> {
     server,
     node: mergeImported(importPatroniNode(nodeKeys), {
       settings: { "postgresql.data_dir": local.dataDir, "postgresql.bin_dir": local.binDir },
-      notes: userSlots.map(({ name }) => `slot ${name}: it stays and follows no failover`),
+      notes: otherSlots.map(({ name }) => `slot ${name}: it stays and follows no failover`),
     }),
     members,
     tags: Object.fromEntries(keysBelow(keys, "tags")),
@@ -77,9 +68,32 @@ export async function inspectPatroni(service: string): Promise<SourceReport> {
   };
 }
 
+/** Lists what in Patroni's state or configuration prevents the adoption. */
+async function setupProblems(
+  keys: PatroniKeys,
+  server: ServerFacts,
+  { isPaused, isLeader }: { readonly isPaused: boolean; readonly isLeader: boolean },
+): Promise<string[]> {
+  const problems: string[] = [];
+  if (isPaused) problems.push("Patroni is paused, so somebody may be at work: patronictl resume");
+  if (isLeader !== server.isPrimary) {
+    problems.push("Patroni and PostgreSQL disagree on the role: wait until the cluster has settled");
+  }
+  for (const key of ["standby_cluster", "citus"]) {
+    if (keysBelow(keys, key).size > 0) problems.push(`pgraft cannot run a cluster with ${key}`);
+  }
+
+  const startFile = join(dirname(server.running["config_file"]?.value ?? ""), "start.conf");
+  if (/^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "")) {
+    problems.push(`Debian would start PostgreSQL at boot: write manual into ${startFile}`);
+  }
+  return problems;
+}
+
 /** Finds the file and the user that Patroni's service runs with. */
 async function inspectService(service: string): Promise<{ source: SourceOf<"patroni">; user: string }> {
   const { MainPID, User, KillMode, UnitFileState } = await showUnit(service);
+  // A stopped unit has the MainPID 0, which has no command line.
   const file = readCommandLine(Number(MainPID)).findLast((word) => word !== "");
   if (file === undefined) throw new Error(`${service} does not run: start it`);
   if (!User || !isAbsolute(file)) {

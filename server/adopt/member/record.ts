@@ -29,6 +29,7 @@ const FILES = [INIT_FILES.config, NEXT_CONFIG, INIT_FILES.secret, DECISION, RECO
 /** The subdirectory of the work directory that holds the server's original configuration files. */
 export const ORIGINALS_DIR = "originals";
 
+/** To roll back, or to start pgraft from the source's shutdown checkpoint. */
 type Decision = v.InferOutput<typeof ADOPTION_DECISION>;
 
 /** The node being adopted, as a step sees it after switching to the node's user. */
@@ -63,6 +64,7 @@ export class AdoptionFiles {
 
   async #read<S extends v.GenericSchema>(schema: S, name: string): Promise<v.InferOutput<S> | null> {
     const text = await readConfigFileIfExists(this.path(name));
+    // An empty file, which an interrupted write can leave, counts as missing.
     return text ? v.parse(schema, JSON.parse(text)) : null;
   }
 
@@ -74,6 +76,7 @@ export class AdoptionFiles {
   /** Takes the lock that serializes steps. A step may still be running after its coordinator was killed. */
   async lock(): Promise<Disposable> {
     using resources = new DisposableStack();
+    // The record doubles as the lock file. Without one there is no attempt to protect, and nothing is locked.
     const file = resources.use(await nullIfMissing(Deno.open(this.path(RECORD))));
     if (file) await waitOnMember("another pgraft adopt to end its step", () => file.tryLock(true));
     return resources.move();
@@ -101,9 +104,11 @@ export class AdoptionFiles {
       [INIT_FILES.secret]: `${secret}\n`,
       [NEXT_CONFIG]: formatImported(config),
     });
+    // The configuration file appears last, so other steps can conclude from it that all files are complete.
     await this.#installConfig();
   }
 
+  /** Replaces the node's configuration, discarding what an interrupted call has left. The caller holds the lock. */
   async replaceConfig(user: string, config: Imported): Promise<void> {
     await removeIfExists(this.path(NEXT_CONFIG));
     await this.#createPrivate(user, { [NEXT_CONFIG]: formatImported(config) });
@@ -116,15 +121,18 @@ export class AdoptionFiles {
     await syncPath(this.directory);
   }
 
+  /** Creates files, given by name, that only root and `user` can read. */
   #createPrivate(user: string, texts: Readonly<Record<string, string>>): Promise<void> {
     const files = Object.entries(texts).map(([name, text]): NewConfigFile => ({ name, text, readers: "node" }));
     return createConfigFiles(this.directory, files, Deno.uid() === 0 ? nodeAccount(user) : null);
   }
 
+  /** Removes all files of the attempt. Idempotent. */
   async remove(): Promise<void> {
     for (const name of FILES) await removeIfExists(this.path(name));
   }
 
+  /** Reads this member's decision, or null if it has none yet. */
   decision(): Promise<Decision | null> {
     return this.#read(ADOPTION_DECISION, DECISION);
   }

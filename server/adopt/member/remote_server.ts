@@ -33,13 +33,16 @@ const PING = { accepting: 0, noResponse: 2 };
 /** Inspects a server on another machine. Changes nothing. The coordinator assigns the name and the slot. */
 export async function inspectRemoteServer(
   files: AdoptionFiles,
-  { connection, given: overrides, password, attempt }: Extract<StepInput<"inspectSource">, { kind: "remote" }>,
+  input: Extract<StepInput<"inspectSource">, { kind: "remote" }>,
 ): Promise<SourceReport> {
+  const { connection, password, attempt } = input;
+  const overrides = input.given;
   const callingUser = Deno.uid() === 0 ? null : currentUserAndGroup().user;
   const user = overrides["postgresql.os_user"] ?? callingUser ?? POSTGRESQL_SETTINGS.osUser.default ?? "";
   continueAs(user);
 
   const keywords = { ...connection };
+  // When the checks are repeated before a cut-over, use the password that the attempt has stored.
   if (attempt !== null) keywords["passfile"] = join(workDirOf(await files.config()), PASS_FILE);
   const { dir } = await findBinaries(overrides["postgresql.bin_dir"] ?? null);
   const server = await inspectServer(new ForeignServer(dir, keywords, password));
@@ -72,7 +75,7 @@ export class RemoteServer extends ForeignServer {
     super(node.instance.data.options.binaries.dir, { ...remote.connection, passfile: join(node.workDir, PASS_FILE) });
   }
 
-  /** Without that file, the attempt was interrupted before replication could start. */
+  /** Whether {@linkcode storePassword} has run. If not, the attempt was interrupted before replication could start. */
   hasPasswordFile(): Promise<boolean> {
     return pathExists(join(this.node.workDir, PASS_FILE));
   }
@@ -88,7 +91,8 @@ export class RemoteServer extends ForeignServer {
 
   /** Waits for the source's shutdown checkpoint, and returns its LSN. See {@linkcode watchForShutdown}. */
   async awaitShutdown(onReady: () => Promise<void>): Promise<Lsn> {
-    const { workDir, instance: { data } } = this.node;
+    const { workDir } = this.node;
+    const { data } = this.node.instance;
     const segmentBytes = (await data.control())?.segmentBytes ?? 0;
     const applicationName = `${this.remote.slot}_${Deno.pid}`;
     return await watchForShutdown(this, { workDir, segmentBytes, applicationName, onReady });
@@ -96,7 +100,7 @@ export class RemoteServer extends ForeignServer {
 
   /**
    * Throws unless the source is down. A refused connection shows that. A timeout may be a network failure instead, so
-   * it counts only if the operator has confirmed the shutdown.
+   * it counts only if the operator has confirmed the shutdown (`isVouched`).
    */
   async requireDown({ isVouched }: { readonly isVouched: boolean }): Promise<void> {
     const { host = "", port = "" } = this.remote.connection;
@@ -104,8 +108,19 @@ export class RemoteServer extends ForeignServer {
     let isAccepting = false;
     const isConclusive = async (): Promise<boolean> => {
       const state = await this.#probe(address);
-      isAccepting = state === "accepting";
-      return isAccepting || state === "down" || (state === "unreachable" && isVouched);
+      switch (state) {
+        case "down":
+          return true;
+        case "accepting":
+          // `waitOnMember` retries after an error, so end the wait here and throw afterwards.
+          isAccepting = true;
+          return true;
+        case "unreachable":
+          return isVouched;
+        case "rejecting":
+          // The server is either shutting down or starting. A later probe shows which.
+          return false;
+      }
     };
     await waitOnMember(
       `${formatHostPort(address)} to refuse connections, as a source that is down does`,
@@ -132,6 +147,7 @@ export class RemoteServer extends ForeignServer {
   async dropSlots(plan: AdoptionPlan): Promise<void> {
     const prefix = quoteLiteral(slotPrefix(plan.id));
     const slots = `pg_catalog.pg_replication_slots where pg_catalog.starts_with(slot_name, ${prefix})`;
+    // An active slot cannot be dropped, and its WAL sender takes a moment to exit, so retry.
     await waitOnMember("the source to drop the slots", async () => {
       await this.query(`select pg_catalog.pg_terminate_backend(active_pid) from ${slots}`);
       await this.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from ${slots}`);

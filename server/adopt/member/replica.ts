@@ -2,6 +2,12 @@
  * A member's replica of a remote source. It starts as a base backup, runs as a plain standby until the cut-over, and
  * then becomes the node's data directory.
  *
+ * ```text
+ *   start(): copying --> starting --> streaming --> stopAt() --> leaveRecovery(), on the future primary only
+ * ```
+ *
+ * Each step of an adoption is a new process, so the state is always read from the files and the running processes.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -79,7 +85,10 @@ export class SourceReplica {
     return this.node.instance.processes.isOccupied();
   }
 
-  /** Whether replay has paused, which it does when the source raises a limit that a standby must match (T30). */
+  /**
+   * Whether replay has paused. It does when the source raises a limit such as `max_connections` above the value on this
+   * standby (T30 in docs/internals/rules.md).
+   */
   async #isPaused(): Promise<boolean> {
     // The query fails until the standby accepts connections, and replay cannot pause before that.
     const paused = await this.#standby.query("select pg_catalog.pg_is_wal_replay_paused()").catch(nullIfProgramFailed);
@@ -88,15 +97,19 @@ export class SourceReplica {
 
   /** Starts the base backup, or the standby if the backup is complete. Does nothing while either is making progress. */
   async start(): Promise<void> {
-    const { workDir, instance: { data } } = this.node;
+    const { workDir } = this.node;
+    const { data } = this.node.instance;
+    // A paused standby needs a restart with the higher limits, which `#writeSettings` provides.
     if (await this.#isPaused()) await shutDown(data.options.binaries.dir, data.path);
     if (this.#isCopying || this.#isRunning) return;
 
     const slot = quoteLiteral(this.remote.slot);
     if (!await pathExists(data.file("PG_VERSION"))) {
+      // An interrupted base backup cannot be resumed, so start again. The slot reserves WAL from its creation.
       await this.#removeFiles(data.staging, { kind: "scratch" });
       await this.source.query(
-        `select pg_catalog.pg_create_physical_replication_slot(${slot}, true) where ${slot} not in (select slot_name from pg_catalog.pg_replication_slots)`,
+        `select pg_catalog.pg_create_physical_replication_slot(${slot}, true)
+          where ${slot} not in (select slot_name from pg_catalog.pg_replication_slots)`,
       );
     }
 
@@ -111,9 +124,11 @@ export class SourceReplica {
 
   /** Configures the standby with the cluster's parameters, no archiving, and only a private socket to listen on. */
   async #writeSettings(): Promise<void> {
-    const { workDir, instance: { data, files } } = this.node;
+    const { workDir } = this.node;
+    const { data, files } = this.node.instance;
     const hbaFile = join(workDir, "pg_hba.conf");
     await writePrivateFile(hbaFile, "local all all trust\n");
+    // The limits that a standby must match are read from its data, so they are unknown before the base backup.
     const hasData = await pathExists(data.file("PG_VERSION"));
     const fixed = hasData ? fixedSettings(await files.parameters.withStandbyLimits()) : [];
     const settings = new Map([
@@ -148,15 +163,20 @@ export class SourceReplica {
   async progress(): Promise<StepOutput<"progress">> {
     const name = quoteLiteral(this.remote.slot);
     if (this.#isCopying) {
-      const [bytes = 0, totalBytes = 0] = (await this.source.query(
-        `select backup_streamed, backup_total from pg_catalog.pg_stat_progress_basebackup join pg_catalog.pg_stat_replication using (pid) where application_name = ${name}`,
-      )).split("|").map(Number);
+      const row = await this.source.query(
+        `select backup_streamed, backup_total
+          from pg_catalog.pg_stat_progress_basebackup join pg_catalog.pg_stat_replication using (pid)
+          where application_name = ${name}`,
+      );
+      // There is no row while pg_basebackup is not connected, and no total until the source has estimated it.
+      const [bytes = 0, totalBytes = 0] = row.split("|").map(Number);
       return { kind: "copying", bytes, totalBytes };
     }
     if (!this.#isRunning || await this.#isPaused()) return { kind: "stopped", log: await this.#logTail() };
 
     const lag = await this.source.query(
-      `select pg_catalog.max(pg_catalog.pg_current_wal_lsn() - replay_lsn) from pg_catalog.pg_stat_replication where application_name = ${name}`,
+      `select pg_catalog.max(pg_catalog.pg_current_wal_lsn() - replay_lsn)
+        from pg_catalog.pg_stat_replication where application_name = ${name}`,
     );
     if (lag !== "") return { kind: "streaming", lagBytes: Number(lag) };
 
@@ -181,6 +201,9 @@ export class SourceReplica {
     const { data, bootstrap } = this.node.instance;
     if (this.#isRunning) await awaitReplay(this.#standby, end);
     await shutDown(data.options.binaries.dir, data.path);
+
+    // The dry run throws unless the standby has stopped at this checkpoint. The LSN may come from the operator, so
+    // also verify that the record is a shutdown checkpoint, and that the source wrote nothing after it.
     await bootstrap.adoptStandby(end, { isDryRun: true });
     const segmentBytes = (await data.control())?.segmentBytes ?? 0;
     const last = await recordAt(data.path, segmentBytes, end.checkpointLsn);
@@ -194,6 +217,8 @@ export class SourceReplica {
     const { data, files } = this.node.instance;
     await removeIfExists(data.file("standby.signal"));
 
+    // Without standby.signal, a start performs crash recovery, which unlike a promotion keeps the timeline. Single-user
+    // mode with no statements does that and shuts down again.
     const { code, stderr } = await runSingleUserMode(
       data.options.binaries,
       data.path,
@@ -205,7 +230,9 @@ export class SourceReplica {
 
   /** Deletes the replica and the slots, but only while the source still has the database. */
   async remove(plan: AdoptionPlan): Promise<void> {
-    const { workDir, instance: { data } } = this.node;
+    const { workDir } = this.node;
+    const { data } = this.node.instance;
+    // The password file is written before replication starts, so without it there is nothing to delete.
     if (!await this.source.hasPasswordFile()) return;
     await this.source.requireRunning(plan);
 

@@ -19,6 +19,7 @@ interface FormerUnit {
   readonly isEnabled: boolean;
 }
 
+/** Runs systemctl and returns its output. Throws if it fails. */
 export function systemctl(...args: readonly string[]): Promise<string> {
   return runOnMember("systemctl", args);
 }
@@ -56,15 +57,18 @@ export async function pgraftServiceProblems(user: string, directories: readonly 
 /** Stops and disables a unit durably. Throws if a reboot could still start it. */
 export async function disableUnit({ service }: FormerUnit): Promise<void> {
   await systemctl("disable", service);
-  // Masking also stops packages and other units from starting it. A unit whose file is in /etc cannot be masked.
   const { FragmentPath, Id } = await showUnit(service);
   await systemctl("stop", service);
+  // Masking also stops packages and other units from starting it. A unit whose file is in /etc cannot be masked.
   if (FragmentPath !== `/etc/systemd/system/${Id}`) await systemctl("mask", service);
+  // Flush the changed links, so that a power failure cannot enable the unit again.
   await runOnMember("sync", ["--file-system", "/etc/systemd/system"]);
 
   const { MainPID, UnitFileState, WantedBy, RequiredBy } = await showUnit(service);
-  const isOff = UnitFileState === "masked" || !(WantedBy || RequiredBy);
-  if (MainPID === "0" && isOff) return;
+  const isStopped = MainPID === "0";
+  const hasDependents = Boolean(WantedBy || RequiredBy);
+  const mayStartAtBoot = hasDependents && UnitFileState !== "masked";
+  if (isStopped && !mayStartAtBoot) return;
   throw new Error(
     `${service} still runs, or another unit would start it: see systemctl list-dependencies --reverse ${service}`,
   );

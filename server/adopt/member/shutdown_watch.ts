@@ -29,7 +29,10 @@ import { DOWNTIME_WAIT_MS, waitOnMember } from "./machine.ts";
 const WAL_DIR = "pg_wal";
 const POLL_MS = 50;
 const READ_BYTES = 64 * 2 ** 20;
-/** Identifies a shutdown checkpoint record. Its redo pointer, which follows the two headers, is its own LSN. */
+/**
+ * Identifies a shutdown checkpoint record: RM_XLOG_ID and XLOG_CHECKPOINT_SHUTDOWN. Its redo pointer is its own LSN,
+ * and follows the record header (24 bytes) and the data header (2 bytes).
+ */
 const SHUTDOWN = { manager: 0, operation: 0, redoAt: 26 };
 
 export function isShutdownCheckpoint({ manager, operation }: WalRecord): boolean {
@@ -46,6 +49,11 @@ interface WatchOptions {
   readonly onReady: () => Promise<void>;
 }
 
+interface ReceiverStatus {
+  /** Why pg_receivewal has exited, or null while it runs. Only {@linkcode watchForShutdown} sets it. */
+  exitReason: string | null;
+}
+
 /** Waits until the source shuts down, and returns the LSN of its shutdown checkpoint. Throws if there is none. */
 export async function watchForShutdown(source: ForeignServer, options: WatchOptions): Promise<Lsn> {
   const { workDir, segmentBytes, applicationName, onReady } = options;
@@ -54,44 +62,64 @@ export async function watchForShutdown(source: ForeignServer, options: WatchOpti
   await createPrivateDir(walDir);
 
   const stop = new AbortController();
-  // Null for as long as pg_receivewal runs.
-  let exitReason: string | null = null;
+  const receiver: ReceiverStatus = { exitReason: null };
   const receiving = receiveWal(source, applicationName, walDir, stop.signal).then((reason) => {
-    exitReason = reason;
+    receiver.exitReason = reason;
   });
   try {
-    // Reading must start at a record boundary that the stream covers: the insert position, once it has begun.
-    const startSql =
-      `select pg_catalog.pg_current_wal_insert_lsn() from pg_catalog.pg_stat_replication where application_name = '${applicationName}' and sent_lsn is not null`;
-    let startLsn = "";
-    await waitOnMember("the source's WAL", async () => {
-      if (exitReason !== null) return true;
-      startLsn = await source.query(startSql);
-      return startLsn !== "";
-    }, DOWNTIME_WAIT_MS);
-    if (exitReason !== null) throw new Error(`The source's WAL can't be streamed: ${exitReason}`);
+    const startLsn = await awaitStreamStart(source, applicationName, receiver);
     await onReady();
-
-    let shutdownLsn: Lsn | null = null;
-    const reader = new WalReader(scratch, segmentBytes, requireLsn(startLsn), (record) => {
-      shutdownLsn = isShutdownCheckpoint(record) ? redoLsnOf(record) : null;
-    });
-    while (exitReason === null) {
-      const isAtEnd = await reader.read(READ_BYTES);
-      if (isAtEnd) await pause(systemClock(), POLL_MS);
-      await removeSegmentsBefore(scratch, reader.endLsn, segmentBytes);
-    }
-
-    // The last records are in the segment that pg_receivewal has left incomplete.
-    await renamePartialSegments(scratch);
-    await reader.read(Infinity);
-    if (shutdownLsn !== null) return shutdownLsn;
-    throw new Error(`The source has not said that it shut down cleanly: ${exitReason}`);
+    return await readUntilShutdown(scratch, segmentBytes, requireLsn(startLsn), receiver);
   } finally {
     stop.abort();
     await receiving;
     await destroyPath(scratch, { kind: "scratch" });
   }
+}
+
+/**
+ * Waits until pg_receivewal streams, and returns the source's insert position at that time. Reading can start there,
+ * because it is a record boundary that the stream covers.
+ */
+async function awaitStreamStart(
+  source: ForeignServer,
+  applicationName: string,
+  receiver: Readonly<ReceiverStatus>,
+): Promise<string> {
+  const sql = `select pg_catalog.pg_current_wal_insert_lsn() from pg_catalog.pg_stat_replication
+    where application_name = '${applicationName}' and sent_lsn is not null`;
+  let startLsn = "";
+  await waitOnMember("the source's WAL", async () => {
+    if (receiver.exitReason !== null) return true;
+    startLsn = await source.query(sql);
+    return startLsn !== "";
+  }, DOWNTIME_WAIT_MS);
+  if (receiver.exitReason !== null) throw new Error(`The source's WAL can't be streamed: ${receiver.exitReason}`);
+  return startLsn;
+}
+
+/** Reads WAL until pg_receivewal exits. Returns the last record's LSN, or throws unless it is a shutdown checkpoint. */
+async function readUntilShutdown(
+  scratch: string,
+  segmentBytes: number,
+  startLsn: Lsn,
+  receiver: Readonly<ReceiverStatus>,
+): Promise<Lsn> {
+  let shutdownLsn: Lsn | null = null;
+  const reader = new WalReader(scratch, segmentBytes, startLsn, (record) => {
+    shutdownLsn = isShutdownCheckpoint(record) ? redoLsnOf(record) : null;
+  });
+  while (receiver.exitReason === null) {
+    const isAtEnd = await reader.read(READ_BYTES);
+    if (isAtEnd) await pause(systemClock(), POLL_MS);
+    await removeSegmentsBefore(scratch, reader.endLsn, segmentBytes);
+  }
+
+  // The last records are in the segment that pg_receivewal has left incomplete.
+  await renamePartialSegments(scratch);
+  await reader.read(Infinity);
+  if (shutdownLsn !== null) return shutdownLsn;
+  throw new Error(`The source has not said that it shut down cleanly: ${receiver.exitReason}`);
 }
 
 function redoLsnOf({ head }: WalRecord): Lsn {

@@ -4,6 +4,9 @@
  * A step can arrive late, or outlive a coordinator that was killed. So each checks the member's record and decision,
  * and those that change anything do so under the lock.
  *
+ * The record identifies the attempt that this member takes part in. The decision says whether that attempt starts
+ * pgraft or rolls back. Both are files: see `record.ts`.
+ *
  * @module
  */
 import { pathExists } from "../../../base/mod.ts";
@@ -19,7 +22,9 @@ export interface StepContext {
 }
 
 type AttemptInput = { readonly id: string };
+/** Handles one request of the coordinator. */
 export type Step<I, O> = (input: I, context: StepContext) => Promise<O>;
+/** The body of a step, which runs once its wrapper has verified the member's record. */
 type Work<I, O> = (record: AdoptionRecord, context: StepContext, input: I) => Promise<O>;
 
 /** Returns this member's record, or null if it has none for this attempt. */
@@ -33,6 +38,7 @@ export function unlockedStep<I extends AttemptInput, O>(work: Work<I, O>): Step<
   return async (input, context) => {
     const record = await recordOf(input, context);
     if (record === null || await context.files.decision() === ROLL_BACK) throw new Error("This attempt was undone");
+    // The configuration file is written last, so it shows that the other files are complete.
     if (await pathExists(context.files.configFile)) return await work(record, context, input);
     throw new Error("The attempt was cut off while it wrote its files: run pgraft adopt --undo, and start again");
   };
@@ -59,6 +65,7 @@ export function rollbackStep(work: Work<AttemptInput, void>): Step<AttemptInput,
     } else if (await context.files.decide(ROLL_BACK) !== ROLL_BACK) {
       throw new Error("The last step has begun, so there is no way back");
     }
+    // No forward step can run without the configuration file, so without it there is nothing to undo.
     if (await pathExists(context.files.configFile)) await work(record, context, input);
   };
 }

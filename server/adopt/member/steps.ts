@@ -66,31 +66,10 @@ async function openReplica(record: AdoptionRecord, { files }: StepContext): Prom
 /** The implementation of each step. */
 export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>> } = {
   // Preflight checks and preparation
-  inspectSource: async (input, { files }) => {
-    if (input.kind === "remote") {
-      if (input.attempt === null) await files.requireUnused();
-      return await inspectRemoteServer(files, input);
-    }
-    await files.requireUnused();
-    let service = input.service;
-    if (service === null && await usesPgraftService(files.directory)) service = await findRunningPatroni();
-    return service === null ? await inspectLocalServer(input) : await inspectPatroni(service);
-  },
+  inspectSource,
   checkMachine: (input, { files }) => checkMember(files, input),
   checkConnectivity,
-  prepare: async ({ record, config, secret, password }, { files }) => {
-    await files.create(record, config, secret);
-    using _lock = await files.lock();
-    const nodeConfig = await prepareDataDirectory(files.configFile);
-    requireValidConfig(await checkHost(await loadConfigFile(files.configFile), { withSecrets: true }));
-    await createPrivateDir(workDirOf(nodeConfig));
-    const { source } = record;
-    if (source.kind === "remote") await storePassword(workDirOf(nodeConfig), password);
-    // A checkpoint now shortens the shutdown checkpoint.
-    if (source.kind === "local") {
-      await new ForeignServer(nodeConfig.postgresql.binDir ?? "", source.connection, password).query("checkpoint");
-    }
-  },
+  prepare,
 
   // A Patroni cluster
   pausePatroni: forwardStep(async (record) => {
@@ -103,6 +82,7 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
   }),
   stopPatroni: forwardStep(async (record, { files }) => {
     await disableUnit(sourceOf(record, "patroni"));
+    // The dry run could not check the API's port, which Patroni held. A failure here still rolls back.
     checkPortsAvailable(await files.config());
   }),
   stopPrimary: forwardStep(async ({ user }, { files }) => {
@@ -116,6 +96,7 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
     await awaitReplay(await patroni.server(), end);
     await shutDown(patroni.binDir, patroni.dataDir);
     const { instance } = await files.enterNode(record.user);
+    // Only verify that the standby stopped at the checkpoint. Its files must not change while a rollback is possible.
     await instance.bootstrap.adoptStandby(end, { isDryRun: true });
   }),
   restorePatroni: rollbackStep(async (record) => {
@@ -140,14 +121,7 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
     await disableStartFile(source);
     return end;
   }),
-  requireAlone: async (input, context) => {
-    const record = await recordOf(input, context);
-    if (record === null || !await pathExists(context.files.configFile)) return;
-    if (await context.files.decision() === ROLL_BACK) return;
-    const parts = await context.loadParts();
-    continueAs(record.user);
-    await requireAlone(await context.files.config(), record.plan, parts);
-  },
+  requireAlone: checkLocalRollback,
   releaseServer: rollbackStep(async (record, { files, loadParts }) => {
     const parts = await loadParts();
     if (await usesPgraftService(files.directory)) await systemctl("disable", "--now", PGRAFT_SERVICE);
@@ -188,34 +162,12 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
     const checkpointLsn = await replica.source.awaitShutdown(() => writeAll(Deno.stderr, READY_MARK));
     return { systemId, timeline, checkpointLsn };
   }),
-  stopReplica: forwardStep(async (record, { files }, { end, isVouched }) => {
-    const node = await files.enterNode(record.user);
-    const replica = new SourceReplica(node, sourceOf(record, "remote"));
-    const lsnFile = join(node.workDir, VERIFIED_LSN_FILE);
-    // After the takeover, the data directory no longer shows where the source's WAL ended. So save that for a retry.
-    if (!await hasTakeoverBegun(node)) {
-      await replica.stopAt(end);
-      await writePrivateFile(lsnFile, String(end.checkpointLsn));
-    } else if (await readTextFileIfExists(lsnFile) !== String(end.checkpointLsn)) {
-      throw new Error(
-        "An earlier cut-over has taken this copy at another position: run pgraft adopt --undo, and start again",
-      );
-    }
-    await replica.source.requireDown({ isVouched });
-  }),
+  stopReplica: forwardStep(stopReplica),
   requireSourceDown: unlockedStep(async (record, context, { isVouched }) => {
     const replica = await openReplica(record, context);
     await replica.source.requireDown({ isVouched });
   }),
-  requireSource: async (input, context) => {
-    const record = await recordOf(input, context);
-    if (record === null || !await pathExists(context.files.configFile)) return;
-    if (await context.files.decision() !== null) return;
-    continueAs(record.user);
-    if (!await hasWorkDir(context.files)) return;
-    const replica = await openReplica(record, context);
-    if (await replica.source.hasPasswordFile()) await replica.source.requireRunning(record.plan);
-  },
+  requireSource: checkRemoteRollback,
   removeReplica: rollbackStep(async (record, context) => {
     continueAs(record.user);
     if (!await hasWorkDir(context.files)) return;
@@ -232,6 +184,7 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
   },
   takeOverData: forwardStep((record, { files }, { end }) => takeOverData(record, files, end)),
   start: forwardStep(async (_record, { files }, { end }) => {
+    // Record the decision on this member too, before its node can accept writes.
     await files.decide(end);
     return await startNode(files);
   }),
@@ -246,3 +199,85 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
     if (await recordOf(input, context) !== null) await context.files.remove();
   },
 };
+
+/** Inspects the remote source if there is one, or else the Patroni or the plain server on this machine. */
+async function inspectSource(
+  input: StepInput<"inspectSource">,
+  { files }: StepContext,
+): Promise<StepOutput<"inspectSource">> {
+  if (input.kind === "remote") {
+    // When the checks are repeated before a cut-over, the existing files are those of this attempt.
+    if (input.attempt === null) await files.requireUnused();
+    return await inspectRemoteServer(files, input);
+  }
+  await files.requireUnused();
+  let service = input.service;
+  if (service === null && await usesPgraftService(files.directory)) service = await findRunningPatroni();
+  return service === null ? await inspectLocalServer(input) : await inspectPatroni(service);
+}
+
+/** Writes the attempt's files, and creates the node's directories. The source keeps running. */
+async function prepare(
+  { record, config, secret, password }: StepInput<"prepare">,
+  { files }: StepContext,
+): Promise<void> {
+  // The record is also the lock file, so it must exist before the lock can be taken.
+  await files.create(record, config, secret);
+  using _lock = await files.lock();
+  const nodeConfig = await prepareDataDirectory(files.configFile);
+  requireValidConfig(await checkHost(await loadConfigFile(files.configFile), { withSecrets: true }));
+  await createPrivateDir(workDirOf(nodeConfig));
+  const { source } = record;
+  if (source.kind === "remote") await storePassword(workDirOf(nodeConfig), password);
+  // A checkpoint now shortens the shutdown checkpoint.
+  if (source.kind === "local") {
+    await new ForeignServer(nodeConfig.postgresql.binDir ?? "", source.connection, password).query("checkpoint");
+  }
+}
+
+/** Throws if a local server can no longer be handed back. Unlike a rollback step, it records no decision. */
+async function checkLocalRollback(input: StepInput<"requireAlone">, context: StepContext): Promise<void> {
+  const record = await recordOf(input, context);
+  if (record === null || !await pathExists(context.files.configFile)) return;
+  // A rollback that has begun has passed this check already.
+  if (await context.files.decision() === ROLL_BACK) return;
+  const parts = await context.loadParts();
+  continueAs(record.user);
+  await requireAlone(await context.files.config(), record.plan, parts);
+}
+
+/** Stops the replica at the source's shutdown checkpoint `end`, and verifies that the source is down. */
+async function stopReplica(
+  record: AdoptionRecord,
+  { files }: StepContext,
+  { end, isVouched }: StepInput<"stopReplica">,
+): Promise<void> {
+  const node = await files.enterNode(record.user);
+  const replica = new SourceReplica(node, sourceOf(record, "remote"));
+  const lsnFile = join(node.workDir, VERIFIED_LSN_FILE);
+  // After the takeover, the data directory no longer shows where the source's WAL ended. So save that for a retry.
+  if (!await hasTakeoverBegun(node)) {
+    await replica.stopAt(end);
+    await writePrivateFile(lsnFile, String(end.checkpointLsn));
+  } else if (await readTextFileIfExists(lsnFile) !== String(end.checkpointLsn)) {
+    throw new Error(
+      "An earlier cut-over has taken this copy at another position: run pgraft adopt --undo, and start again",
+    );
+  }
+  await replica.source.requireDown({ isVouched });
+}
+
+/**
+ * Throws if the remote source is gone, because a rollback would then delete the only data. An attempt that was
+ * interrupted during `prepare` has no replica yet, and passes. Unlike a rollback step, this records no decision.
+ */
+async function checkRemoteRollback(input: StepInput<"requireSource">, context: StepContext): Promise<void> {
+  const record = await recordOf(input, context);
+  if (record === null || !await pathExists(context.files.configFile)) return;
+  // A recorded decision is final, so this check can no longer affect it.
+  if (await context.files.decision() !== null) return;
+  continueAs(record.user);
+  if (!await hasWorkDir(context.files)) return;
+  const replica = await openReplica(record, context);
+  if (await replica.source.hasPasswordFile()) await replica.source.requireRunning(record.plan);
+}

@@ -32,7 +32,10 @@ import { SourceReplica } from "./replica.ts";
 /** A marker in the work directory: the node has taken over the data directory. */
 const TAKEOVER_MARKER = "kept";
 
-/** Shuts a primary down, which sends all its WAL to the standbys (T25), and returns its shutdown checkpoint. */
+/**
+ * Shuts a primary down, and returns its shutdown checkpoint. Only connected standbys receive that last record, so they
+ * must be stopped afterwards (T25 in docs/internals/rules.md).
+ */
 export async function stopPrimary({ data }: Instance): Promise<ShutdownCheckpoint> {
   await shutDown(data.options.binaries.dir, data.path);
   const problems = await listAdoptionProblems(data.options, { keepsSettings: false });
@@ -47,8 +50,10 @@ export async function stopPrimary({ data }: Instance): Promise<ShutdownCheckpoin
  * Moves the server's configuration files to the work directory, since the cluster manages the settings now. They would
  * override later changes, and their includes would keep a clone from starting on another machine.
  */
-async function replaceSettings({ instance: { data, files }, workDir }: AdoptingNode): Promise<void> {
+async function replaceSettings({ instance, workDir }: AdoptingNode): Promise<void> {
+  const { data, files } = instance;
   const originals = join(workDir, ORIGINALS_DIR);
+  // Save them once and atomically, so that a retry cannot mistake pgraft's files for the originals.
   if (!await pathExists(originals)) {
     await createPrivateDir(`${originals}.new`);
     for (const name of REPLACED_FILES) {
@@ -76,8 +81,10 @@ export async function takeOverData(
   continueAs(record.user);
   const config = await files.config();
   const agentDir = agentDirOf(config);
+  // Once the agent has state, the directory belongs to it, and its server may be running.
   if (await isManaged(agentDir)) return;
   const node = await files.enterNode(record.user);
+  // A primary has no such state until its agent first starts, so a marker covers the time until then.
   const marker = join(node.workDir, TAKEOVER_MARKER);
   if (await pathExists(marker)) return;
 
@@ -86,6 +93,7 @@ export async function takeOverData(
   if (record.name !== record.plan.primary.name) {
     await initStandbyState(node.instance, agentDir, end);
   } else if (record.source.kind === "remote") {
+    // The future primary is still a standby of the source. A primary that is adopted in place needs nothing more.
     await new SourceReplica(node, record.source).leaveRecovery();
   }
   await writePrivateFile(marker, "");
@@ -94,8 +102,11 @@ export async function takeOverData(
 /**
  * Creates the agent's state for an adopted standby, unless it has one.
  *
- * The standby holds exactly the WAL from which the adopted primary starts epoch 1, so it gets the state of a clone in
- * that epoch. It cannot bootstrap the cluster, and does not count until it is registered (R3).
+ * An epoch is one primary's term of office. The standby holds exactly the WAL from which the adopted primary starts
+ * epoch 1, so it gets the state of a clone in that epoch, and cannot bootstrap the cluster.
+ *
+ * The incarnation is a random ID of this data directory. Commits are confirmed by data directories and not by members,
+ * whose data can be replaced, so the standby counts only once the cluster has registered that ID (R3).
  */
 async function initStandbyState(
   instance: Instance,
