@@ -67,13 +67,24 @@ const MODULES = [
   main,
 ];
 
-const IMPORT = /^import \{[^}]*\} from "\.\/[\w/]+\.js";\n/gm;
+/** The one supported form of import. Any other stays in the script, where `page_test.ts` detects it. */
+const IMPORT = /^import \{\s*\w+(?:,\s*\w+)*,?\s*\} from "\.\/[\w/]+\.js";\n/gm;
+
+/** A top-level JSDoc comment on lines of its own. The browser has no use for these. */
+const DOC_COMMENT = /^\/\*\*(?:[^*]|\*(?!\/))*\*\/\n/gm;
 
 /**
- * All modules as one script, because a request for each took half the time to the first paint. They share one scope, so
- * no two may declare the same top-level name.
+ * All modules as one script, because a request for each took half the time to the first paint.
+ *
+ * The modules are concatenated and their imports deleted, without parsing. They end up in one scope, so:
+ *
+ * - Every module must be listed in `MODULES`, and no two may declare the same top-level name.
+ * - An import must have the form `import { a, b } from "./path.js";`, with no `as`, default, namespace or `../`.
+ * - Re-exports and `import()` cannot work, because the individual files are not served.
+ *
+ * `page_test.ts` checks the first two rules.
  */
-const SCRIPT = MODULES.join("\n").replaceAll(IMPORT, "");
+const SCRIPT = MODULES.join("\n").replaceAll(IMPORT, "").replaceAll(DOC_COMMENT, "");
 
 /** The HTML, with a placeholder for the members' origins. */
 export const PAGE_TEMPLATE: string = template;

@@ -13,9 +13,11 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { hashToken } from "../platform/tokens.ts";
 import { WEB_UI_PERMISSIONS } from "../api/web_ui_schemas.ts";
 
+/** How long a link can be redeemed. The resulting session has its own lifetime. */
 export const LINK_LIFE_MS = 600_000;
 /** The first link lasts longer, because the node has yet to be started. */
 const FIRST_LINK_LIFE_MS = 3_600_000;
+/** The HMAC is truncated to 128 bits, in hexadecimal. */
 const TAG_DIGITS = 32;
 /** The expiry is written in base 36, to keep the link short. */
 const EXPIRY_RADIX = 36;
@@ -24,12 +26,14 @@ const EXPIRY_RADIX = 36;
 export interface PageLink {
   /** The name of the session's token. */
   readonly name: string;
+  /** The permission that the session gets. */
   readonly right: typeof WEB_UI_PERMISSIONS[number];
   readonly expiresAtMs: number;
   /** A prefix of the hash of the named token that issued the link. The link is valid only as long as that token. */
   readonly by?: string;
 }
 
+/** Returns the credential `name~right~expiry~by~tag`. No field may contain a tilde. */
 function encodeSigned(secret: string, { name, right, expiresAtMs, by = "" }: PageLink): string {
   const text = `${name}~${right}~${expiresAtMs.toString(EXPIRY_RADIX)}~${by}`;
   const tag = createHmac("sha256", secret).update(`page link ${text}`).digest("hex").slice(0, TAG_DIGITS);
@@ -52,6 +56,7 @@ export function verifyPageLink(secret: string, text: string, nowMs: number): Pag
   if (right === undefined) return null;
 
   const link = { name, right, expiresAtMs: parseInt(expiry, EXPIRY_RADIX), by };
+  // Encoding the fields again must reproduce the whole text, which also rejects missing and extra fields.
   // Compare hashes, because timingSafeEqual() needs inputs of the same length.
   const isAuthentic = timingSafeEqual(hashToken(text), hashToken(encodeSigned(secret, link)));
   return isAuthentic && nowMs < link.expiresAtMs ? link : null;
@@ -61,5 +66,6 @@ export function verifyPageLink(secret: string, text: string, nowMs: number): Pag
 export async function firstLinkLines(config: NodeConfig): Promise<string> {
   const expiresAtMs = Date.now() + FIRST_LINK_LIFE_MS;
   const { url } = createPageLink(config, await readLocalSecret(config), { name: "first", right: "read", expiresAtMs });
-  return `Watch the cluster in a browser. This link can only read, and works once, within an hour; pgraft ctl page makes more:\n  ${url}\n`;
+  return "Watch the cluster in a browser. This link can only read, and works once, within an hour; " +
+    `pgraft ctl page makes more:\n  ${url}\n`;
 }

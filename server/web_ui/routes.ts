@@ -15,7 +15,11 @@ import { signInRoutes } from "./sign_in.ts";
 /** Nothing is cached, because the script of an older version might not understand this node's responses. */
 const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };
 
-/** Returns the web UI's routes together with `roleChecks`, because the two share `GET /`. */
+/**
+ * Returns the web UI's routes together with `roleChecks`, because the two share `GET /`.
+ *
+ * @param roleChecks The health checks whose status code tells a load balancer this node's role.
+ */
 export function webUiRoutes(members: Members, roleChecks: readonly Route[]): Route[] {
   return [
     ...roleChecks.map((route) => withPageAtRoot(members.node, route)),
@@ -49,7 +53,8 @@ function pageFileRoute(): Route {
 }
 
 /** Detects a browser by headers that only browsers send. Some health checks accept HTML too. */
-function isBrowser({ request: { headers } }: RouteCall): boolean {
+function isBrowser(call: RouteCall): boolean {
+  const { headers } = call.request;
   return headers.has("upgrade-insecure-requests") || headers.has("sec-fetch-dest");
 }
 
@@ -113,5 +118,6 @@ export function pageDocument(origins: readonly string[]): RouteResponse {
 function pageFile(name: string): RouteResponse | null {
   const text = PAGE_FILES.get(name);
   const contentType = CONTENT_TYPES[name.slice(name.lastIndexOf(".") + 1)];
-  return text === undefined || contentType === undefined ? null : { status: 200, contentType, text, headers: HEADERS };
+  if (text === undefined || contentType === undefined) return null;
+  return { status: 200, contentType, text, headers: HEADERS };
 }

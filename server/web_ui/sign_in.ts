@@ -17,6 +17,7 @@ const HOUR_MS = 3_600_000;
 /** How long a browser stays signed in. */
 const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, administer: 12 * HOUR_MS };
 
+/** Returns the routes under `/v1/page`. */
 export function signInRoutes(members: Members): Route[] {
   const { node } = members;
   // Undefined for a caller without a named token, such as the local operator.
@@ -53,7 +54,10 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
     if (link) return link;
     throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
   };
-  // Check locally first, so that an unauthenticated caller cannot make the node contact its leader.
+
+  // The link is checked twice. The local check keeps an unauthenticated caller from making the node contact its leader.
+  // It is skipped until a quorum has confirmed the node's state once, because the secret may be outdated until then.
+  // The second check is authoritative: it runs on state that a quorum has just confirmed.
   if (node.hasConfirmed) requireLink();
   const { name, right, by: issuerHashPrefix } = await node.verifyCredential(requireLink);
 
@@ -67,6 +71,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
 
   const { secret, token } = generateApiToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
   const result = await node.proposer.propose(TOKENS, { type: "create", token });
+  // A concurrent request may have redeemed the same link since the check above.
   if (result.kind === "refused") throw isUsed() ? alreadyUsed : new Problem("conflict", result.why);
 
   node.audit.record({
@@ -81,6 +86,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
   return { token: secret };
 }
 
+/** Whether the token that issued a link has neither expired nor been revoked. */
 function isIssuerValid(node: LocalNode, hashPrefix: string): boolean {
   const tokens = node.state(TOKENS);
   return tokens.keys().some((hash) => hash.startsWith(hashPrefix) && findToken(tokens, hash, Date.now()));

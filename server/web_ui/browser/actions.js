@@ -29,7 +29,9 @@ function checkOperation(body) {
  * @param {"restart" | "reload"} kind
  */
 async function runTask(id, kind) {
-  const { order: taskNumber } = await call(`POST /v1/nodes/:id/${kind}`, { id });
+  // The API calls a task an "order". Its number distinguishes it from earlier tasks on the same node.
+  const accepted = await call(`POST /v1/nodes/:id/${kind}`, { id });
+  const taskNumber = accepted.order;
   for (let waitedMs = 0; waitedMs < TASK_TIMEOUT_MS; waitedMs += TASK_POLL_MS) {
     const task = byId(state.overview?.cluster.members, id)?.order;
     if (task?.number === taskNumber && task.state === "done") return;
@@ -75,7 +77,7 @@ function choiceArgument(choice = "") {
 
 /**
  * @param {ClusterJson} cluster
- * @param {number} [chosen]
+ * @param {number} [chosen] The ID of the preselected standby. By default, the cluster picks one.
  * @returns {PageAction}
  */
 export function switchoverAction(cluster, chosen) {
@@ -93,7 +95,9 @@ export function switchoverAction(cluster, chosen) {
     command: ({ target }) => `pgraft ctl switchover ${choiceArgument(target)}`.trim(),
     async plan({ target }) {
       const to = target ? { target: Number(target) } : {};
-      const { nodes: [from = 0] } = await checkOperation({ kind: "switchover", ...to });
+      const { nodes } = await checkOperation({ kind: "switchover", ...to });
+      // The dry run lists the current primary first. Sending it back ties the request to this preview.
+      const [from = 0] = nodes;
       const successor = to.target ? nodeName(to.target) : "The best standby";
       return {
         effects: [`${successor} takes over from ${nodeName(from)}.`, ...await describeSwitchoverImpact()],
@@ -106,7 +110,11 @@ export function switchoverAction(cluster, chosen) {
   };
 }
 
-/** @param {number} id */
+/**
+ * Previews the restart of one node. A failed safety check is shown as a warning, and does not block it.
+ *
+ * @param {number} id
+ */
 async function planOneRestart(id) {
   const name = nodeName(id);
   const switching = await previewSwitchoverFrom(id);
@@ -127,7 +135,11 @@ async function planOneRestart(id) {
   };
 }
 
-/** @param {BodyFor<"POST /v1/schedule"> & { kind: "restart" }} job */
+/**
+ * Previews a restart of several nodes. The cluster runs it as a job, so the browser need not stay open.
+ *
+ * @param {BodyFor<"POST /v1/schedule"> & { kind: "restart" }} job
+ */
 async function planRollingRestart(job) {
   const { nodes } = await checkOperation(job);
   if (nodes.length === 0) return { effects: ["No node waits for a restart."], run: null };
@@ -166,8 +178,10 @@ export function restartAction(cluster, chosen = "--all") {
       ],
     }],
     command: ({ nodes }) => `pgraft ctl restart ${choiceArgument(nodes)}`,
-    async plan({ nodes: selection }) {
-      if (Number(selection) > 0) return await planOneRestart(Number(selection));
+    async plan(values) {
+      const selection = values.nodes;
+      const isNodeId = Number(selection) > 0;
+      if (isNodeId) return await planOneRestart(Number(selection));
       return await planRollingRestart({ kind: "restart", pending: selection === "--pending" });
     },
   };

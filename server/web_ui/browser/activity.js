@@ -10,6 +10,7 @@ import { actionButton } from "./core/dialog.js";
 import { h, tag } from "./core/dom.js";
 import { ageText, countText, durationText, nodeName } from "./core/format.js";
 
+/** A session that waits for synchronous standbys has already committed locally. */
 const NOT_ROLLED_BACK =
   "Its commit is not rolled back: others can read it, and a failover may lose it. Its client sees no success.";
 
@@ -58,8 +59,8 @@ export function sessionTree(sessions) {
   const busy = sessions.filter(({ state, blocking }) => blocking || state !== "idle");
   const byPid = new Map(busy.map((session) => [session.pid, session]));
   // In a lock queue, every earlier session blocks a session. It is shown below the one that holds the lock.
-  const children = Map.groupBy(busy, ({ blocked_by: pids }) => {
-    const blockers = pids.flatMap((pid) => byPid.get(pid) ?? []);
+  const children = Map.groupBy(busy, (session) => {
+    const blockers = session.blocked_by.map((pid) => byPid.get(pid)).filter((blocker) => blocker !== undefined);
     return blockers.find(({ blocked_by }) => blocked_by.length === 0) ?? blockers[0];
   });
 
@@ -71,14 +72,20 @@ export function sessionTree(sessions) {
     depths.set(session, depth);
     for (const child of children.get(session) ?? []) visit(child, depth + 1);
   };
-  // The sessions of a deadlock have no root, and are found in the second pass.
-  for (const session of [...children.get(undefined) ?? [], ...busy]) visit(session, 0);
+  const roots = children.get(undefined) ?? [];
+  for (const session of roots) visit(session, 0);
+  // The sessions of a deadlock have no root, so the first pass has missed them.
+  for (const session of busy) visit(session, 0);
   return [...depths].map(([session, depth]) => ({ session, depth }));
 }
 
 const MAX_INDENTS = 4;
 
-/** @param {SessionJson} session */
+/**
+ * Describes what a session is doing. Waiting takes precedence, so only the head of a lock chain is a problem.
+ *
+ * @param {SessionJson} session
+ */
 function sessionStatus({ waits_for_standbys, blocked_by: blockers, blocking, state, wait }) {
   if (waits_for_standbys) return { tone: "warning", text: "waits for standbys" };
   if (blockers.length > 0) {

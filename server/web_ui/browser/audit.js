@@ -39,7 +39,11 @@ const CALL_DESCRIPTIONS = {
 /** Matches the arguments that are unset or of no interest to a reader. */
 const OMITTED_ARGUMENTS = /\S+=(null|false|\(\))|\b(expected_version|author|comment|verifier|start)\b\S*/g;
 
-/** @param {ResponseFrom<"GET /v1/audit">["calls"][number]} entry */
+/**
+ * Returns a sentence such as "alice asked to switch over (to node2)."
+ *
+ * @param {ResponseFrom<"GET /v1/audit">["calls"][number]} entry
+ */
 export function auditEntryText(entry) {
   const details = describeArguments(entry.request);
   const suffix = details ? ` (${details})` : "";
@@ -71,7 +75,10 @@ function describeCall(methodAndPath) {
 function describeArguments(request) {
   const pairs = request.replaceAll(OMITTED_ARGUMENTS, "").match(/\S+/g) ?? [];
   return pairs.join(", ")
-    .replaceAll(/\b(target|from)=(\d+)/g, (_, key, id) => `${key === "from" ? key : "to"} ${nodeName(Number(id))}`)
+    .replaceAll(/\b(target|from)=(\d+)/g, (_, key, id) => {
+      const preposition = key === "target" ? "to" : "from";
+      return `${preposition} ${nodeName(Number(id))}`;
+    })
     .replaceAll("=", " ")
     .replaceAll(/[()]/g, "");
 }

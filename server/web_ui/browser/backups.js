@@ -46,7 +46,8 @@ function backupAction() {
     async plan({ kind, name }) {
       const { archive, backups } = await readArchive();
       // Estimate from the last backup of the same kind, if there is one.
-      const last = backups.findLast(({ parent }) => (parent === null) === (kind === "full")) ?? backups.at(-1);
+      const sameKind = backups.filter(({ parent }) => kind === "full" ? parent === null : parent !== null);
+      const last = sameKind.at(-1) ?? backups.at(-1);
       const effects = [`The primary copies the database to ${archive.target}. Writes continue.`];
       if (last) {
         const duration = durationText(last.ended_at_ms - last.started_at_ms);
@@ -89,14 +90,17 @@ function restoreAction(newestMs) {
       value: localTimeOf(newestMs),
       isRequired: true,
     }],
-    command: ({ time }) =>
-      `pgraft ctl rescue --time ${time ? new Date(time).toISOString().replace(".000", "") : "TIME"}`,
+    command({ time }) {
+      const target = time ? new Date(time).toISOString().replace(".000", "") : "TIME";
+      return `pgraft ctl rescue --time ${target}`;
+    },
     async plan({ time = "" }) {
       const atMs = new Date(time).getTime();
       const { archive, backups } = await readArchive();
       const base = backups.findLast(({ ended_at_ms }) => ended_at_ms <= atMs);
-      const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= (base?.ended_at_ms ?? 0));
       if (!base) throw new Error("No backup is as old as that");
+      // Recovery needs all WAL from the end of the base backup to the target time.
+      const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= base.ended_at_ms);
       if (gap) throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.why}`);
       if (atMs > (archive.archived_at_ms ?? 0)) throw new Error("The archive does not reach that time yet");
 
@@ -114,13 +118,21 @@ function restoreAction(newestMs) {
   };
 }
 
-/** @param {NonNullable<BackupsJson["key"]>} key */
+/**
+ * Describes the repository's key, and whether an operator has confirmed saving it elsewhere.
+ *
+ * @param {NonNullable<BackupsJson["key"]>} key
+ */
 function backupKeyText({ id, encrypts, is_kept: isSaved }) {
   const purpose = encrypts ? "encrypts" : "proves but does not encrypt";
   return `${id}, ${purpose}, ${isSaved ? "a copy is confirmed" : "no copy is confirmed"}`;
 }
 
-/** @param {BackupsJson} backups */
+/**
+ * Renders the state of the WAL archive, or setup instructions if backups are not configured.
+ *
+ * @param {BackupsJson} backups
+ */
 function archivePanel({ health, archive, key, jobs }) {
   if (!health) {
     return panel(

@@ -75,6 +75,9 @@ function seriesPaths(points) {
 }
 
 /**
+ * Renders one chart over the `spanMs` up to the newest sample. The caption shows the value under the pointer, or else
+ * the newest one.
+ *
  * @param {OverviewJson} overview
  * @param {readonly ChartSampleJson[]} samples
  * @param {number} spanMs
@@ -87,9 +90,11 @@ function chartOf(overview, samples, spanMs, { field, title, format, minScale }) 
   const top = minScale * 2 ** Math.max(0, Math.ceil(Math.log2(peak / minScale)));
   /** @param {number} atMs */
   const xOf = (atMs) => Math.round(CHART_WIDTH * (1 - (endMs - atMs) / spanMs));
-  const points = samples.map(({ at_ms: atMs, [field]: value }) =>
-    value === null ? null : { x: xOf(atMs), y: Math.round(CHART_HEIGHT * (1 - value / top)), atMs }
-  );
+  const points = samples.map((sample) => {
+    const value = sample[field];
+    if (value === null) return null;
+    return { x: xOf(sample.at_ms), y: Math.round(CHART_HEIGHT * (1 - value / top)), atMs: sample.at_ms };
+  });
   const { line, area } = seriesPaths(points);
 
   const { pointedAtMs } = state;
@@ -97,7 +102,9 @@ function chartOf(overview, samples, spanMs, { field, title, format, minScale }) 
   const isOutdated = pointedAtMs === null && overview.summary.level === "down";
   const selected = samples.find(({ at_ms }) => at_ms >= (pointedAtMs ?? endMs));
   const shown = isOutdated ? null : selected?.[field] ?? null;
+  // Only a change away from an earlier primary is marked. Time 0 lies outside the axis once there are samples.
   const changeMs = overview.change?.from ? overview.change.lost_at_ms : 0;
+  const showsChange = changeMs > endMs - spanMs;
   /** @param {PointerEvent & { currentTarget: Element }} event */
   const onpointermove = ({ clientX, currentTarget }) => {
     const { right, width } = currentTarget.getBoundingClientRect();
@@ -119,7 +126,7 @@ function chartOf(overview, samples, spanMs, { field, title, format, minScale }) 
       },
       h("path.area", { d: area }),
       h("path.line", { d: line }),
-      changeMs > endMs - spanMs && h("path.mark", { d: `M${Math.min(CHART_WIDTH, xOf(changeMs))},0V${CHART_HEIGHT}` }),
+      showsChange && h("path.mark", { d: `M${Math.min(CHART_WIDTH, xOf(changeMs))},0V${CHART_HEIGHT}` }),
       pointedAtMs !== null && h("path.pointer", { d: `M${xOf(pointedAtMs)},0V${CHART_HEIGHT}` }),
     ),
     tag(

@@ -5,6 +5,15 @@
  * The nodes form a row, or a column on a narrow screen. One layout serves both: positions are computed "along" and
  * "across" the line of nodes, and `Grid.point` maps them to x and y. All lengths are in rem.
  *
+ * ```text
+ * along -->
+ * [router]    [router]     0 to routerEnd
+ *     |  _______/          client flows
+ * [primary]   [standby]    cardStart to cardEnd
+ *     |           ^
+ *     +-----------+        bus, which carries the WAL streams
+ * ```
+ *
  * @module
  */
 /** @import { SceneNode } from "./core/types.ts" */
@@ -42,6 +51,8 @@ const READS_OFFSET = 1.5;
  */
 
 /**
+ * The layout for a wide screen: routers above the cards, and buses below.
+ *
  * @param {number} pitch
  * @returns {Grid}
  */
@@ -62,6 +73,8 @@ function rowGrid(pitch) {
 }
 
 /**
+ * The layout for a narrow screen: routers left of the cards, and buses at the right edge.
+ *
  * @param {number} width
  * @param {number} buses
  * @returns {Grid}
@@ -83,6 +96,8 @@ function columnGrid(width, buses) {
 }
 
 /**
+ * Converts a rectangle in grid coordinates to CSS.
+ *
  * @param {Grid} grid
  * @param {[along: number, across: number]} corner
  * @param {[along: number, across: number]} size
@@ -99,9 +114,11 @@ function boxStyle({ point }, corner, size) {
  * @param {[command: string, ...points: [number, number][]][]} commands
  */
 function pathOf({ point }, commands) {
-  return commands.map(([command, ...points]) => command + points.map((position) => point(...position)).join(" ")).join(
-    "",
-  );
+  let path = "";
+  for (const [command, ...points] of commands) {
+    path += command + points.map((position) => point(...position)).join(" ");
+  }
+  return path;
 }
 
 /**
@@ -235,7 +252,7 @@ function nodeLines(grid, scene, { id, stream, router }, upstreams) {
  * @param {number} depth The size of the diagram across the grid.
  */
 function areaFrames(grid, scene, depth) {
-  const names = new Set(scene.flatMap(({ area }) => area || []));
+  const names = new Set(scene.map(({ area }) => area ?? "").filter((area) => area !== ""));
   return [...names].map((name) => {
     const start = scene.findIndex(({ area }) => area === name) * grid.pitch;
     const length = scene.filter(({ area }) => area === name).length * grid.pitch;
@@ -251,7 +268,8 @@ function areaFrames(grid, scene, depth) {
  * @param {number} width In rem.
  */
 export function clusterDiagram(scene, width) {
-  const upstreams = [...new Set(scene.flatMap(({ stream }) => stream?.from ?? []))];
+  const sources = scene.map(({ stream }) => stream?.from).filter((id) => id !== undefined);
+  const upstreams = [...new Set(sources)];
   const buses = Math.max(1, upstreams.length);
   const rowPitch = width / scene.length;
   const grid = rowPitch >= MIN_ROW_PITCH ? rowGrid(rowPitch) : columnGrid(width, buses);

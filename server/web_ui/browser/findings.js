@@ -12,7 +12,11 @@ import { nodeNowMs } from "./core/state.js";
 import { maintenanceAction, pauseAction, restartAction } from "./actions.js";
 import { replaceAction } from "./join.js";
 
-/** @param {OverviewJson} overview */
+/**
+ * Whether every member runs in a container, with or without Kubernetes.
+ *
+ * @param {OverviewJson} overview
+ */
 export function isInContainers({ members }) {
   return members.every(({ runs }) => runs === "container" || runs === "kubernetes");
 }
@@ -51,6 +55,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   if (check === "backups") return link("#/backups", "Show the backups");
   switch (code) {
     case "silent":
+      // The member does not respond.
       return member
         ? [actionButton(`Replace ${member.name}…`, replaceAction(member)), link(`#/node/${id}`, `Show ${member.name}`)]
         : null;
@@ -71,6 +76,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
     case "config":
       return link("#/history", "Go back to a version");
     case "failover":
+      // The overview has the epoch of the latest change only, so an earlier failover links to the history.
       return link(change?.lost_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "See what happened");
     default:
       return member ? link(`#/node/${member.id}`, `Show ${member.name}`) : null;
@@ -100,7 +106,11 @@ function findingCard(overview, finding) {
   );
 }
 
-/** @param {NonNullable<ClusterJson["sync"]>} sync */
+/**
+ * Names the standbys that must confirm a commit: "a or b", or "2 of a, b, c".
+ *
+ * @param {NonNullable<ClusterJson["sync"]>} sync
+ */
 function syncStandbysText({ required, standbys }) {
   const names = standbys.map(nodeName);
   if (required === 0) return "no standby";
@@ -115,7 +125,9 @@ function syncStandbysText({ required, standbys }) {
  */
 export function findingsPanel(overview) {
   const { findings, sync, primary, members } = overview.cluster;
-  const versions = new Set(members.flatMap((member) => member.postgresql_version ?? []));
+  const versions = new Set(
+    members.map((member) => member.postgresql_version).filter((version) => typeof version === "string"),
+  );
   const hasOnlyNotices = findings.every(({ severity }) => severity === "notice");
   return panel(
     hasOnlyNotices ? "Nothing needs you" : "What needs you",

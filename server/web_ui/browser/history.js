@@ -24,7 +24,11 @@ import { changeTitle } from "./timeline.js";
 
 const AUDIT_ENTRIES = 100;
 
-/** @param {ResponseFrom<"GET /v1/failover/history">} response */
+/**
+ * Lists the changes of primary. Those that replaced an earlier primary link to their replay.
+ *
+ * @param {ResponseFrom<"GET /v1/failover/history">} response
+ */
 function primaryChangesTable({ history }) {
   const rows = history.map((record) => [
     timeText(record.lost_at_ms),
@@ -40,8 +44,8 @@ function primaryChangesTable({ history }) {
 
 /** @param {ResponseFrom<"GET /v1/config/history">} response The newest version is first. */
 function configVersionsTable({ versions }) {
-  const rows = versions.map(({ version, at_ms: atMs, author, comment, changes }, index) => [
-    timeText(atMs),
+  const rows = versions.map(({ version, at_ms, author, comment, changes }, index) => [
+    timeText(at_ms),
     [author, comment && quiet(comment)],
     changes ? tag("pre", changes.map(differenceText).join("\n")) : "The version before it is gone.",
     index === 0 ? `${version}, in force` : actionButton(`Back to ${version}…`, rollbackAction(version)),

@@ -3,34 +3,39 @@
  *
  * @module
  */
-/** @import {  } from "./core/types.ts" */
 import { call } from "./core/api.js";
 import { durationText, sizeText } from "./core/format.js";
 
 /** Describes which client sessions would survive a change of primary. */
 export async function describeSessionImpact() {
   const { movable, ending, missing } = await call("POST /v1/router/survey");
-  const count = ending.reduce((sum, group) => sum + group.count, 0);
+  const endingCount = ending.reduce((sum, group) => sum + group.count, 0);
   return [
-    `Of the routers' sessions on the primary, ${movable} would move and ${count} would end. Sessions that bypass the routers end.`,
+    `Of the routers' sessions on the primary, ${movable} would move and ${endingCount} would end. ` +
+    "Sessions that bypass the routers end.",
     ...ending.map((group) => `${group.count} × a session that ${group.text}.`),
     ...missing.map(({ why }) => `Not counted: ${why}.`),
   ];
+}
+
+/** Examines the primary's databases. A failure is returned as a caveat, so that it does not prevent the switchover. */
+function readSwitchoverRisks() {
+  return call("GET /v1/router/risks").catch((error) => ({
+    unlogged: [],
+    obstacles: [],
+    unexamined: [{ database: "The primary", why: error.message }],
+    next: null,
+  }));
 }
 
 /** Describes the impact of a switchover: the expected downtime, terminated sessions, and lost unlogged tables. */
 export async function describeSwitchoverImpact() {
   const [sessions, risks, { history }] = await Promise.all([
     describeSessionImpact(),
-    // A failure to examine the databases is shown as a caveat, and does not prevent the switchover.
-    call("GET /v1/router/risks").catch((error) => ({
-      unlogged: [],
-      obstacles: [],
-      unexamined: [{ database: "The primary", why: error.message }],
-      next: null,
-    })),
+    readSwitchoverRisks(),
     call("GET /v1/failover/history"),
   ]);
+  // The most recent switchover serves as the estimate.
   const downtimeMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ?? null;
   const effects = [
     downtimeMs === null

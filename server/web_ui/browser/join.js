@@ -9,13 +9,15 @@ import { byId, countText, nodeName, shellQuote } from "./core/format.js";
 import { state } from "./core/state.js";
 
 /**
+ * Creates a join token. The preview shows the fault tolerance once the new node has become a voter.
+ *
  * @param {ClusterJson} cluster
  * @returns {PageAction}
  */
 export function addNodeAction({ members, layout }) {
   const voters = members.filter(({ raft }) => raft !== "learner").length + 1;
   const quorum = Math.floor(voters / 2) + 1;
-  const spare = voters - quorum;
+  const toleratedFailures = voters - quorum;
   return {
     title: "Add a node",
     verb: "Make a join token",
@@ -25,7 +27,7 @@ export function addNodeAction({ members, layout }) {
       const effects = [
         "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
         "The new node clones the database, which reads all of it on a member. Writes go on.",
-        `Of then ${countText(voters, "voter")}, ${spare} may fail.`,
+        `Of then ${countText(voters, "voter")}, ${toleratedFailures} may fail.`,
       ];
       if (layout) {
         effects.push("Add --node-zone NAME or --node-site NAME to the command, to say where the new machine is.");
@@ -41,7 +43,7 @@ export function addNodeAction({ members, layout }) {
 /**
  * Creates a join token, and returns the command that uses it.
  *
- * @param {string} flags
+ * @param {string} flags Appended verbatim, so they must be quoted and begin with a space.
  */
 async function createJoinCommand(flags) {
   const { token } = await call("POST /v1/join-tokens");
@@ -70,6 +72,8 @@ function volumeResetCommand(id, name) {
 }
 
 /**
+ * Replaces a lost member. A machine needs a join token; for a container, the dialog only shows a command.
+ *
  * @param {MemberJson} member
  * @returns {PageAction}
  */
@@ -86,7 +90,8 @@ export function replaceAction({ id, name }) {
         `Do this only if ${name} is lost for good. If it can start again, it catches up by itself.`,
         resetCommand
           ? `The command below deletes the volume of ${name}, which then copies the database anew. Writes go on.`
-          : `You get a command for the new machine. It works once, for an hour. That machine takes the name and the place of ${name}, and copies the database. Writes go on.`,
+          : "You get a command for the new machine. It works once, for an hour. " +
+            `That machine takes the name and the place of ${name}, and copies the database. Writes go on.`,
       ],
       run: resetCommand ? null : () => createJoinCommand(` --replace ${quotedName}`),
     }),

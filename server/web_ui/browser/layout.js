@@ -17,6 +17,7 @@ const TITLE_MARKS = { ok: "", warning: "(!) ", down: "(!!) ", old: "(?) " };
 /** A smaller change of the diagram's width is rounding noise, and must not cause another render. */
 const RESIZE_THRESHOLD_REM = 0.05;
 
+/** The element of index.html that everything is rendered into. */
 export const ROOT = /** @type {HTMLElement} */ (document.getElementById("page"));
 
 /**
@@ -29,7 +30,9 @@ function headlineOf(overview) {
   const { summary, cluster, node, at_ms: atMs } = overview;
   const { connectionError } = state;
   const ageMs = nodeNowMs() - atMs;
-  if (connectionError !== null || (ageMs > STREAM_TIMEOUT_MS && !document.hidden)) {
+  // A hidden tab polls infrequently, so an old overview is normal there.
+  const isOverdue = ageMs > STREAM_TIMEOUT_MS && !document.hidden;
+  if (connectionError !== null || isOverdue) {
     return {
       level: "old",
       text: `${asSentence(connectionError ?? "The node does not answer")} What you see is old.`,
@@ -52,7 +55,8 @@ function signInForm() {
     event.preventDefault();
     signIn(`${new FormData(event.target).get("token")}`.trim());
   };
-  if (connection && connectionError === null) return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
+  const isConnecting = connection !== null && connectionError === null;
+  if (isConnecting) return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
   const error = signInMessage ?? (connectionError && `${asSentence(connectionError)} The page keeps trying.`);
   return h(
     "main.entrance",
@@ -83,9 +87,11 @@ function signInForm() {
 
 /** @param {OverviewJson} overview */
 function topBar(overview) {
-  const tabs = [...VIEWS].flatMap(([path, { view, tab }]) =>
-    tab ? h("a.tab", { href: `#/${path}`, "aria-current": view === currentView() && "page" }, tab) : []
-  );
+  const tabs = [];
+  for (const [path, { view, tab }] of VIEWS) {
+    if (tab) tabs.push(h("a.tab", { href: `#/${path}`, "aria-current": view === currentView() && "page" }, tab));
+  }
+  const access = overview.right === "read" ? "read-only" : `may ${overview.right}`;
   return h(
     "header.top",
     { key: "top" },
@@ -93,10 +99,7 @@ function topBar(overview) {
     h("nav.row", { "aria-label": "Views" }, tabs),
     tag(
       "div.row.quiet.source",
-      tag(
-        "span",
-        `via ${nodeName(overview.node)}, ${overview.right === "read" ? "read-only" : `may ${overview.right}`}`,
-      ),
+      tag("span", `via ${nodeName(overview.node)}, ${access}`),
       h("button.plain", { type: "button", onclick: signOut }, "Sign out"),
     ),
   );

@@ -21,19 +21,22 @@ async function navigate() {
   const link = params.get("link");
   if (link || params.has("token")) history.replaceState(null, "", location.pathname);
   const signInMessage = link ? await redeemAndStoreLink(link) : null;
+  // Read the stored token only now, because redeeming a link replaces it.
   const token = params.get("token") ?? storedToken();
 
   const route = location.hash.split("/").slice(1);
+  const startsReplay = route[0] === "change" && !matchMedia("(prefers-reduced-motion)").matches;
   update({
     route,
     responses: {},
-    replay: { step: 0, isPlaying: route[0] === "change" && !matchMedia("(prefers-reduced-motion)").matches },
+    replay: { step: 0, isPlaying: startsReplay },
     isDemo: sessionStorage.getItem("demo") !== null,
   });
   if (token === state.connection?.token) await refreshView();
   else await signIn(token, signInMessage);
 }
 
+/** Shows the next step of an animated change of primary, and stops at the last one. */
 function advanceReplay() {
   if (!state.replay.isPlaying) return;
   const step = state.replay.step + 1;
@@ -59,6 +62,7 @@ addEventListener("storage", async ({ key }) => {
 });
 addEventListener("resize", () => update());
 addEventListener("hashchange", async () => {
+  // Await this last: if it signs in, it does not resolve until that connection ends.
   const navigating = navigate();
   // The clicked link may no longer exist, so move the keyboard focus to the new view.
   queueMicrotask(() => /** @type {HTMLElement | null} */ (ROOT.querySelector(".view"))?.focus({ preventScroll: true }));

@@ -31,6 +31,7 @@ export const VIEWS = new Map([
   ["change", { view: REPLAY_VIEW }],
 ]);
 
+/** Returns the view that the URL selects. An unknown route shows the overview. */
 export function currentView() {
   return VIEWS.get(state.route[0] ?? "")?.view ?? OVERVIEW_VIEW;
 }

@@ -25,6 +25,11 @@ import { cloneProgressText, roleText, stateText } from "./scene.js";
 
 const LOG_LINES = 100;
 
+/** `#/node/ID/postgresql` shows PostgreSQL's log instead of pgraft's. */
+function isPostgresLogSelected() {
+  return state.route[2] === "postgresql";
+}
+
 /** @param {OverviewJson} overview */
 function selectedMember(overview) {
   return overview.cluster.members.find(({ id }) => `${id}` === state.route[1]);
@@ -33,11 +38,14 @@ function selectedMember(overview) {
 /**
  * @param {OverviewJson} overview
  * @param {MemberJson} member
- * @param {MemberVitalsJson | undefined} vitals
+ * @param {MemberVitalsJson | undefined} vitals What the node reports about itself, such as its sessions and version.
  */
 function nodeFacts(overview, member, vitals) {
   const { cluster } = overview;
-  const { upstream_id: upstream, order, host, port, tags } = member;
+  const { host, port, tags } = member;
+  const upstream = member.upstream_id;
+  const task = member.order;
+  const enabledTags = Object.entries(tags).filter(([, value]) => value === true).map(([name]) => name);
   const sessions = vitals?.sessions ?? null;
   const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${sizeText(member.replay_lag_bytes ?? 0)} to replay`;
   return factList([
@@ -54,8 +62,8 @@ function nodeFacts(overview, member, vitals) {
     ["WAL", member.lsn ? `${member.lsn} on timeline ${member.timeline}` : null],
     ["pgraft", `${vitals?.version} at ${member.api}`],
     ["Raft", `${member.raft} at ${member.raft_address}`],
-    ["Tags", Object.entries(tags).flatMap(([name, value]) => value === true ? name : []).join(", ")],
-    ["Last task", order ? `${order.kind} at ${timeText(order.at_ms)}: ${order.state} ${order.why}` : null],
+    ["Tags", enabledTags.join(", ")],
+    ["Last task", task ? `${task.kind} at ${timeText(task.at_ms)}: ${task.state} ${task.why}` : null],
   ]);
 }
 
@@ -90,7 +98,7 @@ function slotsTable() {
 
 /** @param {MemberJson} member */
 function logPanel({ id, kind }) {
-  const showsPostgres = state.route[2] === "postgresql";
+  const showsPostgres = isPostgresLogSelected();
   const tabs = [
     h("a.tab", { href: `#/node/${id}`, "aria-current": !showsPostgres && "true" }, "pgraft"),
     kind === "data" &&
@@ -114,7 +122,7 @@ export const NODE_VIEW = {
     const member = selectedMember(overview);
     if (!member) return [];
     const { id, kind } = member;
-    const postgresql = state.route[2] === "postgresql";
+    const postgresql = isPostgresLogSelected();
     const requests = [];
     if (kind === "data") requests.push(requestTo("GET /v1/slots", { node: id }));
     if (hasPermission("administer")) {

@@ -27,6 +27,7 @@ import { changeTimeline } from "./timeline.js";
  * @param {OverviewJson} overview
  */
 function demoPanel({ cluster }) {
+  const statusEntry = state.responses["GET /v1/kv/:key*"]?.value;
   const isHealthy = cluster.service?.code === "writable";
   const hasStoppedNode = cluster.members.some(({ state }) => state === "stopped");
   /** @type {(selector: string, label: string, value: string, isEnabled: boolean) => Markup} */
@@ -40,7 +41,7 @@ function demoPanel({ cluster }) {
   return h(
     "section.panel.demo",
     { "aria-label": "Demo" },
-    tag("p", tag("strong", "This is a demo. "), state.responses["GET /v1/kv/:key*"]?.value?.value ?? ""),
+    tag("p", tag("strong", "This is a demo. "), statusEntry?.value ?? ""),
     tag(
       "div.row",
       button("button.primary", "Kill the primary", "kill", isHealthy),
@@ -78,13 +79,18 @@ const GLOSSARY = [
   ["Epoch, timeline", "How pgraft and PostgreSQL count the changes of primary."],
 ];
 
-/** @param {OverviewJson} overview */
+/**
+ * Renders the connection string, and each node's disk with the least free space.
+ *
+ * @param {OverviewJson} overview
+ */
 function databasePanels({ dsn, members }) {
   const bytes = state.responses["GET /v1/statistics"]?.value?.database_bytes;
-  const disks = members.flatMap((member) => {
+  const disks = [];
+  for (const member of members) {
     const [fullest] = member.disks.toSorted((a, b) => a.free_bytes - b.free_bytes);
-    return fullest ? [diskBar(nodeName(member.id), fullest)] : [];
-  });
+    if (fullest) disks.push(diskBar(nodeName(member.id), fullest));
+  }
   return tag(
     "div.columns",
     panel(
@@ -105,7 +111,11 @@ function databasePanels({ dsn, members }) {
 /** With more findings than this, they take the whole width. */
 const MAX_FINDINGS_BESIDE = 2;
 
-/** @param {number} findingCount */
+/**
+ * Returns the CSS class that arranges the diagram and the findings.
+ *
+ * @param {number} findingCount
+ */
 function layoutFor(findingCount) {
   if (findingCount > MAX_FINDINGS_BESIDE) return "stacked";
   return findingCount > 0 ? "troubled" : "healthy";

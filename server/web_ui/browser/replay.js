@@ -1,6 +1,10 @@
 /**
  * The view at `#/change/EPOCH`, which replays a change of primary step by step from its history record.
  *
+ * After the loss of the primary is detected, the members are sealed: they stop streaming and report where their WAL
+ * ends. One is promoted, and makes a test commit, the barrier, which its synchronous standbys must confirm. Only then
+ * does it open to clients. In a record, `from` and `to` are the old and the new primary, or 0 for none.
+ *
  * @module
  */
 /** @import { HistoryRecordJson, PageView, SceneNode } from "./core/types.ts" */
@@ -25,6 +29,8 @@ export const REPLAY_STEPS = PHASES.length + 1;
  * @returns {Pick<SceneNode, "role" | "state" | "tone">}
  */
 function pastStateOf({ from, to, kind, sealed }, step, id) {
+  // The order matters, because one node may be both the old and the new primary. Before its promotion, the new
+  // primary falls through to the later cases.
   if (id === from && step === STEP.before) return { role: "Primary", state: "running", tone: "primary" };
   if (id === to) {
     if (step === STEP.promote) return { role: "Taking over", state: "promoting", tone: "warning" };
@@ -32,6 +38,7 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
     if (step === STEP.open) return { role: "Primary", state: "open", tone: "primary" };
   }
 
+  // An old primary that reported its WAL position is shown as a standby from that step on.
   const isSealed = sealed.some((member) => member.id === id);
   if (id === from && (step === STEP.detect || !isSealed)) {
     return kind === "switchover"
@@ -81,8 +88,15 @@ function pastScene(record, step) {
   });
 }
 
-/** @param {HistoryRecordJson} record */
-function dataLossText({ gave_up: rules, possible_loss: reason }) {
+/**
+ * Says whether commits were at risk. A forced failover may abandon sync rules, which name the standbys that had to
+ * confirm each commit.
+ *
+ * @param {HistoryRecordJson} record
+ */
+function dataLossText(record) {
+  const rules = record.gave_up;
+  const reason = record.possible_loss;
   if (rules.length > 0) return `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`;
   if (reason) return `Commits may be lost, because ${reason}.`;
   return "The leader waits for as many as the sync rules need.";
@@ -94,7 +108,8 @@ function dataLossText({ gave_up: rules, possible_loss: reason }) {
  * @param {HistoryRecordJson} record
  */
 function stepExplanations(record) {
-  const { from, to, detail, why, sealed, timeline, given_up: discarded } = record;
+  const { from, to, detail, why, sealed, timeline } = record;
+  const discarded = record.given_up;
   const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "no position"}`).join(", ");
   const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) => {
     const size = bytes === null ? "WAL" : sizeText(bytes);
@@ -124,9 +139,14 @@ function lastStepOf({ opened_at_ms: openedAtMs, to }) {
   return to ? STEP.promote : STEP.seal;
 }
 
-/** @param {HistoryRecordJson} record */
+/**
+ * Renders the diagram at the current step, next to the list of steps and their durations.
+ *
+ * @param {HistoryRecordJson} record
+ */
 function replayOf(record) {
-  const { replay: { isPlaying }, diagramRem } = state;
+  const { diagramRem } = state;
+  const { isPlaying } = state.replay;
   const times = [null, ...PHASES.map((phase) => record.phases_ms[phase])];
   const last = lastStepOf(record);
   const step = Math.min(state.replay.step, last);

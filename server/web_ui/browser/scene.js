@@ -7,6 +7,8 @@
 import { ageText, byId, countText, sizeText } from "./core/format.js";
 
 /**
+ * Returns a member's state, with a percentage while it copies data from another node.
+ *
  * @param {OverviewJson} overview
  * @param {MemberJson} member
  */
@@ -17,7 +19,11 @@ export function stateText({ members }, { id, state, copy }) {
   return `${state === "cloning" ? state : "catching up"} ${percent} %`;
 }
 
-/** @param {MemberJson} member */
+/**
+ * Returns a suffix for `stateText`, such as " from node1, 3 min left"; empty if no progress is known.
+ *
+ * @param {MemberJson} member
+ */
 export function cloneProgressText({ copy }) {
   if (!copy?.total_bytes) return "";
   const remaining = copy.left_ms === null ? "" : `, ${ageText(copy.left_ms)} left`;
@@ -38,6 +44,8 @@ export function roleText({ primary, has_quorum: hasQuorum }, { id, kind, role })
 }
 
 /**
+ * Describes a member's router and where its clients go; null if it has none, or does not respond.
+ *
  * @param {OverviewJson} overview
  * @param {MemberJson} member
  * @returns {SceneNode["router"]}
@@ -46,7 +54,9 @@ function routerOf({ cluster, members }, { id }) {
   const { router, answers } = byId(members, id) ?? {};
   if (!router || !answers) return null;
   const primary = cluster.service?.writable ? cluster.primary : null;
-  const { read_write: writers, read_only: readers, waiting } = router;
+  const { waiting } = router;
+  const writers = router.read_write;
+  const readers = router.read_only;
   const count = readers.reduce((sum, group) => sum + group.count, writers + waiting);
 
   /** @type {SceneFlow[]} */
@@ -91,6 +101,8 @@ function warningsOf({ findings }, { id }) {
 }
 
 /**
+ * Returns a card's colour. The primary's depends on whether it accepts writes, and not on its warnings.
+ *
  * @param {ClusterJson} cluster
  * @param {MemberJson} member
  * @returns {SceneNode["tone"]}
@@ -102,6 +114,8 @@ function toneOf(cluster, member) {
 }
 
 /**
+ * Returns a card's last line: a warning or the session count, and any special Raft role.
+ *
  * @param {OverviewJson} overview
  * @param {MemberJson} member
  */

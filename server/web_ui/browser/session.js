@@ -30,10 +30,12 @@ export function storedToken() {
  */
 async function extendCharts({ sample }) {
   const { samples } = state;
+  // With no samples yet, the gap reaches back to time 0, which triggers the initial load.
   const gapMs = (sample?.at_ms ?? 0) - (samples.at(-1)?.at_ms ?? 0);
   update({ samples: withSample(samples, sample) });
   if (gapMs <= MAX_SAMPLE_GAP_MS) return;
   const hour = await call("GET /v1/charts").catch(logAndIgnore);
+  // Keep what the browser has collected if the request failed, or if this node has a shorter history.
   if (hour && hour.samples.length >= samples.length) update({ samples: hour.samples });
 }
 
@@ -44,14 +46,20 @@ async function extendCharts({ sample }) {
  */
 function reloadForNewMembers({ origins }) {
   const isHomeNode = state.connection?.origin === HOME;
-  if (!isHomeNode || state.dialog || origins.every((origin) => allowedOrigins().includes(origin))) return;
+  const hasNewMember = origins.some((origin) => !allowedOrigins().includes(origin));
+  // A reload needs the node that served the page to be reachable, and would discard an open dialog.
+  if (!hasNewMember || !isHomeNode || state.dialog) return;
   // Reload at most once for each set of members, to rule out a loop.
   if (sessionStorage.getItem(RELOADED_FOR_KEY) === `${origins}`) return;
   sessionStorage.setItem(RELOADED_FOR_KEY, `${origins}`);
   location.reload();
 }
 
-/** @param {OverviewJson} overview */
+/**
+ * Stores an overview, the status that a node sends periodically. The first one also loads the view's data.
+ *
+ * @param {OverviewJson} overview
+ */
 async function handleOverview(overview) {
   const isFirst = state.overview === null;
   update({ overview, arrivedAtMs: performance.now(), connectionError: null });

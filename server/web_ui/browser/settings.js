@@ -28,7 +28,8 @@ function restartNotice(parameters) {
  */
 async function planConfigChange(route, body) {
   const checked = await call(route, { body: { ...body, dry_run: true } });
-  const { changes, version, needs_restart: restarts = null } = checked;
+  const { changes, version } = checked;
+  const restarts = checked.needs_restart ?? null;
   if (changes.length === 0) return { effects: ["Nothing differs from what is in force."], run: null };
   return {
     effects: [...changes.map(differenceText), restartNotice(restarts)],
@@ -49,10 +50,14 @@ async function settingBody(name, value) {
   if (name.startsWith(HBA_PREFIX)) return { hba: { [name.slice(HBA_PREFIX.length)]: value } };
   if (value !== null && name === "hba_order") return { hba_order: value.split(/\s*,\s*/) };
   const { cluster } = await call("GET /v1/config");
-  return { [name in cluster ? "cluster" : "parameters"]: { [name]: value } };
+  // Any name that is not one of pgraft's own settings is taken for a PostgreSQL parameter.
+  const section = name in cluster ? "cluster" : "parameters";
+  return { [section]: { [name]: value } };
 }
 
 /**
+ * Sets or resets one setting. The arguments prefill the dialog.
+ *
  * @param {string} [name]
  * @param {string} [value]
  * @returns {PageAction}
@@ -97,7 +102,7 @@ export function rollbackAction(version) {
 
 /** @param {ResponseFrom<"GET /v1/config">} config */
 function settingsTable({ version, cluster, parameters, hba, members }) {
-  const rules = Object.fromEntries((hba ?? []).map(({ name, rule }) => [`hba.${name}`, rule]));
+  const rules = Object.fromEntries((hba ?? []).map(({ name, rule }) => [`${HBA_PREFIX}${name}`, rule]));
   const rows = Object.entries({ ...cluster, ...parameters, ...rules }).map(([name, value]) => {
     const pendingMembers = members.filter(({ pending_restart }) => pending_restart.includes(name));
     const waiting = pendingMembers.map(({ id }) => nodeName(id)).join(", ");

@@ -7,6 +7,10 @@
 import { h, tag } from "./core/dom.js";
 import { capitalized, durationText, nodeName, timeText } from "./core/format.js";
 
+/**
+ * The phases in order. In "seal", members stop streaming and report where their WAL ends. In "barrier", the new primary
+ * waits for its synchronous standbys to confirm a test commit.
+ */
 export const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
 const PHASE_DESCRIPTIONS = {
   detect: "the need is seen",
@@ -16,11 +20,16 @@ const PHASE_DESCRIPTIONS = {
   open: "clients connect",
 };
 
-/** @param {HistoryRecordJson} record */
+/**
+ * Returns a title such as "Failover from a to b". A node ID of 0 means that there is no such primary.
+ *
+ * @param {HistoryRecordJson} record
+ */
 export function changeTitle({ kind, from, to }) {
   const what = kind === "forced" ? "Forced failover" : capitalized(kind);
   if (from === 0 || from === to) return `${what} on ${nodeName(to)}`;
-  return `${what} from ${nodeName(from)}${to ? ` to ${nodeName(to)}` : ""}`;
+  if (!to) return `${what} from ${nodeName(from)}`;
+  return `${what} from ${nodeName(from)} to ${nodeName(to)}`;
 }
 
 /**
@@ -40,6 +49,7 @@ function phaseStatus(ms, isActive) {
 export function changeTimeline(record) {
   const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
   const isOver = record.opened_at_ms !== null;
+  // An unfinished phase takes no space on the axis, and neither does one that clock skew made negative.
   /** @param {number} count The number of phases to add up. */
   const endOf = (count) =>
     PHASES.slice(0, count).reduce((sum, phase) => sum + Math.max(0, record.phases_ms[phase] ?? 0), 0);

@@ -11,6 +11,8 @@ import { capitalized, durationText, shellQuote, timeText } from "./core/format.j
 import { describeSessionImpact } from "./impact.js";
 
 /**
+ * Starts an upgrade or its dry run. If `last` was a successful dry run, its target version is prefilled.
+ *
  * @param {ResponseFrom<"GET /v1/upgrade">["upgrade"]} last
  * @returns {PageAction}
  */
@@ -85,10 +87,12 @@ function upgradeButton(upgrade) {
     case "paused":
       return actionButton("Cancel…", endUpgradeAction("cancel"));
     case "committed":
+      // It is too late to cancel, and the new primary is still starting.
       return null;
     case "open":
       return actionButton("Finish…", endUpgradeAction("finish"));
     default:
+      // There has been no upgrade, or the last one has ended.
       return actionButton("Rehearse or upgrade…", upgradeAction(upgrade));
   }
 }

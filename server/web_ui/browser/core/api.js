@@ -26,7 +26,11 @@ export class ApiError extends Error {
   }
 }
 
-/** @param {unknown} error */
+/**
+ * Whether a node has rejected the token or link.
+ *
+ * @param {unknown} error
+ */
 export function isUnauthorized(error) {
   return error instanceof ApiError && error.status === 401;
 }
@@ -45,7 +49,7 @@ export function logAndIgnore(error) {
 /**
  * Sends an authenticated request. It names the cluster, so that another cluster at the same address rejects it.
  *
- * @param {Pick<Connection, "token" | "last">} connection
+ * @param {Pick<Connection, "token" | "last">} connection `last` is the latest overview, which has the cluster's name.
  * @param {string} url
  * @param {RequestInit} init
  * @returns {Promise<Response>} Rejects with an `ApiError` unless the status is a success.
@@ -87,9 +91,11 @@ export function requestTo(route, ...request) {
   /** @type {Record<string, unknown>} */
   const { body = {}, ...params } = request[0] ?? {};
   const [method = "", pattern = ""] = route.split(" ");
+  // A placeholder is written `:id`, or `:key*` if its value may contain slashes.
   const path = pattern.replace(/:(\w+)\*?/g, (_, key) => encodeURIComponent(`${params[key]}`));
+  const segments = pattern.split(/[/*]/);
   const query = Object.entries(params)
-    .filter(([key, value]) => value !== null && !pattern.split(/[/*]/).includes(`:${key}`))
+    .filter(([key, value]) => value !== null && !segments.includes(`:${key}`))
     .map(([key, value]) => [key, `${value}`]);
   return { route, method, path: query.length === 0 ? path : `${path}?${new URLSearchParams(query)}`, body };
 }

@@ -23,6 +23,8 @@ export function hasPermission(right) {
 }
 
 /**
+ * A titled section of a view.
+ *
  * @param {string} title
  * @param {Markup} tools Shown next to the title.
  * @param {Markup[]} content
@@ -74,6 +76,8 @@ export function factList(facts) {
 }
 
 /**
+ * A bar that shows a disk's usage, highlighted when little space is left.
+ *
  * @param {string} label
  * @param {{ free_bytes: number, size_bytes: number }} disk
  */
@@ -85,7 +89,11 @@ export function diskBar(label, { free_bytes: free, size_bytes: size }) {
   );
 }
 
-/** @param {MouseEvent} event */
+/**
+ * Copies the text of a `commandBox`. If that fails, the text remains selected for copying by hand.
+ *
+ * @param {MouseEvent} event
+ */
 async function copyCommand({ currentTarget }) {
   if (!(currentTarget instanceof Element)) return;
   const code = currentTarget.previousElementSibling;
@@ -120,6 +128,7 @@ export function commandBox(line) {
  */
 export function withResponse(name, show) {
   const { value = null, error = null } = state.responses[name] ?? {};
+  // The notice and the content keep their positions in all three cases, so that the DOM nodes are reused.
   if (error === null) return tag("div.stack", null, value === null ? quiet("Reading…") : show(value));
   if (value === null) return tag("div.stack", warningText(asSentence(error)), null);
   return tag("div.stack", warningText(asSentence(error), " This is its last answer:"), show(value));

@@ -2,6 +2,9 @@
  * Keeps the web UI connected while nodes fail. It streams overviews from one member, and switches to another when that
  * one becomes unreachable or loses its quorum. Start with {@linkcode followCluster}.
  *
+ * An overview is one node's report of the whole cluster. `connection.origin` is the node in use, and `connection.last`
+ * the latest overview. Only this module updates them.
+ *
  * @module
  */
 /** @import { Connection, OverviewJson } from "./types.ts" */
@@ -37,7 +40,7 @@ function isAtMemberAddress() {
  */
 function candidatesOf({ last }) {
   if (!isAtMemberAddress()) return [HOME];
-  const members = allowedOrigins().filter((origin) => last?.origins.includes(origin) ?? true);
+  const members = allowedOrigins().filter((origin) => last === null || last.origins.includes(origin));
   return members.length > 0 ? members : [HOME];
 }
 
@@ -64,6 +67,8 @@ function findNode(connection, origins) {
 }
 
 /**
+ * Passes an overview on, unless the connection was closed while it was in transit.
+ *
  * @param {Connection} connection
  * @param {OverviewJson} overview
  */
@@ -97,6 +102,7 @@ async function* readOverviews(connection) {
       if (done) return;
       const lines = (partial + value).split("\n");
       partial = lines.pop() ?? "";
+      // Suspend the timeout while the consumer runs, since it may spend time probing other nodes.
       clearTimeout(timer);
       for (const line of lines) yield JSON.parse(line);
       timer = setTimeout(abort, STREAM_TIMEOUT_MS);
@@ -120,6 +126,7 @@ async function followNode(connection) {
     if (document.hidden) break;
     if (performance.now() - quorumAtMs < ELECTION_MS) continue;
 
+    // This node may be on the minority side of a partition. Stay with it unless another has a quorum.
     const others = candidatesOf(connection).filter((origin) => origin !== connection.origin);
     const better = await findNode(connection, others).catch(logAndIgnore);
     if (!better?.overview.cluster.has_quorum) continue;
@@ -156,6 +163,7 @@ function sleep({ controller: { signal } }, ms) {
  * @returns {Promise<"connected" | "refused" | "closed">}
  */
 async function reconnect(connection, failure) {
+  // The first round skips the node that has just failed, and counts its error instead. Later rounds try all.
   let origins = candidatesOf(connection).filter((origin) => origin !== connection.origin);
   let failures = [failure];
   let refusals = 0;
@@ -174,7 +182,8 @@ async function reconnect(connection, failure) {
     if (connection.controller.signal.aborted) break;
 
     const responses = failures.filter((error) => error instanceof ApiError);
-    if (responses.length > 0 && responses.every(isUnauthorized)) {
+    const isTokenRejected = responses.length > 0 && responses.every(isUnauthorized);
+    if (isTokenRejected) {
       refusals += 1;
       if (!connection.isSession || refusals === MAX_REFUSALS) return "refused";
     } else {

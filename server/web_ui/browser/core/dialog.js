@@ -22,21 +22,32 @@ async function advance(waiting, work) {
   const kind = waiting.stage.kind === "running" ? "failed" : "refused";
   /** @type {ActionDialog["stage"]} */
   const stage = await work().catch((error) => ({ kind, why: errorText(error) }));
+  // Every edit replaces the dialog object, so its identity tells whether the result still applies.
   if (state.dialog === waiting) update({ dialog: { ...waiting, stage } });
 }
 
 /**
+ * Opens or updates the dialog, and previews the action once all required fields are filled in.
+ *
  * @param {PageAction} action
  * @param {FieldValues} values
  */
 async function dryRun(action, values) {
-  if (action.fields?.some(({ name, isRequired }) => isRequired && !values[name])) {
+  const isIncomplete = action.fields?.some(({ name, isRequired }) => isRequired && !values[name]);
+  if (isIncomplete) {
     return update({ dialog: { action, values, stage: { kind: "editing" } } });
   }
+  // The epoch counts changes of primary. It is read before planning, so a change meanwhile outdates the plan.
   await advance(
     { action, values, stage: { kind: "planning" } },
     async () => ({ kind: "planned", epoch: state.overview?.cluster.primary?.epoch, plan: await action.plan(values) }),
   );
+}
+
+/** @param {ActionField} field */
+function initialFieldValue({ value, options }) {
+  const firstOptionValue = options?.[0]?.[0];
+  return value ?? firstOptionValue ?? "";
 }
 
 /**
@@ -48,7 +59,7 @@ async function dryRun(action, values) {
 export function actionButton(label, action) {
   const isPermitted = hasPermission(action.right);
   const values = Object.fromEntries(
-    (action.fields ?? []).map(({ name, value, options }) => [name, value ?? options?.[0]?.[0] ?? ""]),
+    (action.fields ?? []).map((field) => [field.name, initialFieldValue(field)]),
   );
   return h("button", {
     type: "button",

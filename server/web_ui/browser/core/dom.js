@@ -45,6 +45,9 @@ function flatten(markup) {
 }
 
 /**
+ * Sets an event handler, styles or an attribute. Styles are never removed, so an element that is reused must specify
+ * the same CSS properties in every render.
+ *
  * @param {Element & ElementCSSInlineStyle} element
  * @param {string} name
  * @param {unknown} value
@@ -76,10 +79,11 @@ function patch(parent, old, wanted) {
   }
 
   const before = old && DRAWN.get(old);
-  const isSame = before?.name === wanted.name;
+  const canReuse = before?.name === wanted.name;
   const namespace = wanted.name === "svg" ? SVG : parent.namespaceURI;
-  const element = /** @type {HTMLElement} */ (isSame ? old : document.createElementNS(namespace, wanted.name));
-  const oldProps = isSame ? before.props : {};
+  const element = /** @type {HTMLElement} */ (canReuse ? old : document.createElementNS(namespace, wanted.name));
+  const oldProps = canReuse ? before.props : {};
+  // Visit the old names too, so that attributes and handlers that are no longer wanted are removed.
   for (const name of Object.keys({ ...oldProps, ...wanted.props })) {
     const value = wanted.props[name];
     if (name !== "key" && value !== oldProps[name]) setProp(element, name, value);

@@ -7,10 +7,12 @@ import { nodeNowMs, state } from "./state.js";
 
 const SIZE_UNITS = ["B", "kB", "MB", "GB", "TB"];
 const SECOND = { unitMs: 1000, unit: "s" };
-const TIME_UNITS = [{ unitMs: 86_400_000, unit: "days" }, { unitMs: 3_600_000, unit: "h" }, {
-  unitMs: 60_000,
-  unit: "min",
-}];
+/** Largest first. */
+const TIME_UNITS = [
+  { unitMs: 86_400_000, unit: "days" },
+  { unitMs: 3_600_000, unit: "h" },
+  { unitMs: 60_000, unit: "min" },
+];
 const COUNT = new Intl.NumberFormat("en");
 const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const DAY = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
@@ -61,12 +63,18 @@ export function timeText(atMs) {
   return day === DAY.format(nodeNowMs()) ? time : `${day}, ${time}`;
 }
 
-/** @param {number} atMs */
+/**
+ * Formats a time of day without seconds: "14:05".
+ *
+ * @param {number} atMs
+ */
 export function clockText(atMs) {
   return TIME.format(atMs).slice(0, "HH:MM".length);
 }
 
 /**
+ * Formats a count, with a regular plural if a noun is given: "1,200 sessions".
+ *
  * @param {number} count
  * @param {string} [noun] In the singular.
  */
@@ -93,7 +101,11 @@ export function asSentence(text) {
   return /[.:]$|^$/.test(text) ? text : `${text}.`;
 }
 
-/** @param {number} id */
+/**
+ * Returns a member's name, or "node 3" for an unknown one, such as a removed member.
+ *
+ * @param {number} id
+ */
 export function nodeName(id) {
   return byId(state.overview?.cluster.members, id)?.name ?? `node ${id}`;
 }
@@ -113,6 +125,8 @@ export function errorText(error) {
 }
 
 /**
+ * Finds an item by its ID. Returns undefined if the list or the ID is absent.
+ *
  * @template {{ id: number }} T
  * @param {readonly T[] | undefined} items
  * @param {number | null | undefined} id

@@ -22,6 +22,7 @@ export interface Tag {
   readonly children: readonly Markup[];
 }
 
+/** An API request, as built by `requestTo`. A polled response is stored under its `route`. */
 export interface PageRequest {
   readonly route: RouteName;
   readonly method: string;
@@ -42,6 +43,7 @@ export interface PageState {
   connection: Connection | null;
   /** The message on the sign-in form. */
   signInMessage: string | null;
+  /** The latest status of the cluster; null until the first one arrives. */
   overview: health.OverviewJson | null;
   /** When the overview arrived, by `performance.now()`. */
   arrivedAtMs: number;
@@ -58,6 +60,7 @@ export interface PageState {
   dialog: ActionDialog | null;
   /** The width available to the cluster diagram. */
   diagramRem: number;
+  /** Whether to show the fault injection buttons of `pgraft demo`. */
   isDemo: boolean;
 }
 
@@ -66,6 +69,7 @@ export interface Connection {
   readonly token: string;
   /** Whether the token came from a link. */
   readonly isSession: boolean;
+  /** The base URL of the node in use. Only `connection.js` updates this and `last`. */
   origin: string;
   /** The most recent overview. */
   last: health.OverviewJson | null;
@@ -131,7 +135,7 @@ export interface ActionDialog {
     | {
       readonly kind: "planned";
       readonly plan: ActionPlan;
-      /** The epoch that it was made in. */
+      /** The epoch, which counts changes of primary, when planning began; undefined without a primary. */
       readonly epoch: number | undefined;
     }
     | { readonly kind: "done"; readonly outcome: ActionOutcome }
