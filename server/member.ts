@@ -36,16 +36,19 @@ export async function startMember({ ha, routing, sql, onStop }: Features, scope:
   });
   sql.onClusterChange();
   await sql.settings.writeDefaults();
+  // The node began to stop during the write, so nothing more may start.
   if (node.signal.aborted) return;
 
   // The scope stops these in reverse order: the agent first, while the policy and the backups still run.
   ha.reports.start();
-  const backups = scope.use(local && new BackupService(ha, local, () => exportKeys(node.state(KV))));
-  scope.use(new Scope()).spawn((signal) => ha.policy.run(signal));
+  const backups = local === null ? null : scope.use(new BackupService(ha, local, () => exportKeys(node.state(KV))));
+  // The policy has its own scope, so that it is not aborted until the agent has stopped.
+  const policyScope = scope.use(new Scope());
+  policyScope.spawn((signal) => ha.policy.run(signal));
   node.background.spawn(() => runScheduledJobs(ha));
   node.background.spawn(() => new Placement(ha).run());
 
-  // A witness has no PostgreSQL, and so neither backups nor an agent.
+  // A witness only votes in Raft. It has no PostgreSQL, and so neither backups nor an agent.
   if (backups === null) return;
   scope.defer(() => ha.agent.stop(onStop()));
   const started = ha.agent.start({

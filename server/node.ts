@@ -131,6 +131,7 @@ export class Node {
     const { dataDir } = loaded.node;
     await refuseOtherFormat(dataDir);
     checkPortsAvailable(loaded);
+    // A node that was restored from a backup bootstraps a cluster deliberately, so it skips the next check.
     const restored = await configAfterRestore(loaded);
     if (restored === null) await refuseSecondBootstrap(loaded);
     const config = restored ?? loaded;
@@ -138,6 +139,7 @@ export class Node {
 
     const renewalFailure = await tryToRenewCertificate(config);
     if (renewalFailure !== null) LOG.warning(renewalFailure);
+    // Closes the credentials if a step fails before the node takes ownership of them.
     await using opened = new AsyncDisposableStack();
     const credentials = opened.use(await openCredentials(config));
     const postgres = await findPostgres(config, () => createDataDirectory(dataDir));
@@ -189,7 +191,8 @@ export class Node {
     scope.defer(() => node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS }));
     await this.membership.open();
     await node.audit.persistChangesTo(join(node.config.node.dataDir, AUDIT_FILE));
-    const member = scope.use(new Scope());
+    // Created now to fix its place in the stop order. It stays empty until the node has joined.
+    const memberScope = scope.use(new Scope());
 
     // Report a port conflict before other members rely on this node.
     await this.#routing.start();
@@ -206,19 +209,22 @@ export class Node {
 
     // A stop must not interrupt a bootstrap halfway.
     scope.spawn(() => endOf(started));
-    background.spawn(() => started.then(() => this.#joinAndRun(member)).catch((error) => this.#end(error)));
+    background.spawn(() => started.then(() => this.#joinAndRun(memberScope)).catch((error) => this.#end(error)));
     node.raft.stopped.then((error) => {
       node.lifecycle.raftStopped();
       this.#end(error);
     });
   }
 
-  async #joinAndRun(member: Scope): Promise<void> {
+  /** Joins the cluster, and starts a member's services in `memberScope`. Raft must be running. */
+  async #joinAndRun(memberScope: Scope): Promise<void> {
     const node = this.local;
     await commitRestored(node, KV);
-    if (!await this.membership.join()) return;
+    const hasJoined = await this.membership.join();
+    // Joining retries until it succeeds, or the node stops.
+    if (!hasJoined) return;
     node.background.spawn(() => node.confirmOnce());
-    await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, member);
+    await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, memberScope);
     await registerMember(this.#members);
     await forgetRestoreOnceBootstrapped(node);
   }
@@ -231,20 +237,18 @@ export class Node {
     let lastState: ClusterState | null = null;
     raft.onChange(() => {
       if (signal.aborted) return;
-      // This runs for every batch of puts, and a full status() would cost as much as a put.
+      // This runs for every batch of key-value writes, and a full status() would cost as much as a write.
       const leadership = raft.leadership();
       const { term, leaderId, role } = leadership;
       metrics.observeLeader(leadership);
       if (leaderId !== last.leaderId || role !== last.role) {
         const leader = leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`;
-        LOG.info(
-          `This node is ${RAFT_ROLE_LABELS[role]}, ${leader}`,
-          { term },
-        );
+        LOG.info(`This node is ${RAFT_ROLE_LABELS[role]}, ${leader}`, { term });
       }
 
       last = { leaderId, role };
-      if (leadership.removedAt !== 0) this.membership.markRemoved();
+      const isRemoved = leadership.removedAt !== 0;
+      if (isRemoved) this.membership.markRemoved();
       this.#health.recorder.observe();
       this.#health.webhook.observe();
 
@@ -256,6 +260,7 @@ export class Node {
     });
   }
 
+  /** Begins the shutdown, by way of `ended`. It may be called repeatedly, and the first reason counts. */
   #end(reason: Error | null): void {
     this.local.scope.abort();
     this.#endReason.resolve(reason);
@@ -264,6 +269,8 @@ export class Node {
   /** Closes everything that the node runs, within a time limit. Returns the error that ended the node, if any. */
   async #shutDown(error: Error | null): Promise<Error | null> {
     const { scope, clock } = this.local;
+    // After a failure, the agent may never return. Leave PostgreSQL to the guard, a watchdog process that stops a
+    // primary unless an agent takes over within the grace period.
     if (error && this.#onStop === "keep") this.#onStop = "leave_to_guard";
     const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
     if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;

@@ -35,13 +35,10 @@ interface ReloadOptions {
  * during a reload cause one more reload.
  */
 export function createReloadHandler({ config, load, settings }: ReloadOptions): () => Promise<ReloadOutcome> {
+  // Only the log level is ever updated here, so a change that is still pending is reported again by each reload.
   let effective = config;
-  let latest: Promise<unknown> = Promise.resolve();
-  // The reload that has not begun to read yet. Further calls can share it.
-  let queued: Promise<ReloadOutcome> | null = null;
 
   async function reload(): Promise<ReloadOutcome> {
-    queued = null;
     const loaded = await load();
     if (!loaded.ok) {
       const why = loaded.errors.map(formatConfigProblem).join("; ");
@@ -50,9 +47,7 @@ export function createReloadHandler({ config, load, settings }: ReloadOptions): 
     }
 
     const changed = changedSettings(effective, loaded.config);
-    const ignored = changed.filter((name) => isBootstrapOnly(name) || name in settings.shared);
-    const applied = changed.filter((name) => name === "log.level" && !ignored.includes(name));
-    const needsRestart = changed.filter((name) => !ignored.includes(name) && !applied.includes(name));
+    const { applied, needsRestart, needsConfigSet } = classifyChanges(changed, settings);
     const { level } = loaded.config.log;
     effective = { ...effective, log: { ...effective.log, level } };
     settings.reload(loaded.config);
@@ -63,14 +58,48 @@ export function createReloadHandler({ config, load, settings }: ReloadOptions): 
       {
         in_force: listField(applied),
         needs_restart: listField(needsRestart),
-        needs_ctl_config_set: listField(ignored),
+        needs_ctl_config_set: listField(needsConfigSet),
       },
     );
     return { kind: "read", changed, applied };
   }
 
+  return serializeReloads(reload);
+}
+
+/** Groups the names of changed settings by what it takes to apply them. */
+function classifyChanges(
+  changed: readonly string[],
+  settings: EffectiveSettings,
+): { applied: string[]; needsRestart: string[]; needsConfigSet: string[] } {
+  const applied: string[] = [];
+  const needsRestart: string[] = [];
+  const needsConfigSet: string[] = [];
+  for (const name of changed) {
+    // This case comes first, because a cluster-wide value overrides the file even for the log level.
+    const isClusterWide = isBootstrapOnly(name) || name in settings.shared;
+    if (isClusterWide) needsConfigSet.push(name);
+    else if (name === "log.level") applied.push(name);
+    else needsRestart.push(name);
+  }
+  return { applied, needsRestart, needsConfigSet };
+}
+
+/**
+ * Runs one reload at a time, and turns an exception into a failed outcome. Callers share a reload that is still queued,
+ * but never a running one, which may have read the file before their edit.
+ */
+function serializeReloads(reload: () => Promise<ReloadOutcome>): () => Promise<ReloadOutcome> {
+  let latest: Promise<unknown> = Promise.resolve();
+  let queued: Promise<ReloadOutcome> | null = null;
+
+  function startQueued(): Promise<ReloadOutcome> {
+    queued = null;
+    return reload();
+  }
+
   return () => {
-    queued ??= latest.then(reload).catch((error): ReloadOutcome => {
+    queued ??= latest.then(startQueued).catch((error): ReloadOutcome => {
       LOG.error(`The configuration can't be read again: ${messageOf(error)}`);
       return { kind: "failed" };
     });

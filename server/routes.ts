@@ -56,15 +56,16 @@ interface Features {
   readonly service: () => ServiceJson | null;
 }
 
-/** Call it once per node: features also register the peer calls that their routes need. */
+/** Returns all routes of the API. Call it once per node, because it also registers handlers for calls from peers. */
 export function createRoutes({ ha, members, routing, health, hub, service }: Features): Route[] {
   const { node } = ha;
-  const aliases = createMetricAliases(health);
+  const prepareAliases = createMetricAliases(health);
   const backupSettings = new BackupSettings(ha);
 
+  /** Renders pgraft's own metrics, followed by their compatibility aliases. */
   async function renderMetrics(): Promise<string> {
     if (!node.config.api.metricsEnabled) throw new Problem("not_found", "api.metrics_enabled is off");
-    const [collectors, renderAliases] = await Promise.all([health.measure(), aliases()]);
+    const [collectors, renderAliases] = await Promise.all([health.measure(), prepareAliases()]);
     return collectors.render() + renderAliases(collectors);
   }
 
@@ -95,10 +96,13 @@ export function createRoutes({ ha, members, routing, health, hub, service }: Fea
     ...watchRoutes(node, hub),
     ...etcdRoutes(node),
     ...sqlRoutes(ha),
+
+    // Compatibility with clients of Patroni and ramd.
     ...patroniStatusRoutes(health),
     patroniConfigRoute(ha),
     ...ramdStatusRoutes(health),
     ...ramdChangeRoutes(members),
   ];
+  // Every route but the OpenAPI document refuses a request that names another cluster.
   return [...routes.map((route) => withClusterCheck(node, route)), openapiRoute(node.version, routes)];
 }

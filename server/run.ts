@@ -41,27 +41,33 @@ interface ProcessContext extends RunNodeOptions {
   readonly setReloadHandler: (handler: NodeHost["reloadConfig"]) => void;
 }
 
-/** Runs a node until a signal stops it: gracefully on the first signal, immediately on the second. */
+/**
+ * Runs a node until a signal stops it: gracefully on the first signal, immediately on the second. Returns the exit code
+ * of the process.
+ */
 export async function runNode(
   { config, warnings }: Pick<ValidConfig, "config" | "warnings">,
   options: RunNodeOptions,
 ): Promise<number> {
-  const { level, format, file: path } = config.log;
+  const { level, format } = config.log;
+  const logPath = config.log.file;
   await using resources = new AsyncDisposableStack();
-  const file = resources.use(path === null ? null : await openLogFile(path));
+  const logFile = resources.use(logPath === null ? null : await openLogFile(logPath));
   const logging = configureLogging({
     level,
     format,
     node: { id: config.node.id, name: config.node.name },
-    output: file ?? Deno.stderr,
+    output: logFile ?? Deno.stderr,
   });
   resources.defer(() => logging.dispose());
   for (const warning of warnings) LOG.warning(formatConfigProblem(warning));
   raisePriority(config.node.nice);
 
+  // Signal handlers outlive each node, so they reload through this variable. `runOnce()` sets it while a node runs.
   let reloadConfig = NO_HOST.reloadConfig;
   using signals = new ProcessSignals(async () => {
-    await file?.reopen().catch((error) => LOG.error(`The log file cannot be opened again: ${messageOf(error)}`));
+    // SIGHUP also announces a log rotation. A failure to reopen the file must not prevent the reload.
+    await logFile?.reopen().catch((error) => LOG.error(`The log file cannot be opened again: ${messageOf(error)}`));
     await reloadConfig();
   });
   const host: NodeHost = {
@@ -102,6 +108,8 @@ async function runUntilExit(initialConfig: NodeConfig, context: ProcessContext):
     const loaded = await load();
     if (!loaded.ok) throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
     config = loaded.config;
+    // A stop signal during the suspension shows only in `exiting`, because `request` was already resolved. No await may
+    // separate this check from `clearRequest()`.
     if (signals.exiting.aborted) return 0;
     signals.clearRequest();
   }

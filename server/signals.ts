@@ -1,6 +1,9 @@
 /**
  * Translates the signals of a node's process into requests to stop, suspend or reload it.
  *
+ * To suspend is to stop the node but keep its process alive, while a local command such as `pgraft recover` works on
+ * its directory.
+ *
  * @module
  */
 import { STOP_SIGNALS, type StopRequest } from "./platform/os/node_lock.ts";
@@ -32,7 +35,10 @@ export class ProcessSignals implements Disposable {
     return this.#request.promise;
   }
 
-  /** Forgets a suspension that has been handled, so that `request` waits for the next signal. */
+  /**
+   * Forgets a suspension that has been handled, so that `request` waits for the next signal. Check `exiting` first: a
+   * stop signal that arrived since the suspension is not delivered again.
+   */
   clearRequest(): void {
     this.#request = Promise.withResolvers();
   }

@@ -12,9 +12,13 @@ import { dropStatement } from "./drop.ts";
 const CONNECT_TIMEOUT_MS = 3000;
 /** DROP DATABASE waits for a checkpoint, and leaves the database unusable if it is cancelled. */
 const STATEMENT_TIMEOUT_MS = 600_000;
+/** How long a caller should allow for {@linkcode changeCatalog}. */
 export const MAX_CATALOG_CHANGE_MS = STATEMENT_TIMEOUT_MS + 2 * WAIT_TIMEOUT_MS;
 
-/** One DDL statement. With `alter`, it changes the existing object instead of creating one. */
+/**
+ * One DDL statement. With `alter`, it changes the existing object instead of creating one. A `verifier` is the SCRAM
+ * hash of a password.
+ */
 export type CatalogChange =
   | {
     readonly kind: "create_user";
@@ -64,7 +68,8 @@ export async function changeCatalog(
   const options = {
     timeoutMs: CONNECT_TIMEOUT_MS,
     settings: {
-      // The barrier below waits for the standbys. A commit whose wait times out would report success (R26).
+      // PostgreSQL reports success if a commit's wait for standbys is cancelled, although the commit may still be lost
+      // (R26 in docs/internals/rules.md). So commit locally, and wait for the standbys separately below.
       synchronous_commit: "local",
       statement_timeout: String(STATEMENT_TIMEOUT_MS),
       lock_timeout: String(WAIT_TIMEOUT_MS),
@@ -78,10 +83,12 @@ export async function changeCatalog(
       if (error instanceof InstanceError && error.code === "query_failed") throw new Problem("conflict", error.message);
       throw error;
     });
+    // The barrier is a later synchronous commit. WAL is ordered, so a standby that confirms it has the change too.
     await instance.barrier({ timeoutMs: WAIT_TIMEOUT_MS });
     return null;
   } catch (error) {
     if (error instanceof Problem) throw error;
+    // The connection failed or the standbys did not confirm. The change may be committed, yet be lost in a failover.
     throw new Problem("outcome_unknown", `The change is not confirmed, and may or may not last: ${messageOf(error)}`);
   } finally {
     await connection.end();

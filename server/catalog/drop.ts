@@ -11,7 +11,10 @@ import { type Drop, requireOid } from "./queries.ts";
 /** How many objects a message lists. */
 const MAX_LISTED = 10;
 
-/** Runs a query with the dropped object's OID as `$1`, and joins its column `text`. Returns "" if there are no rows. */
+/**
+ * Runs a query with the dropped object's OID as `$1`, and joins its column `text`. Returns "" if there are no rows.
+ * ORDER BY and LIMIT are appended, so the query must have neither.
+ */
 type ListQuery = (sql: string) => Promise<string>;
 
 /** Describes the effects of a drop, one sentence each. Throws a `conflict` with a hint if something prevents it. */
@@ -34,7 +37,8 @@ export async function examineDrop(query: InspectQuery, drop: Drop): Promise<stri
 
 function listSessions(list: ListQuery, column: "datid" | "usesysid"): Promise<string> {
   return list(
-    `select pg_catalog.format('%s of %s in %s', pg_catalog.count(*), usename, datname) as text from pg_catalog.pg_stat_activity
+    `select pg_catalog.format('%s of %s in %s', pg_catalog.count(*), usename, datname) as text
+      from pg_catalog.pg_stat_activity
       where ${column} = $1::pg_catalog.oid and backend_type = 'client backend' and application_name <> 'pgraft'
       group by usename, datname`,
   );
@@ -44,9 +48,10 @@ function describeTerminated(sessions: string): string[] {
   return sessions ? [`These sessions on the primary end: ${sessions}.`] : [];
 }
 
-async function examineDatabaseDrop(list: ListQuery, { name, end_sessions: mayTerminate }: Drop): Promise<string[]> {
+async function examineDatabaseDrop(list: ListQuery, drop: Drop): Promise<string[]> {
+  const { name } = drop;
   const sessions = await listSessions(list, "datid");
-  if (sessions && !mayTerminate) {
+  if (sessions && !drop.end_sessions) {
     throw new Problem(
       "conflict",
       `${quoteShellWord(name)} has open sessions: ${sessions}. Stop their programs, or give --end-sessions`,
@@ -55,7 +60,9 @@ async function examineDatabaseDrop(list: ListQuery, { name, end_sessions: mayTer
 
   const sizeAndOwner = await list(
     `select pg_catalog.format('%s, owned by %s', pg_catalog.pg_size_pretty(pg_catalog.pg_database_size(oid)),
-      pg_catalog.pg_get_userbyid(datdba)) as text from pg_catalog.pg_database where oid = $1::pg_catalog.oid`,
+      pg_catalog.pg_get_userbyid(datdba)) as text
+      from pg_catalog.pg_database
+      where oid = $1::pg_catalog.oid`,
   );
   return [
     `The database ${quoteShellWord(name)} (${sizeAndOwner}) is deleted on all members, with all its data.`,
@@ -64,6 +71,7 @@ async function examineDatabaseDrop(list: ListQuery, { name, end_sessions: mayTer
 }
 
 async function examineUserDrop(list: ListQuery, { name }: Drop): Promise<string[]> {
+  // Shared objects (dbid 0) can be described from any database. For the others, only their database can be named.
   const dependents = await list(`select case when dbid = 0 then pg_catalog.pg_describe_object(classid, objid, 0)
       else pg_catalog.format('objects or privileges in the database %s', datname) end as text
     from pg_catalog.pg_shdepend left join pg_catalog.pg_database as d on d.oid = dbid
@@ -84,13 +92,19 @@ async function examineUserDrop(list: ListQuery, { name }: Drop): Promise<string[
 
 async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): Promise<string[]> {
   // The extension's member objects, and everything that PostgreSQL drops with them even without CASCADE.
-  const parts =
-    `with recursive parts (class, id) as (select 'pg_extension'::pg_catalog.regclass::pg_catalog.oid, $1::pg_catalog.oid
-    union select classid, objid from pg_catalog.pg_depend join parts on (refclassid, refobjid) = (class, id) where deptype <> 'n')`;
-  const dependents = await list(
-    `${parts} select distinct pg_catalog.pg_describe_object(classid, objid, objsubid) as text from pg_catalog.pg_depend
-    where (refclassid, refobjid) in (table parts) and (classid, objid) not in (table parts)`,
-  );
+  const parts = `
+    with recursive parts (class, id) as (
+      select 'pg_extension'::pg_catalog.regclass::pg_catalog.oid, $1::pg_catalog.oid
+      union
+      select classid, objid
+      from pg_catalog.pg_depend join parts on (refclassid, refobjid) = (class, id)
+      where deptype <> 'n'
+    )`;
+  // Any other object that depends on one of those would make the drop fail.
+  const dependents = await list(`${parts}
+    select distinct pg_catalog.pg_describe_object(classid, objid, objsubid) as text
+    from pg_catalog.pg_depend
+    where (refclassid, refobjid) in (table parts) and (classid, objid) not in (table parts)`);
   if (dependents) {
     throw new Problem(
       "conflict",
@@ -98,7 +112,9 @@ async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): 
     );
   }
 
-  const tables = await list(`${parts} select oid::pg_catalog.regclass::pg_catalog.text as text from pg_catalog.pg_class
+  const tables = await list(`${parts}
+    select oid::pg_catalog.regclass::pg_catalog.text as text
+    from pg_catalog.pg_class
     where (tableoid, oid) in (table parts) and relkind in ('r', 'p')`);
   const effects = [
     `The extension ${quoteShellWord(name)} is removed from the database ${database}, with its functions and types.`,

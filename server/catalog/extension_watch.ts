@@ -21,14 +21,22 @@ select datname as name from pg_catalog.pg_database where datallowconn and not da
 
 /** The current database's extensions whose control file or libraries are missing. */
 const LACKING_SQL = `
-select extname as name, pg_catalog.current_database() as database from pg_catalog.pg_extension as e
-where extname <> 'pgraft' and (extname not in (select name from pg_catalog.pg_available_extensions) or exists (
-  select from (
-    select distinct probin from pg_catalog.pg_depend join pg_catalog.pg_proc as p on p.oid = objid
-    where refobjid = e.oid and deptype = 'e' and classid = 'pg_catalog.pg_proc'::pg_catalog.regclass and probin <> ''
-  ) as used where not ${hasLibrarySql("probin")}))
+select extname as name, pg_catalog.current_database() as database
+from pg_catalog.pg_extension as e
+where extname <> 'pgraft' and (
+  extname not in (select name from pg_catalog.pg_available_extensions)
+  or exists (
+    select from (
+      select distinct probin
+      from pg_catalog.pg_depend join pg_catalog.pg_proc as p on p.oid = objid
+      where refobjid = e.oid and deptype = 'e' and classid = 'pg_catalog.pg_proc'::pg_catalog.regclass and probin <> ''
+    ) as used
+    where not ${hasLibrarySql("probin")}
+  )
+)
 order by 1`;
 
+/** An extension that is installed in a database, but whose files this member lacks. */
 export interface MissingExtension {
   readonly name: string;
   readonly database: string;
@@ -36,7 +44,7 @@ export interface MissingExtension {
 
 /** Periodically scans all databases for extensions whose files this member lacks. It works on standbys too. */
 export class ExtensionWatch {
-  /** The result of the last scan. A database that could not be queried keeps its earlier result. */
+  /** The last scan's result, which only scans write. A database that could not be queried keeps its earlier result. */
   lacking: readonly MissingExtension[] = [];
   #dueAtMs = -Infinity;
   #scanning: Promise<void> | null = null;

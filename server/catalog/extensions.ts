@@ -41,11 +41,18 @@ function directorySql(directory: "PKGLIBDIR" | "SHAREDIR"): string {
   return `(select setting from pg_catalog.pg_config where name = '${directory}')`;
 }
 
-/** Returns an SQL condition that searches for a library's file as PostgreSQL does. Loading it would run its code. */
+/**
+ * Returns an SQL condition for whether a library's file exists. Loading the library would run its code, so this
+ * imitates PostgreSQL's search: it tries each suffix in each directory of `dynamic_library_path`, and in `$libdir`.
+ *
+ * @param name An SQL expression for the library's name or path. It is inserted unquoted, so it must be trusted.
+ */
 export function hasLibrarySql(name: string): string {
   return `exists (
     select from pg_catalog.unnest(array['', '.so', '.dylib']) as suffix,
-      pg_catalog.unnest(pg_catalog.string_to_array(pg_catalog.current_setting('dynamic_library_path') || ':$libdir', ':')) as directory,
+      pg_catalog.unnest(
+        pg_catalog.string_to_array(pg_catalog.current_setting('dynamic_library_path') || ':$libdir', ':')
+      ) as directory,
       pg_catalog.regexp_replace(${name}, '^[$]libdir/', '') as file
     where not (pg_catalog.pg_stat_file(pg_catalog.replace(
       case when file like '/%' then file else directory || '/' || file end, '$libdir', ${directorySql("PKGLIBDIR")}
@@ -61,6 +68,7 @@ interface AvailableExtension {
   readonly name: string;
   /** The default version, which CREATE EXTENSION installs. */
   readonly version: string;
+  /** The version in the queried database; null if it is not installed there. */
   readonly installed: string | null;
   readonly comment: string | null;
   readonly requires: readonly string[] | null;
@@ -79,6 +87,7 @@ export interface ExtensionInventory {
   readonly primary: MemberExtensions;
   /** The members that have responded, including the primary. */
   readonly members: readonly { readonly member_id: number; readonly answer: MemberExtensions }[];
+  /** The members that have not responded. */
   readonly missing: MissingMembersJson;
 }
 
@@ -101,9 +110,9 @@ export function membersWithout(
   { members }: ExtensionInventory,
   { name, version }: Pick<AvailableExtension, "name" | "version">,
 ): number[] {
-  const matches = members.map(({ member_id: id, answer }) => ({
-    id,
-    extension: answer.offered.find((other) => other.name === name && other.version === version),
+  const matches = members.map((member) => ({
+    id: member.member_id,
+    extension: member.answer.offered.find((other) => other.name === name && other.version === version),
   }));
   // Some control files name a library that is never built. So it is required only if some member has it.
   const needsLibrary = matches.some(({ extension }) => extension?.hasLibrary);
@@ -116,10 +125,13 @@ export function membersWithout(
  */
 export function planExtension(
   inventory: ExtensionInventory,
-  { name, preload: isPreloaded }: { readonly name: string; readonly preload: boolean },
+  request: { readonly name: string; readonly preload: boolean },
   nameOf: NameOf,
 ): ResponseOf<typeof CATALOG_API["POST /v1/extensions"]> {
-  const { primary: { libraries }, members, missing: [unreachable] } = inventory;
+  const { name } = request;
+  const { members } = inventory;
+  const { libraries } = inventory.primary;
+
   const names = new Set([name]);
   const created: string[] = [];
   // Iterating over a set also visits the dependencies that are added along the way.
@@ -128,13 +140,17 @@ export function planExtension(
     if (extension.installed === null) created.unshift(current);
     for (const required of extension.requires ?? []) names.add(required);
   }
+  // This comes after the loop, so that files that are known to be missing are reported first.
+  const [unreachable] = inventory.missing;
   if (unreachable) {
     throw new Problem("conflict", `It is not known whether every member has the files. ${unreachable.why}`);
   }
 
-  const preload = [...names].filter((library) => PRELOADED.has(library) || (isPreloaded && library === name)).reverse();
+  const needsPreload = (library: string): boolean => PRELOADED.has(library) || (request.preload && library === name);
+  // Dependencies were discovered last, and are loaded first.
+  const preload = [...names].filter(needsPreload).reverse();
   const restart = members.filter(({ answer }) => withLibraries(answer.libraries, preload) !== answer.libraries);
-  return { name, created, preload, libraries, restart: restart.map(({ member_id: id }) => id) };
+  return { name, created, preload, libraries, restart: restart.map((member) => member.member_id) };
 }
 
 /** Returns an extension as the primary offers it. Throws if a member that has responded lacks its files. */

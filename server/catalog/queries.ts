@@ -30,7 +30,10 @@ export function queryUsers(query: InspectQuery): Promise<UsersJson> {
     query,
     `select rolname as name, rolsuper as superuser, rolcreatedb as createdb, rolpassword is not null as has_password,
        pg_catalog.substring(rolpassword, '^SCRAM-SHA-256.[0-9]+:(.{22}==)') as salt,
-       array(select distinct pg_catalog.pg_get_userbyid(roleid) from pg_catalog.pg_auth_members where member = a.oid order by 1) as member_of
+       array(
+         select distinct pg_catalog.pg_get_userbyid(roleid)
+         from pg_catalog.pg_auth_members where member = a.oid order by 1
+       ) as member_of
      from pg_catalog.pg_authid as a where rolcanlogin and rolname !~ '^pgraft_'`,
   );
 }
@@ -39,7 +42,8 @@ export function queryUsers(query: InspectQuery): Promise<UsersJson> {
 export function queryDatabases(query: InspectQuery): Promise<DatabasesJson> {
   return queryAll(
     query,
-    `select datname as name, pg_catalog.pg_get_userbyid(datdba) as owner, pg_catalog.pg_encoding_to_char(encoding) as encoding,
+    `select datname as name, pg_catalog.pg_get_userbyid(datdba) as owner,
+       pg_catalog.pg_encoding_to_char(encoding) as encoding,
        datcollate as "collation", pg_catalog.pg_stat_get_db_numbackends(oid) as sessions
      from pg_catalog.pg_database where not datistemplate`,
   );
@@ -60,8 +64,9 @@ export async function inDatabase<T>(
   database: string,
   use: (query: InspectQuery) => Promise<T>,
 ): Promise<T> {
+  // Look the name up first, so that a typo gets a suggestion instead of a connection error.
   if (database !== "postgres") {
-    await inDatabase(instance, "postgres", (query) => requireOid(query, "database", database));
+    await inKnownDatabase(instance, "postgres", (query) => requireOid(query, "database", database));
   }
   return await inKnownDatabase(instance, database, use);
 }
@@ -75,7 +80,8 @@ export function inKnownDatabase<T>(
   return withInspectQuery(instance, { timeoutMs: WAIT_TIMEOUT_MS, database }, use);
 }
 
-const NAMES = {
+/** Lists the objects of each kind. PostgreSQL's predefined roles and pgraft's own roles are hidden. */
+const OIDS_AND_NAMES_SQL = {
   user: "select oid, rolname as name from pg_catalog.pg_roles where rolname !~ '^pg(raft)?_'",
   database: "select oid, datname as name from pg_catalog.pg_database",
   extension: "select oid, extname as name from pg_catalog.pg_extension",
@@ -83,7 +89,7 @@ const NAMES = {
 
 /** Returns the OID of the object with this name, or throws `not_found`. */
 export async function requireOid(query: InspectQuery, kind: Drop["kind"], name: string): Promise<string> {
-  const rows = await query<{ oid: string; name: string }>(NAMES[kind]);
+  const rows = await query<{ oid: string; name: string }>(OIDS_AND_NAMES_SQL[kind]);
   const match = rows.find((row) => row.name === name);
   if (match) return match.oid;
   throw unknownName(kind === "extension" ? "installed extension" : kind, name, rows.map((row) => row.name));

@@ -50,6 +50,7 @@ export function catalogRoutes(ha: Ha): Route[] {
     const why = whyInvalid(request);
     if (why !== null) throw new Problem("bad_request", why);
     const id = await requirePrimaryId(ha, call);
+    // Record that the call has begun, so that it can no longer be cancelled. This throws if it already was.
     await node.internal.beginCall(call.deadline);
     await changes.ask(id, request);
     return { name: request.name };
@@ -88,10 +89,10 @@ export function catalogRoutes(ha: Ha): Route[] {
       applyOnPrimary(call, { kind: "create_database", name, owner, alter }),
     "GET /v1/extensions": async ({ database }, call) => {
       const inventory = await collectExtensions(call, database || "postgres");
-      const listed = inventory.primary.offered.map(({ requires: _, hasLibrary: __, ...extension }) => ({
-        ...extension,
-        lacking: membersWithout(inventory, extension),
-      }));
+      const listed = inventory.primary.offered.map((offered) => {
+        const { requires: _requires, hasLibrary: _hasLibrary, ...publicFields } = offered;
+        return { ...publicFields, lacking: membersWithout(inventory, offered) };
+      });
       return { extensions: listed, missing: inventory.missing };
     },
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
@@ -109,8 +110,10 @@ export function catalogRoutes(ha: Ha): Route[] {
       return plan;
     },
     "POST /v1/drop": async ({ body, dry_run: isDryRun }, call) => {
+      // Users and databases are shared objects, and a database cannot be dropped from a session within it.
       const drop = { ...body, database: body.kind === "extension" ? body.database : "postgres" };
       if (isProtected(drop)) throw new Problem("conflict", `pgraft needs the ${drop.kind} ${drop.name}, so it stays`);
+      // The preview also runs before a real drop, because it throws if something prevents the drop.
       const effects = await dropPreviews.ask(await requirePrimaryId(ha, call), drop);
       if (!isDryRun) await applyOnPrimary(call, { kind: "drop", name: drop.name, database: drop.database, drop });
       return { name: drop.name, effects };
@@ -118,13 +121,20 @@ export function catalogRoutes(ha: Ha): Route[] {
   });
 }
 
+function isValidName(name: string): boolean {
+  const hasControlCharacter = /\p{Cc}/u.test(name);
+  return !hasControlCharacter && new TextEncoder().encode(name).length <= MAX_NAME_BYTES;
+}
+
 /** Returns why a change is invalid, or null if it is valid. */
 function whyInvalid(change: CatalogChange): string | null {
   const names = [change.name];
   if ("owner" in change) names.push(change.owner);
-  if (names.some((name) => new TextEncoder().encode(name).length > MAX_NAME_BYTES || /\p{Cc}/u.test(name))) {
+  if (!names.every(isValidName)) {
     return `A name may have ${MAX_NAME_BYTES} bytes, and no control characters`;
   }
+
+  // The remaining checks concern the changes that set a role's password.
   if (!("verifier" in change)) return null;
   if (change.name.startsWith("pgraft_")) {
     return "Roles that begin with pgraft_ are managed by pgraft; choose another name";

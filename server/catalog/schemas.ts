@@ -33,11 +33,12 @@ const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
 export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
 
 const NAME = v.pipe(v.string(), v.nonEmpty());
+/** Clients send the SCRAM verifier, so that the password never reaches the server. */
 const PASSWORD_BODY = v.strictObject({ name: NAME, verifier: v.string() });
 const DATABASE = v.optional(NAME, "postgres");
 
 /** The fields that the routes with a dry run share. */
-const CHECKED_CHANGE = {
+const CHANGE_WITH_DRY_RUN = {
   access: "administer",
   params: { dry_run: booleanParameter("Only check, and say what would happen") },
   isDryRun: (_body: string, query: URLSearchParams) => query.has("dry_run") && query.get("dry_run") !== "false",
@@ -52,6 +53,7 @@ const CATALOG_CHANGE = {
   }),
 } as const;
 
+/** The contracts by method and path. `routes.ts` has a handler for each. */
 export const CATALOG_API = {
   "GET /v1/users": { access: "administer", summary: "List PostgreSQL's users", response: USERS_RESPONSE },
   "GET /v1/databases": { access: "administer", summary: "List the databases", response: DATABASES_RESPONSE },
@@ -92,7 +94,7 @@ export const CATALOG_API = {
     isLong: true,
   },
   "POST /v1/extensions": {
-    ...CHECKED_CHANGE,
+    ...CHANGE_WITH_DRY_RUN,
     summary: "Create an extension, if every member has its files and has loaded what it needs",
     body: v.strictObject({ name: NAME, database: DATABASE, preload: FLAG }),
     response: responseSchema("What was done, or is to do", {
@@ -104,7 +106,7 @@ export const CATALOG_API = {
     }),
   },
   "POST /v1/drop": {
-    ...CHECKED_CHANGE,
+    ...CHANGE_WITH_DRY_RUN,
     summary: "Drop a user, a database, or an extension from a database",
     body: v.strictObject({
       kind: v.picklist(["user", "database", "extension"]),

@@ -40,7 +40,7 @@ function commentBlock(title: string, lines: readonly string[]): string {
 export function formatImported({ settings, notes }: Imported, toDo: readonly string[] = []): string {
   for (const [name, text] of Object.entries(settings)) {
     const hasInvalidName = /[^\w.$-]/.test(name);
-    const hasControlCharacter = /[^\P{Cc}\t]/u.test(text);
+    const hasControlCharacter = /[^\P{Cc}\t]/u.test(text); // Tabs are allowed.
     if (hasInvalidName || hasControlCharacter) {
       throw new Error(`${JSON.stringify(name)} has a line break or another character that is not allowed: remove it`);
     }
@@ -77,10 +77,13 @@ export function importParameters(parameters: Iterable<readonly [string, string]>
   return { settings, notes };
 }
 
+/** Returns why a pg_hba or pg_ident rule cannot be imported, or null if it can. */
 function whyNotPortable(rule: string): string | null {
-  return /^(?:map )?include(?:_dir|_if_exists)? |[\s,]@/.test(rule)
-    ? "refers to another file"
-    : whyInvalidHbaRule(rule);
+  // Rules apply to every member, but a file that they refer to may exist only on this machine.
+  const isIncludeDirective = /^(?:map )?include(?:_dir|_if_exists)? /.test(rule);
+  const readsNamesFromFile = /[\s,]@/.test(rule);
+  if (isIncludeDirective || readsNamesFromFile) return "refers to another file";
+  return whyInvalidHbaRule(rule);
 }
 
 /** The lines of a pg_hba.conf or pg_ident.conf, without comments and continuations. */
@@ -92,7 +95,7 @@ function linesOf(text: string): string[] {
     .filter((line) => line !== "");
 }
 
-/** Translates the texts of a pg_hba.conf and its pg_ident.conf. */
+/** Translates the texts of a pg_hba.conf and its pg_ident.conf. Both become one list, with `map` before ident rules. */
 export function importHba(hba: string, ident: string): Imported {
   const rules = [
     ...linesOf(hba).map((rule, index) => ({ name: `rule${index + 1}`, label: `pg_hba rule ${index + 1}`, rule })),

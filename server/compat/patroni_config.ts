@@ -23,12 +23,12 @@ export function patroniConfigRoute(ha: Ha): Route {
 
 function patroniConfigOf(state: ClusterState, { identity }: RouteCall): JsonOf<typeof PATRONI_CONFIG_RESPONSE> {
   const { parameters, hba, cluster } = currentClusterConfig(state);
-  const { synchronousMode: mode, maximumLagBytes } = cluster;
+  const mode = cluster.synchronousMode;
   const config: Writable<JsonOf<typeof PATRONI_CONFIG_RESPONSE>> = {
     synchronous_mode: mode === "off" ? false : "quorum",
     synchronous_mode_strict: mode === "strict",
-    maximum_lag_on_failover: maximumLagBytes,
-    // Values and rules may contain secrets, so other callers see only the parameters' names.
+    maximum_lag_on_failover: cluster.maximumLagBytes,
+    // Values and rules may contain secrets, so callers who are not administrators see only the parameters' names.
     postgresql: hasPermission(identity, "administer")
       ? { parameters, pg_hba: hba.filter((entry) => !isMap(entry)).map(({ rule }) => rule) }
       : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },

@@ -14,16 +14,20 @@ export type PatroniKeys = ReadonlyMap<string, string>;
 
 /** Overlays a member's file on the cluster's dynamic settings, of which it can override only PostgreSQL's. */
 export function effectivePatroniKeys(file: PatroniKeys, dynamic: PatroniKeys): PatroniKeys {
-  const local = [...file].filter(([key]) =>
-    !key.startsWith("bootstrap.dcs.") && (key.startsWith("postgresql.") || !dynamic.has(key))
-  );
+  const local = [...file].filter(([key]) => {
+    // This section only provides the initial dynamic settings.
+    if (key.startsWith("bootstrap.dcs.")) return false;
+    return key.startsWith("postgresql.") || !dynamic.has(key);
+  });
   return new Map([...dynamic, ...local]);
 }
 
+/** Formats a list item. A mapping, such as the initdb option `encoding: UTF8`, becomes `encoding=UTF8`. */
 function itemText(item: unknown): string {
   return isObject(item) ? Object.entries(item).map((pair) => pair.join("=")).join("\n") : String(item);
 }
 
+/** Returns the path and text of each value: `{ a: { b: 1 } }` yields `["a.b", "1"]`. A null value counts as unset. */
 function leaves(value: unknown, path: readonly string[]): [string, string][] {
   if (path.length > MAX_DEPTH) throw new Error(`${path[0]} is nested too deeply for a setting of Patroni`);
   if (value === null || value === undefined) return [];

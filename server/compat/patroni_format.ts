@@ -25,8 +25,10 @@ function nextScheduledJob({ machine }: LocalNode, matches: (action: JobAction) =
 
 /** Returns the next scheduled switchover, or null. */
 export function scheduledSwitchoverOf(node: LocalNode): ScheduledSwitchover | null {
-  const { action, atMs } = nextScheduledJob(node, ({ kind }) => kind === "switchover") ?? {};
-  if (action?.kind !== "switchover" || !atMs) return null;
+  const job = nextScheduledJob(node, ({ kind }) => kind === "switchover");
+  if (!job) return null;
+  const { action, atMs } = job;
+  if (action.kind !== "switchover" || !atMs) return null; // Narrows the types to what was searched for.
 
   const switchover: Writable<ScheduledSwitchover> = { at: formatPatroniTime(atMs) };
   if (action.from !== null) switchover.from = node.nameOf(action.from);
@@ -34,12 +36,14 @@ export function scheduledSwitchoverOf(node: LocalNode): ScheduledSwitchover | nu
   return switchover;
 }
 
-/** Returns the next scheduled restart of this member alone, or null. Patroni's clients know no rolling restart. */
+/** Returns the next scheduled restart of this member alone, or null. Patroni has no rolling restarts. */
 export function scheduledRestartOf(node: LocalNode, id: number): ScheduledRestart | null {
   const restartsMember = (action: JobAction): boolean =>
     action.kind === "restart" && action.nodes?.length === 1 && action.nodes[0] === id;
-  const { action, atMs } = nextScheduledJob(node, restartsMember) ?? {};
-  if (action?.kind !== "restart" || !atMs) return null;
+  const job = nextScheduledJob(node, restartsMember);
+  if (!job) return null;
+  const { action, atMs } = job;
+  if (action.kind !== "restart" || !atMs) return null; // Narrows the types to what was searched for.
 
   const restart: Writable<ScheduledRestart> = { schedule: formatPatroniTime(atMs) };
   if (action.role) restart.role = action.role.replace("standby", "replica");

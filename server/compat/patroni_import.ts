@@ -9,6 +9,7 @@ import { effectivePatroniKeys, isPatroniTrue, keysBelow, type PatroniKeys } from
 
 const DEFAULT_API_PORT = 8008;
 const DEFAULT_POSTGRES_PORT = 5432;
+const WILDCARD_OR_LIST = /[*,]/;
 
 /**
  * Returns a converter for addresses. Patroni allows `*`, several hosts and no port, whereas a node listens either on
@@ -17,7 +18,9 @@ const DEFAULT_POSTGRES_PORT = 5432;
 function addressConverter(defaultPort: number): (text: string) => string {
   return (text) => {
     const [, hosts = text, port = defaultPort] = /^(.*):(\d+)$/.exec(text) ?? [];
-    const host = /^$|[*,]/.test(hosts) ? "0.0.0.0" : hosts.replaceAll(/[[\]]/g, "");
+    const listensOnAll = hosts === "" || WILDCARD_OR_LIST.test(hosts);
+    // formatHostPort() adds the brackets of an IPv6 address again.
+    const host = listensOnAll ? "0.0.0.0" : hosts.replaceAll(/[[\]]/g, "");
     return formatHostPort({ host, port: Number(port) });
   };
 }
@@ -85,6 +88,7 @@ function noteOn(key: string): string {
   return `${key}: pgraft has no equal`;
 }
 
+/** Always enables synchronous replication. If Patroni ran without it, a note tells the operator about the change. */
 function importSynchronousMode(keys: PatroniKeys): Imported {
   const mode = keys.get("synchronous_mode");
   const isOn = isPatroniTrue(mode) || mode === "quorum";
@@ -106,7 +110,7 @@ export function importPatroniNode(keys: PatroniKeys): Imported {
     if (equivalent) settings[equivalent.name] = equivalent.convert?.(text) ?? text;
     else if (!TRANSLATED_SEPARATELY.test(key)) notes.add(noteOn(key));
   }
-  if (/[*,]/.test(keys.get("postgresql.listen") ?? "")) {
+  if (WILDCARD_OR_LIST.test(keys.get("postgresql.listen") ?? "")) {
     notes.add("several addresses in postgresql.listen: PostgreSQL listens on all IPv4 addresses, unless you name one");
   }
   return mergeImported(importSynchronousMode(keys), { settings, notes: [...notes] });

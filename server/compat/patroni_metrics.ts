@@ -15,7 +15,9 @@ const NO_FAILSAFE = "Always 0: pgraft has no failsafe mode";
 
 /** What one scrape reads from. */
 interface Scrape extends PatroniNodeJson {
+  /** Null if PostgreSQL could not be queried. */
   readonly facts: ServerFacts | null;
+  /** The member's tags including the defaults, which `tags` omits. */
   readonly allTags: Tags | undefined;
 }
 
@@ -130,15 +132,17 @@ function replayedAtSeconds({ facts, role }: Scrape): number | null {
 
 /** Returns a function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
 export function createPatroniMetrics(ha: Ha): (facts: ServerFacts | null) => string {
-  let leaderLastSeen = 0;
+  // Raft stands in for Patroni's configuration store (DCS). `/patroni` omits this time while there is no leader, but
+  // the metric keeps its last value, so that alerts can measure its age.
+  let leaderSeenAtSeconds = 0;
   return (facts) => {
     const { id, kind, machine, name, clusterName } = ha.node;
     if (kind === "witness") return "";
     const node = patroniNodeOf(ha, facts);
-    leaderLastSeen = node.dcs_last_seen ?? leaderLastSeen;
+    leaderSeenAtSeconds = node.dcs_last_seen ?? leaderSeenAtSeconds;
     const allTags = machine.get(CLUSTER).members.get(id)?.tags;
     return renderForeignMetrics<Scrape>(
-      { ...node, dcs_last_seen: leaderLastSeen, facts, allTags },
+      { ...node, dcs_last_seen: leaderSeenAtSeconds, facts, allTags },
       [...GAUGES, ...COUNTERS],
       [["scope", clusterName], ["name", name]],
     );

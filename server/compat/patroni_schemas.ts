@@ -13,6 +13,7 @@ export type Writable<T> = { -readonly [K in keyof T]: T[K] };
 const FLAG = v.optional(v.boolean());
 const TEXT = v.optional(v.string());
 const LAG = v.optional(described(v.union([UINT, v.picklist(["unknown"])]), "In bytes"));
+/** The fields that `/patroni` has in common with a member in `/cluster`. */
 const MEMBER_FIELDS = {
   state: v.string(),
   timeline: v.optional(UINT),

@@ -46,6 +46,7 @@ const STATES: Readonly<Record<InstanceState, string>> = {
   streaming: "running",
   starting: "starting",
   rewinding: "starting",
+  // A sealed node has stopped receiving WAL, so that a failover can compare final positions.
   sealed: "starting",
   cloning: "creating replica",
   stopped: "stopped",
@@ -104,7 +105,9 @@ export function patroniNodeOf(ha: Ha, facts: ServerFacts | null): PatroniNodeJso
   return { ...json, patroni: { version, scope, name } };
 }
 
+/** The role of a node other than the open primary, the one that accepts clients. */
 function nonPrimaryRoleOf(report: AgentReport | null): PatroniNodeJson["role"] {
+  // The incarnation identifies the node's data directory, and is null while there is none.
   if (report === null || report.incarnation === null) return "uninitialized";
   return report.role === "primary" ? "demoted" : "replica";
 }
@@ -192,6 +195,7 @@ function positionsOf(
   report: AgentReport | null,
   endLsn: number | undefined,
 ): Pick<Member, `${"receive_" | "replay_" | ""}${"lsn" | "lag"}`> {
+  // An LSN of 0 is PostgreSQL's invalid LSN, so it counts as unknown too.
   const text = (lsn?: number): string => lsn ? formatLsn(lsn) : "unknown";
   const lag = (lsn?: number): Member["lag"] => lsn && endLsn ? Math.max(0, endLsn - lsn) : "unknown";
   const received = report?.position?.lsn;
@@ -209,11 +213,18 @@ function positionsOf(
 function historyOf(ha: Ha): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
   ha.node.requireMember();
   const state = ha.state();
-  return state.history.flatMap(({ epoch, reason, promotedAtMs, to }) => {
+  const rows: (number | string)[][] = [];
+  for (const { epoch, reason, promotedAtMs, to } of state.history) {
+    if (promotedAtMs === null) continue;
+
+    // A grant is the committed decision that makes a node the primary. It records the timeline and where it starts.
     const grant = grantOf(state, epoch);
-    const ended = grant && grantOf(state, grant.parent);
-    if (!ended || promotedAtMs === null) return [];
-    if (continuesTimeline(state, grant)) return [];
-    return [[ended.timeline, grant.startLsn, reason, formatPatroniTime(promotedAtMs), ha.node.nameOf(to)]];
-  });
+    if (!grant) continue;
+    const previous = grantOf(state, grant.parent);
+    // No timeline ended if this primary was the first, or if it continued on the previous timeline.
+    if (!previous || continuesTimeline(state, grant)) continue;
+
+    rows.push([previous.timeline, grant.startLsn, reason, formatPatroniTime(promotedAtMs), ha.node.nameOf(to)]);
+  }
+  return rows;
 }

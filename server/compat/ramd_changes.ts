@@ -2,6 +2,8 @@
  * ramd's routes that change the cluster. Each calls the same operation as pgraft's own API, with the same safety
  * checks, and returns the result in ramd's format.
  *
+ * ramd is the failover daemon that accompanied the original pgraft extension.
+ *
  * @module
  */
 import * as v from "valibot";
@@ -63,7 +65,8 @@ export function ramdChangeRoutes(members: Members): Route[] {
       params: MEMBER_ID,
     }, async ({ id }, call) => {
       requireRamdNode(members.ha, id);
-      return switchoverResponse(await switchOver(members.ha.forCall(call), null, id));
+      const anyTarget = null;
+      return switchoverResponse(await switchOver(members.ha.forCall(call), anyTarget, id));
     }),
     defineRoute("POST /api/v1/failover", {
       access: "administer",
@@ -104,7 +107,8 @@ export function ramdChangeRoutes(members: Members): Route[] {
       summary: "ramd: remove a member",
       body: v.strictObject({ node_id: MEMBER_ID_FIELD }),
       response: RAMD_MEMBERSHIP_RESPONSE,
-    }, async ({ body: { node_id: id } }, { deadline }) => {
+    }, async ({ body }, { deadline }) => {
+      const id = body.node_id;
       members.node.requireMember();
       const { name } = requireRamdNode(members.ha, id);
       await members.remove(id, deadline);
@@ -145,11 +149,12 @@ async function failOverIfNeeded(
 ): Promise<JsonOf<typeof RAMD_FAILOVER_RESPONSE>> {
   const ha = members.ha.forCall(call);
   requireRaftQuorum(ha);
+  // Catch up with the Raft log, so that the decision is not based on a former primary.
   await ha.confirm();
 
   const current = currentPrimary(ha.state())?.id;
-  const mayStay = current !== undefined && (target === null || target === current);
-  if (mayStay && assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost") {
+  const requestAllowsCurrent = current !== undefined && (target === null || target === current);
+  if (requestAllowsCurrent && assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost") {
     return { status: "no_action", message: `Node ${current} stays the primary` };
   }
   const { primary } = await failOver(ha, { target, allowDataLoss: false });
@@ -170,6 +175,7 @@ async function setSync(
   const ha = await members.ha.confirmedFor(call);
   const state = ha.state();
   const isOff = mode === "off" || mode === "local";
+  // ramd cannot express strict mode, so a request to turn replication on keeps that mode if it is set.
   const enabledMode = state.mode === "off" ? "quorum" : state.mode;
   const required = requiredStandbyCount({ ...state, mode: enabledMode });
   if (!isOff && count !== undefined && count !== required) {
@@ -179,11 +185,15 @@ async function setSync(
   return ramdSyncOf(members.ha);
 }
 
+function reloadStatus(changedCount: number, appliedCount: number): JsonOf<typeof RAMD_RELOAD_RESPONSE>["status"] {
+  if (changedCount === 0) return "no_changes";
+  return appliedCount < changedCount ? "partial" : "success";
+}
+
 async function reload(node: LocalNode): Promise<JsonOf<typeof RAMD_RELOAD_RESPONSE>> {
   const { changed, applied } = await reloadConfigFile(node);
-  const status = applied.length < changed.length ? "partial" : "success";
   return {
-    status: changed.length === 0 ? "no_changes" : status,
+    status: reloadStatus(changed.length, applied.length),
     reload_time: unixSeconds(),
     changes_detected: changed.length,
     changes_applied: applied.length,

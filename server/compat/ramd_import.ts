@@ -2,6 +2,8 @@
  * Translates the configuration of ramd, or of the original pgraft extension, into pgraft's. The settings table knows
  * their names as aliases; this module derives the addresses, the node ID and the member list.
  *
+ * ramd is the failover daemon that accompanied the original pgraft extension.
+ *
  * @module
  */
 import { formatHostPort, parseHostPort } from "../../base/mod.ts";
@@ -13,6 +15,7 @@ import type { Imported, MutableSettings } from "./import.ts";
 
 const MEMBER_KEY = /^node_(\d+)_hostname$/;
 
+/** The hosts and ports that an old file sets separately, by the pgraft setting that combines them. */
 type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
 
 /**
@@ -21,18 +24,20 @@ type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
  */
 function withAddresses(original: SettingTexts, parts: AddressParts): MutableSettings {
   const settings = { ...original };
-  const listenersFirst = [...parts].toSorted(([a], [b]) =>
-    Number(b.definition.key === "listen") - Number(a.definition.key === "listen")
+  const { listeners = [], others = [] } = Object.groupBy(
+    parts,
+    ([setting]) => setting.definition.key === "listen" ? "listeners" : "others",
   );
-  for (const [{ name, section }, { host, port }] of listenersFirst) {
+  for (const [setting, part] of [...listeners, ...others]) {
+    const { name, section } = setting;
     const listen = `${section}.listen`;
     const target = lookUpSettingName(listen, listen);
     const defaultAddress = target?.kind === "setting" ? target.setting.definition.default : "";
     const base = parseHostPort(settings[name] ?? settings[listen] ?? defaultAddress ?? "");
-    const hostText = host ?? base?.host ?? "";
+    const hostText = part.host ?? base?.host ?? "";
     const isBareIpv6 = /^[^[].*:/.test(hostText);
     const bracketed = isBareIpv6 ? `[${hostText}]` : hostText;
-    settings[name] = `${bracketed}:${port ?? base?.port}`;
+    settings[name] = `${bracketed}:${part.port ?? base?.port}`;
   }
   return settings;
 }
@@ -42,6 +47,7 @@ function deriveMembers(settings: SettingTexts, entries: readonly IniEntry[]): st
   const raftAddress = parseHostPort(
     settings["raft.advertise"] ?? settings["raft.listen"] ?? RAFT_SETTINGS.listen.default ?? "",
   );
+  // Without a valid address there is no port for the peers, and a node that joins needs no member list.
   if (raftAddress === null || "cluster.join" in settings) return [];
 
   const hosts = new Map<string, string>();
@@ -49,6 +55,8 @@ function deriveMembers(settings: SettingTexts, entries: readonly IniEntry[]): st
     const id = MEMBER_KEY.exec(key)?.[1];
     if (id !== undefined) hosts.set(id, value);
   }
+
+  // The file of a single-node cluster may list no members. The node itself is then the only one.
   const isAlone = entries.some(({ key, value }) => /^(pgraft\.)?cluster_size$/.test(key) && value === "1");
   const id = settings["node.id"];
   if (isAlone && id !== undefined && hosts.size === 0) hosts.set(id, raftAddress.host);
@@ -69,7 +77,8 @@ function deriveNodeId(settings: SettingTexts, entries: readonly IniEntry[]): num
  * @throws {Error} If a line cannot be read.
  */
 export function parseRamFile(text: string, path: string): readonly IniEntry[] {
-  const { entries, errors: [error] } = parseIni(text);
+  const { entries, errors } = parseIni(text);
+  const [error] = errors;
   if (error) throw new Error(`${path}:${error.line}: ${error.message}`);
   return entries;
 }
@@ -92,7 +101,7 @@ function translateEntries(entries: readonly IniEntry[]): Imported & { readonly p
   const parts: AddressParts = new Map();
   const notes: string[] = [];
   for (const { section, key, value } of entries) {
-    if (MEMBER_KEY.test(key)) continue;
+    if (MEMBER_KEY.test(key)) continue; // See deriveMembers().
     const name = section === "" ? key : `${section}.${key}`;
     const target = lookUpSettingName(name, key);
     if (target === null) {
@@ -108,6 +117,7 @@ function translateEntries(entries: readonly IniEntry[]): Imported & { readonly p
         notes.push(`${name}: ${target.reason}`);
         break;
       case "free":
+        // The section accepts arbitrary keys, such as PostgreSQL parameters.
         settings[`${target.section.name}.${target.key}`] = value;
         break;
       case "setting":

@@ -2,6 +2,8 @@
  * ramd's Prometheus metrics, for existing dashboards and alerts. They are derived from ramd's status routes and from
  * pgraft's own metrics.
  *
+ * ramd is the failover daemon that accompanied the original pgraft extension.
+ *
  * @module
  */
 import { type HistoryRecord, parseApplicationName } from "../../pg/cluster/mod.ts";
@@ -17,6 +19,7 @@ const REQUESTS = "pgraft_http_requests_total";
 
 /** Counts the changes of primary up to `epoch`. The history drops old records, but a counter must never decrease. */
 interface PrimaryChanges {
+  /** The last epoch that was counted. An epoch numbers one primary's tenure. */
   epoch: number;
   all: number;
   planned: number;
@@ -90,8 +93,12 @@ const GAUGES = metricsOfRows<Scrape>("ramd", "gauge", [
   { name: "daemon_uptime_seconds", help: "The time since the start", read: uptimeSeconds },
   { name: "uptime_seconds", help: "The time since the start", read: uptimeSeconds },
   { name: "cpu_usage_percent", help: "Use of one core since the last scrape", read: (scrape) => scrape.cpuPercent },
-  { name: "http_request_duration_seconds", help: "The mean of all requests", read: meanSeconds },
-  { name: "http_request_duration_ms", help: "The mean of all requests", read: (scrape) => meanSeconds(scrape) * 1000 },
+  { name: "http_request_duration_seconds", help: "The mean of all requests", read: meanRequestSeconds },
+  {
+    name: "http_request_duration_ms",
+    help: "The mean of all requests",
+    read: (scrape) => meanRequestSeconds(scrape) * 1000,
+  },
   alias("raft_term", "pgraft_term"),
   alias("memory_usage_bytes", "process_resident_memory_bytes"),
   alias("postgresql_connections", "pgraft_postgresql_connections"),
@@ -142,7 +149,7 @@ function sumOf(samples: readonly SeriesSample[], name: string): number {
   return samples.reduce((sum, sample) => sample.name === name ? sum + sample.value : sum, 0);
 }
 
-function meanSeconds({ samples }: Scrape): number {
+function meanRequestSeconds({ samples }: Scrape): number {
   const seconds = sumOf(samples, "pgraft_http_request_duration_seconds_sum");
   return seconds / Math.max(1, sumOf(samples, REQUESTS));
 }
@@ -159,8 +166,8 @@ function memberSample({ nodes }: Scrape, id: number, value: number | undefined):
 }
 
 function localHealth(scrape: Scrape): MetricSample[] {
-  const { nodes, ha: { node: { id } } } = scrape;
-  const isHealthy = nodes.some((node) => node.node_id === id && node.is_healthy);
+  const { id } = scrape.ha.node;
+  const isHealthy = scrape.nodes.some((node) => node.node_id === id && node.is_healthy);
   return memberSample(scrape, id, Number(isHealthy));
 }
 
@@ -177,8 +184,11 @@ function lagsOf(facts: ServerFacts | null): Map<number, number> {
 function countChanges(counted: PrimaryChanges, history: readonly HistoryRecord[]): PrimaryChanges {
   const changes = { ...counted };
   for (const { epoch, kind, from, to, openedAtMs } of history) {
-    if (epoch <= changes.epoch || openedAtMs === null) continue;
+    const isCounted = epoch <= changes.epoch;
+    const hasAcceptedClients = openedAtMs !== null;
+    if (isCounted || !hasAcceptedClients) continue;
     changes.epoch = epoch;
+    // Neither the first primary nor one that succeeds itself is a change.
     if (kind === "bootstrap" || from === to) continue;
     changes.all += 1;
     if (kind === "switchover") changes.planned += 1;

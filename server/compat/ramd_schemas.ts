@@ -1,6 +1,8 @@
 /**
  * The response schemas of ramd's routes. Existing clients depend on these field names and types.
  *
+ * ramd is the failover daemon that accompanied the original pgraft extension.
+ *
  * @module
  */
 import * as v from "valibot";
@@ -8,7 +10,8 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const SECONDS = described(UINT, "Seconds since 1970");
 const PRIMARY_ID = described(v.number(), "-1 for none");
-const status = v.picklist(["success"]);
+/** The status field of the responses that can only report success. */
+const SUCCESS = v.picklist(["success"]);
 
 const NODE = v.object({
   node_id: UINT,
@@ -21,7 +24,7 @@ const NODE = v.object({
   is_primary: v.boolean(),
 });
 
-export const RAMD_NODE_RESPONSE = responseSchema("The member", { status, data: NODE });
+export const RAMD_NODE_RESPONSE = responseSchema("The member", { status: SUCCESS, data: NODE });
 
 const CONDITION = described(
   v.picklist(["operational", "degraded"]),
@@ -47,22 +50,22 @@ export const RAMD_CLUSTER_RESPONSE = responseSchema("The cluster as this node se
 });
 
 export const RAMD_CLUSTER_HEALTH_RESPONSE = responseSchema("The cluster's health", {
-  status,
+  status: SUCCESS,
   data: v.object({ cluster_status: CONDITION, healthy_nodes: UINT, total_nodes: UINT, primary_node_id: PRIMARY_ID }),
 });
 
 export const RAMD_NODES_RESPONSE = responseSchema("The members", {
-  status,
+  status: SUCCESS,
   data: v.object({ nodes: v.array(NODE), total_count: UINT }),
 });
 
 export const RAMD_MAINTENANCE_RESPONSE = responseSchema("Whether the member is in maintenance", {
-  status,
+  status: SUCCESS,
   data: v.object({ maintenance_mode: v.boolean(), message: v.string() }),
 });
 
 export const RAMD_SYNC_RESPONSE = responseSchema("The state of synchronous replication", {
-  status,
+  status: SUCCESS,
   data: v.object({
     mode: described(v.picklist(["on", "off"]), "With `on`, a commit waits until standbys have flushed it"),
     num_sync_standbys_configured: UINT,
@@ -73,7 +76,7 @@ export const RAMD_SYNC_RESPONSE = responseSchema("The state of synchronous repli
 });
 
 export const RAMD_SWITCHOVER_RESPONSE = responseSchema("The new primary is open", {
-  status,
+  status: SUCCESS,
   message: v.string(),
   promoted_node_id: UINT,
   demoted_node_id: v.optional(UINT),

@@ -1,6 +1,8 @@
 /**
  * Describes the cluster and its members in ramd's format, for its routes and its metrics.
  *
+ * ramd is the failover daemon that accompanied the original pgraft extension.
+ *
  * @module
  */
 import { parseHostPort } from "../../base/mod.ts";
@@ -38,8 +40,9 @@ function ramdStateOf(
   role: RamdNodeJson["role"],
 ): RamdNodeJson["state"] {
   if (state === "stopped" || state === "failed") return "failed";
-  const { isClosed, loginsRefused } = liveReportOf(ha, id) ?? {};
-  const acceptsConnections = !isClosed && loginsRefused === undefined;
+  // A witness has no agent report, so only its state counts.
+  const report = liveReportOf(ha, id);
+  const acceptsConnections = !report?.isClosed && report?.loginsRefused === undefined;
   const expectedState = role === "standby" ? "streaming" : "running";
   return state === expectedState && acceptsConnections ? "healthy" : "unknown";
 }
@@ -86,7 +89,9 @@ export async function ramdStatusOf(health: Health): Promise<RamdClusterJson> {
 
 function failoverStateOf(ha: Ha, primary: number | null): RamdClusterJson["failover_state"] {
   const { kind } = ha.state().phase;
+  // A failover first freezes the nodes' WAL positions ("sealing"), and then promotes the chosen node ("granted").
   if (kind === "sealing" || kind === "granted") return "promoting";
+  // In the phase "open" a primary should be serving. If none is, it may have failed, but no failover has begun.
   return kind === "open" && primary === null ? "detecting" : "normal";
 }
 
@@ -119,6 +124,7 @@ export function ramdMaintenanceOf(ha: Ha, id: number): JsonOf<typeof RAMD_MAINTE
 /** Reports how many synchronous standbys are required, and how many are streaming. */
 export function ramdSyncOf(ha: Ha): JsonOf<typeof RAMD_SYNC_RESPONSE> {
   const state = ha.joined().state();
+  // The rule mirrors `synchronous_standby_names`: a commit waits for `required` of its standbys, which may be 0.
   const rule = newestRule(state);
   const standbys = rule?.required ? rule.standbys : [];
   const streaming = standbys.filter(({ id }) => liveReportOf(ha, id)?.state === "streaming").length;

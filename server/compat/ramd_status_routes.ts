@@ -1,6 +1,8 @@
 /**
  * ramd's read-only routes. `ramd_status.ts` translates the cluster's state for them.
  *
+ * ramd is the failover daemon that accompanied the original pgraft extension.
+ *
  * @module
  */
 import { unixSeconds } from "../ha/status/status.ts";
@@ -79,7 +81,7 @@ export function ramdStatusRoutes(health: Health): Route[] {
     }, () => {
       const error = unhealthyReason(ha);
       return error === null ? { status: "healthy" } : { status: "unhealthy", error };
-    }, ({ status }) => status === "healthy"),
+    }, isHealthy),
     defineRoute("GET /api/v1/security/status", {
       access: "read",
       summary: "ramd: how this node's API is protected",
@@ -102,6 +104,11 @@ export function ramdStatusRoutes(health: Health): Route[] {
       response: RAMD_AUDIT_RESPONSE,
     }, ({ limit }) => ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson)),
   ];
+}
+
+/** Decides whether the health route responds with a successful HTTP status. */
+function isHealthy({ status }: JsonOf<typeof RAMD_HEALTH_RESPONSE>): boolean {
+  return status === "healthy";
 }
 
 function auditEntryToJson(entry: AuditEntry): JsonOf<typeof RAMD_AUDIT_RESPONSE>[number] {

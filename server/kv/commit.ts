@@ -22,16 +22,20 @@ export type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
 export async function commitKvOperation(node: LocalNode, call: RouteCall, operation: KvOperation): Promise<KvSuccess> {
+  // Operations without a key affect the whole store. Their routes must not admit tokens that are limited to a prefix.
   if ("key" in operation) requireKeyAccess(call.identity, operation.key);
   if (returnsRecords(operation)) await call.open?.reserve(ASSUMED_BYTES.read, call.body.length);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
   if (result.type === "refused") throw refusalProblem(result);
-  if (result.type !== "compare_and_set" || result.succeeded) return result;
+  if (result.type === "compare_and_set" && !result.succeeded) throw failedConditionProblem(result);
+  return result;
+}
 
-  const { current, revision } = result;
+/** Describes a failed compare-and-set. It includes the current record, so that the client can retry without a read. */
+function failedConditionProblem({ current, revision }: Extract<KvResult, { type: "compare_and_set" }>): Problem {
   const extra = { revision, current: current ? kvRecordToJson(current) : null };
-  throw new Problem(
+  return new Problem(
     "precondition_failed",
     current
       ? "The key does not match the condition; check its current value and retry"
@@ -45,6 +49,7 @@ function returnsRecords(operation: KvOperation): boolean {
   return operation.type === "compare_and_set" || (operation.type === "put" && operation.returnPrevious);
 }
 
+/** Converts a refusal by the state machine into an HTTP error. */
 export function refusalProblem({ reason, message }: Extract<KvResult, { type: "refused" }>): Problem {
   if (reason === "out_of_range") {
     // Only etcd's compaction is refused for this reason, so the problem also has the fields of etcd's errors.

@@ -47,63 +47,74 @@ const ETCD_INFO = { access: "read", body: v.object({}) } as const;
 
 /** A few routes of etcd's JSON gateway. As in etcd, responses omit zero, empty and false fields. */
 export function etcdRoutes(node: LocalNode): Route[] {
-  return [
-    defineRoute("POST /v3/cluster/member/list", {
-      ...ETCD_INFO,
-      summary: "The members, as etcd lists them",
-      response: ETCD_MEMBERS_RESPONSE,
-    }, () => {
-      const { members } = node.status();
-      return {
-        header: etcdHeader(node, node.state(KV).revision()),
-        members: members.map((member) => memberToEtcd(node, member)),
-      };
-    }),
-    defineRoute("POST /v3/kv/put", {
-      access: "operate",
-      isForKeys: true,
-      isData: true,
-      summary: "Set a key, as etcd does",
-      body: PUT_BODY,
-      response: ETCD_PUT_RESPONSE,
-    }, async ({ body }, call) => {
-      const result = await commitKvOperation(node, call, {
-        type: "put",
-        key: fromBase64("key", body.key),
-        value: fromBase64("value", body.value),
-        returnPrevious: body.prev_kv ?? body.prevKv ?? false,
-        atMs: Date.now(),
-      });
-      const header = etcdHeader(node, result.revision);
-      const previous = result.type === "put" ? result.previous : null;
-      if (!previous) return { header };
-      return { header, prev_kv: recordToEtcd(previous) };
-    }),
-    defineRoute("POST /v3/kv/compaction", KV_API["POST /v3/kv/compaction"], async ({ body }, call) => {
-      const result = await commitKvOperation(node, call, { type: "compact", revision: Number(body.revision) });
-      return { header: etcdHeader(node, result.revision) };
-    }),
-    defineRoute("POST /v3/maintenance/status", {
-      ...ETCD_INFO,
-      summary: "The member's state",
-      response: ETCD_STATUS_RESPONSE,
-    }, () => {
-      const raft = node.status();
-      const size = String(node.state(KV).sizeBytes());
-      const isLearner = raft.members.some(({ id, role }) => id === node.id && role === "learner");
-      const status = {
-        header: etcdHeader(node, node.state(KV).revision()),
-        version: node.version,
-        dbSize: size,
-        leader: String(raft.leaderId),
-        raftIndex: String(raft.commitIndex),
-        raftTerm: String(raft.term),
-        raftAppliedIndex: String(raft.appliedIndex),
-        dbSizeInUse: size,
-      };
-      return isLearner ? { ...status, isLearner } : status;
-    }),
-  ];
+  return [memberListRoute(node), putRoute(node), compactionRoute(node), statusRoute(node)];
+}
+
+function memberListRoute(node: LocalNode): Route {
+  return defineRoute("POST /v3/cluster/member/list", {
+    ...ETCD_INFO,
+    summary: "The members, as etcd lists them",
+    response: ETCD_MEMBERS_RESPONSE,
+  }, () => {
+    const { members } = node.status();
+    return {
+      header: etcdHeader(node, node.state(KV).revision()),
+      members: members.map((member) => memberToEtcd(node, member)),
+    };
+  });
+}
+
+function putRoute(node: LocalNode): Route {
+  return defineRoute("POST /v3/kv/put", {
+    access: "operate",
+    isForKeys: true,
+    isData: true,
+    summary: "Set a key, as etcd does",
+    body: PUT_BODY,
+    response: ETCD_PUT_RESPONSE,
+  }, async ({ body }, call) => {
+    const result = await commitKvOperation(node, call, {
+      type: "put",
+      key: fromBase64("key", body.key),
+      value: fromBase64("value", body.value),
+      returnPrevious: body.prev_kv ?? body.prevKv ?? false,
+      atMs: Date.now(),
+    });
+    const header = etcdHeader(node, result.revision);
+    const previous = result.type === "put" ? result.previous : null;
+    if (!previous) return { header };
+    return { header, prev_kv: recordToEtcd(previous) };
+  });
+}
+
+function compactionRoute(node: LocalNode): Route {
+  return defineRoute("POST /v3/kv/compaction", KV_API["POST /v3/kv/compaction"], async ({ body }, call) => {
+    const result = await commitKvOperation(node, call, { type: "compact", revision: Number(body.revision) });
+    return { header: etcdHeader(node, result.revision) };
+  });
+}
+
+function statusRoute(node: LocalNode): Route {
+  return defineRoute("POST /v3/maintenance/status", {
+    ...ETCD_INFO,
+    summary: "The member's state",
+    response: ETCD_STATUS_RESPONSE,
+  }, () => {
+    const raft = node.status();
+    const size = String(node.state(KV).sizeBytes());
+    const isLearner = raft.members.some(({ id, role }) => id === node.id && role === "learner");
+    const status = {
+      header: etcdHeader(node, node.state(KV).revision()),
+      version: node.version,
+      dbSize: size,
+      leader: String(raft.leaderId),
+      raftIndex: String(raft.commitIndex),
+      raftTerm: String(raft.term),
+      raftAppliedIndex: String(raft.appliedIndex),
+      dbSizeInUse: size,
+    };
+    return isLearner ? { ...status, isLearner } : status;
+  });
 }
 
 /** The `header` field of every etcd response. */

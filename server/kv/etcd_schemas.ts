@@ -3,20 +3,20 @@
  *
  * @module
  */
+import * as v from "valibot";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { responseSchema } from "../platform/http/schemas.ts";
 
-import * as v from "valibot";
-
 /** Etcd's JSON sends numbers as strings, and omits zero, empty and false fields. */
-const TEXT = v.optional(v.string());
-const FLAG = v.optional(v.boolean());
-const NO_NUMBER = "send a whole number that is not negative";
+const OPTIONAL_TEXT = v.optional(v.string());
+const OPTIONAL_FLAG = v.optional(v.boolean());
+const BAD_NUMBER = "send a whole number that is not negative";
 
+/** A non-negative integer in a request, as a string or a number. Any 15 digits fit in a JavaScript number exactly. */
 export const ETCD_NUMBER = v.union([
-  v.pipe(v.string(), v.regex(/^\d{1,15}$/, NO_NUMBER)),
-  v.pipe(v.number(), v.integer(NO_NUMBER), v.minValue(0, NO_NUMBER), v.maxValue(Number.MAX_SAFE_INTEGER, NO_NUMBER)),
-], NO_NUMBER);
+  v.pipe(v.string(), v.regex(/^\d{1,15}$/, BAD_NUMBER)),
+  v.pipe(v.number(), v.integer(BAD_NUMBER), v.minValue(0, BAD_NUMBER), v.maxValue(Number.MAX_SAFE_INTEGER, BAD_NUMBER)),
+], BAD_NUMBER);
 
 export const ETCD_HEADER = v.object({
   cluster_id: v.string(),
@@ -33,7 +33,7 @@ const ETCD_RECORD = v.object({
   create_revision: v.string(),
   mod_revision: v.string(),
   version: v.string(),
-  value: TEXT,
+  value: OPTIONAL_TEXT,
 });
 
 /** A key with its value. */
@@ -41,10 +41,10 @@ export type EtcdRecordJson = JsonOf<typeof ETCD_RECORD>;
 
 const MEMBER = v.object({
   ID: v.string(),
-  name: TEXT,
+  name: OPTIONAL_TEXT,
   peerURLs: v.array(v.string()),
   clientURLs: v.optional(v.array(v.string())),
-  isLearner: FLAG,
+  isLearner: OPTIONAL_FLAG,
 });
 
 /** A member of the Raft group. */
@@ -64,7 +64,7 @@ export const ETCD_STATUS_RESPONSE = responseSchema("The member's state", {
   raftTerm: v.string(),
   raftAppliedIndex: v.string(),
   dbSizeInUse: v.string(),
-  isLearner: FLAG,
+  isLearner: OPTIONAL_FLAG,
 });
 
 export const ETCD_MEMBERS_RESPONSE = responseSchema("The members", { header: ETCD_HEADER, members: v.array(MEMBER) });

@@ -24,6 +24,7 @@ export function kvRecordToJson(record: KvRecord): KvRecordJson {
 export function bytesToJson(name: string, value: ByteString): Record<string, string> {
   const bytes = byteStringToBytes(value);
   if (!isUtf8(bytes)) return { [`${name}_base64`]: btoa(value) };
+  // `ignoreBOM` keeps a leading byte order mark, which is part of the stored value.
   return { [name]: new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes) };
 }
 
@@ -40,7 +41,7 @@ export function parseBytesField(
   return base64 === undefined ? undefined : fromBase64(name, base64);
 }
 
-/** Decodes base64 into a byte string. */
+/** Decodes base64 into a byte string. Invalid input throws a problem that names the field `name`. */
 export function fromBase64(name: string, base64: string): string {
   try {
     return atob(base64);

@@ -27,9 +27,9 @@ export function logRoutes(node: LocalNode): Route[] {
         last_index: log.lastPosition(),
       }), { stale });
     },
-    "GET /v1/log/wait": async ({ index, timeout_ms: timeoutMs }, call) => {
+    "GET /v1/log/wait": async ({ index, timeout_ms }, call) => {
       const log = node.state(REPLICATED_LOG);
-      const arrived = await node.waitFor(() => log.lastPosition() >= index, timeoutMs, call.request.signal);
+      const arrived = await node.waitFor(() => log.lastPosition() >= index, timeout_ms, call.request.signal);
       if (arrived) return { index, last_index: log.lastPosition() };
       throw new Problem(
         "outcome_unknown",

@@ -18,6 +18,7 @@ import {
 import {
   encodeKvResult,
   KV_OPERATION,
+  type KvExpectation,
   type KvOperation,
   type KvOperationOf,
   type KvRecord,
@@ -91,12 +92,16 @@ export class KvMachine implements RaftStateMachine {
     return { records, count, more: records.length < count };
   }
 
-  /** All records as they are now, whatever is applied while they are read. */
+  /** Returns a point-in-time view of all records, which later operations do not affect. */
   capture(): Iterable<KvRecord> {
     return this.#store.records.capture();
   }
 
-  /** The next changes of some keys after a revision, from this member's history. No revision is split. */
+  /**
+   * Returns the next batch of changes to the watched keys after the revision `after`, from this member's history. A
+   * batch ends only between revisions, because watchers resume by revision. It may be empty although more changes
+   * follow, so call again with `through` until that reaches the store's revision.
+   */
   changes(after: number, isWatched: (key: ByteString) => boolean): KvChanges {
     const { history } = this.#store;
     if (after < history.floor) return { type: "compacted", oldest: this.oldestRevision() };
@@ -108,7 +113,8 @@ export class KvMachine implements RaftStateMachine {
     for (const change of history.after(after)) {
       const { key, modRevision } = change.after;
       const isBatchFull = scanned >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES;
-      if (isBatchFull && modRevision > through) return { type: "changes", revisions, through };
+      const startsNewRevision = modRevision > through;
+      if (isBatchFull && startsNewRevision) return { type: "changes", revisions, through };
 
       through = modRevision;
       scanned += 1;
@@ -118,6 +124,7 @@ export class KvMachine implements RaftStateMachine {
       if (last?.revision === modRevision) last.changes.push(change);
       else revisions.push({ revision: modRevision, changes: [change] });
     }
+    // A watcher that comes from another member may be ahead of this one, and its cursor must not move back.
     return { type: "changes", revisions, through: Math.max(after, this.revision()) };
   }
 
@@ -135,7 +142,7 @@ export class KvMachine implements RaftStateMachine {
     return this.#store.records.size;
   }
 
-  /** What `maxSizeBytes` limits. */
+  /** The size of all records, which counts against `maxSizeBytes`. */
   sizeBytes(): number {
     return this.#store.sizeBytes;
   }
@@ -200,10 +207,13 @@ export class KvMachine implements RaftStateMachine {
   /** Returns the refusal of an empty key, or of a value that would exceed the size limit; null for a valid write. */
   #refusalOfWrite({ key, value }: KvOperationOf<"put" | "compare_and_set">): MachineRefusal | null {
     if (key === "") return refusal("invalid", "A key must not be empty");
-    if (value === null) return null;
+    const isDelete = value === null;
+    if (isDelete) return null;
+
     const before = this.get(key);
     const added = recordBytes({ key, value }) - (before ? recordBytes(before) : 0);
     const limit = this.maxSizeBytes();
+    // A write that does not grow the store is allowed even above the limit, which may have been lowered.
     if (added <= 0 || this.sizeBytes() + added <= limit) return null;
     return refusal("full", `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`);
   }
@@ -220,9 +230,7 @@ export class KvMachine implements RaftStateMachine {
 
   #compareAndSet({ key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">, nextRevision: number): KvResult {
     const before = this.get(key);
-    const succeeded = expected.type === "value"
-      ? before?.value === expected.value
-      : (before?.modRevision ?? 0) === expected.modRevision;
+    const succeeded = meetsExpectation(before, expected);
     if (!succeeded) return { type: "compare_and_set", revision: this.revision(), succeeded, current: before };
 
     if (value !== null) this.#store.put(key, value, nextRevision, atMs);
@@ -237,6 +245,14 @@ export class KvMachine implements RaftStateMachine {
     store.compact(revision);
     return { type: "compact", revision: store.revision };
   }
+}
+
+/** Evaluates the condition of a compare-and-set. `record` is null if the key does not exist. */
+function meetsExpectation(record: KvRecord | null, expected: KvExpectation): boolean {
+  if (expected.type === "value") return record?.value === expected.value;
+  // As in etcd, revision 0 stands for a key that does not exist.
+  if (record === null) return expected.modRevision === 0;
+  return record.modRevision === expected.modRevision;
 }
 
 function refusal(reason: MachineRefusal["reason"], message: string): MachineRefusal {

@@ -23,6 +23,9 @@ import {
   unreadableResultError,
 } from "../../raft/node/mod.ts";
 
+/** An encoded result starts with one status byte. */
+const RESULT_HEADER_BYTES = 1;
+
 /** An immutable key with its value and metadata. */
 export type KvRecord = FormatValue<typeof KV_RECORD>;
 export const KV_RECORD = recordOf({
@@ -74,7 +77,7 @@ export const KV_OPERATION = unionOf({
 
 export type KvOperationOf<T> = Extract<KvOperation, { type: T }>;
 
-/** Each result has the store's revision afterwards. */
+/** The outcome of an operation. `revision` is the store's revision after it was applied. */
 export type KvResult = FormatValue<typeof KV_RESULT> | MachineRefusal;
 const KV_RESULT = unionOf({
   /** `previous` only if it was requested. */
@@ -92,12 +95,14 @@ export function encodeKvOperation(operation: KvOperation): Uint8Array {
 /** Encodes a result. The first byte tells an accepted operation from a refused one. */
 export function encodeKvResult(result: KvResult): Uint8Array {
   if (result.type === "refused") return encodeMachineRefusal(result.reason, result.message);
-  return encodeAs(KV_RESULT, result, 1).fill(ACCEPTED, 0, 1);
+  const bytes = encodeAs(KV_RESULT, result, RESULT_HEADER_BYTES);
+  bytes[0] = ACCEPTED;
+  return bytes;
 }
 
 /** @throws {RangeError} If the bytes are not a key-value result. */
 export function decodeKvResult(data: Uint8Array): KvResult {
-  const result = decodeMachineRefusal(data) ?? decodeIfValid(KV_RESULT, data.subarray(1));
+  const result = decodeMachineRefusal(data) ?? decodeIfValid(KV_RESULT, data.subarray(RESULT_HEADER_BYTES));
   if (result === null) throw unreadableResultError();
   return result;
 }

@@ -60,15 +60,20 @@ export class ReplicatedLog {
   append(data: ByteString, term: Term): number {
     const position = this.lastPosition() + 1;
     this.#add({ position, term, data });
+    this.#trim();
+    return position;
+  }
 
+  /** Discards the oldest entries beyond the limits. The newest must stay, because the next position derives from it. */
+  #trim(): void {
     const entries = this.#entries;
     const retainBytes = this.retainBytes();
-    while (entries.size > 1 && (this.#sizeBytes > retainBytes || entries.size > this.retainEntries)) {
+    const exceedsLimits = (): boolean => this.#sizeBytes > retainBytes || entries.size > this.retainEntries;
+    while (entries.size > 1 && exceedsLimits()) {
       const oldest = present(this.read(this.firstPosition()), "the oldest entry");
       this.#sizeBytes -= oldest.data.length;
       entries.delete(oldest.position);
     }
-    return position;
   }
 
   #add(entry: LogEntry): void {

@@ -31,8 +31,9 @@ export function kvRoutes(node: LocalNode): Route[] {
         const { records, count, more } = listing;
         return { kvs: records.map(kvRecordToJson), count, more, revision };
       },
-      "GET /v1/kv/:key*": async ({ key: inPath, exact_key: exact, stale }, { identity }) => {
-        const name = exact || inPath;
+      "GET /v1/kv/:key*": async (params, { identity }) => {
+        const { stale } = params;
+        const name = requestedKey(params);
         const kv = node.state(KV);
         const key = textToByteString(name);
         requireKeyAccess(identity, key);
@@ -43,12 +44,13 @@ export function kvRoutes(node: LocalNode): Route[] {
         const detail = `The key "${name}" does not exist`;
         throw new Problem("not_found", detail, { extra: { revision } });
       },
-      "PUT /v1/kv/:key*": async ({ key: name, exact_key: exact, body }, call) => {
+      "PUT /v1/kv/:key*": async (params, call) => {
+        const { body } = params;
         const value = parseBytesField("value", body.value, body.value_base64);
         if (value === undefined) throw new Problem("bad_request", "value: send value or value_base64");
         const ifValue = parseBytesField("if_value", body.if_value, body.if_value_base64);
         const expected = expectationOf(body.if_revision, ifValue);
-        const key = textToByteString(exact || name);
+        const key = textToByteString(requestedKey(params));
         const atMs = Date.now();
         const operation: KvOperation = expected
           ? { type: "compare_and_set", key, expected, value, atMs }
@@ -56,8 +58,9 @@ export function kvRoutes(node: LocalNode): Route[] {
         const result = await commitKvOperation(node, call, operation);
         return { revision: result.revision };
       },
-      "DELETE /v1/kv/:key*": async ({ key: name, exact_key: exact, if_revision: modRevision }, call) => {
-        const key = textToByteString(exact || name);
+      "DELETE /v1/kv/:key*": async (params, call) => {
+        const modRevision = params.if_revision;
+        const key = textToByteString(requestedKey(params));
         if (modRevision === null) {
           const result = await commitKvOperation(node, call, { type: "delete", key });
           const deleted = result.type === "delete" ? result.deleted : 0;
@@ -69,12 +72,19 @@ export function kvRoutes(node: LocalNode): Route[] {
           expected: { type: "mod_revision", modRevision },
           value: null,
         });
+        // A failed condition throws, and `if_revision` is at least 1, so the key existed.
         return { revision: result.revision, deleted: 1 };
       },
     }),
   ];
 }
 
+/** Returns the key of a request. `exact_key` overrides the path, which cannot express keys such as `.` and `..`. */
+function requestedKey(params: { readonly key: string; readonly exact_key: string }): string {
+  return params.exact_key || params.key;
+}
+
+/** Returns the condition of a write; null if it is unconditional. */
 function expectationOf(modRevision: number | undefined, value: string | undefined): KvExpectation | null {
   if (modRevision !== undefined && value !== undefined) {
     throw new Problem("bad_request", "if_revision and if_value exclude each other; send one of them");

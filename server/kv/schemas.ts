@@ -17,6 +17,7 @@ import {
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 import { ETCD_HEADER, ETCD_NUMBER } from "./etcd_schemas.ts";
 
+/** Bytes appear as text if they are valid UTF-8, and otherwise in the matching `_base64` field. */
 const RECORD = v.object({
   key: v.optional(v.string()),
   key_base64: v.optional(v.string()),
@@ -60,7 +61,10 @@ export type KvChangeJson = JsonOf<typeof CHANGE>;
 const MAX_LIST = 10_000;
 const DEFAULT_LIST = 100;
 /** The size limit for the records of a list. The last record may exceed it. */
-export const MAX_LIST_BYTES = 2 << 20;
+export const MAX_LIST_BYTES = 2 * 1024 * 1024;
+/** The memory reserved for a list response, with an allowance for that last record. */
+const LIST_RESPONSE_BYTES = MAX_LIST_BYTES + 1024 * 1024;
+/** How many log entries a read returns at most. */
 const MAX_RANGE = 1000;
 const DEFAULT_RANGE = 100;
 const MAX_WAIT_MS = 60_000;
@@ -71,6 +75,10 @@ const KEY = {
 };
 const STALE = { stale: booleanParameter("Reads this node's own copy") };
 
+/**
+ * The routes. `isData` marks high-volume calls, `isForKeys` admits tokens that are limited to a key prefix, and
+ * `isIdempotent` lets `ctl` retry a call whose outcome is unknown. platform/http/contract.ts describes all fields.
+ */
 export const KV_API = {
   "POST /v1/log": {
     access: "operate",
@@ -122,7 +130,7 @@ export const KV_API = {
   "GET /v1/kv": {
     access: "read",
     isForKeys: true,
-    responseBytes: MAX_LIST_BYTES + (1 << 20),
+    responseBytes: LIST_RESPONSE_BYTES,
     summary: "List keys by prefix",
     params: {
       prefix: stringParameter("The key prefix"),

@@ -30,8 +30,13 @@ interface Position<T> {
 /**
  * Immutable records in the order of their keys, in blocks of a few hundred. An insertion shifts one block instead of a
  * million records, and nothing is ever rehashed.
+ *
+ *     blocks:  [a c d] [f g] [k m p]
+ *
+ * A lookup of "g" bisects the blocks by their last keys (d, g, p), and then bisects the block that it found.
  */
 export class SortedRecords<T extends { readonly key: ByteString }> {
+  /** The number of records. Only this class may write it. */
   size = 0;
   /** No block is empty. */
   readonly #blocks: T[][] = [];
@@ -50,13 +55,20 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
       return;
     }
     this.size += 1;
-    // Do not split the last block for an append: ascending inserts would leave every block half empty.
-    if (block.length === 0 || offset === BLOCK_RECORDS) {
+
+    const isFirstRecord = block.length === 0;
+    // Only the last block can yield an offset past its last record; see `#find`.
+    const appendsToFullBlock = offset === BLOCK_RECORDS;
+    if (isFirstRecord || appendsToFullBlock) {
+      // Start a new block. With a split, ascending inserts would leave every block half empty.
       this.#blocks.push([record]);
       return;
     }
     block.splice(offset, 0, record);
-    if (block.length > BLOCK_RECORDS) this.#blocks.splice(index + 1, 0, block.splice(BLOCK_RECORDS / 2));
+    if (block.length > BLOCK_RECORDS) {
+      const upperHalf = block.splice(BLOCK_RECORDS / 2);
+      this.#blocks.splice(index + 1, 0, upperHalf);
+    }
   }
 
   delete(key: ByteString): void {
@@ -69,7 +81,9 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
 
   /** Counts the keys with a prefix, without visiting each. */
   count(prefix: ByteString): number {
-    return this.#rank((key) => key < prefix || key.startsWith(prefix)) - this.#rank((key) => key < prefix);
+    const start = this.#rank((key) => key < prefix);
+    const end = this.#rank((key) => key < prefix || key.startsWith(prefix));
+    return end - start;
   }
 
   /** Iterates in order. The records must not change meanwhile. */
@@ -84,7 +98,7 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
     }
   }
 
-  /** All records as they are now, whatever changes later. It copies only the references, block by block. */
+  /** Returns a point-in-time view, which can be iterated once. Only the references to the records are copied. */
   capture(): Iterable<T> {
     return this.#blocks.map((block) => block.slice()).values().flatMap((block) => block);
   }
@@ -98,6 +112,7 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
   #find(isBefore: (key: ByteString) => boolean): Position<T> {
     const blocks = this.#blocks;
     const index = bisect(0, blocks.length - 1, (i) => isBefore(present(blocks[i]?.at(-1), "a record").key));
+    // An empty map has no blocks, and yields a placeholder that is not part of it.
     const block = blocks[index] ?? [];
     const offset = bisect(0, block.length, (i) => isBefore(present(block[i], "a record").key));
     return { index, block, offset };
@@ -118,9 +133,12 @@ export class SortedRecords<T extends { readonly key: ByteString }> {
     }
     if (length >= BLOCK_RECORDS / 4) return;
 
+    // Pair the block with its predecessor, or the first block with its successor.
     const left = Math.max(0, index - 1);
     const [into, from] = this.#blocks.slice(left, left + 2);
-    if (!into || !from || into.length + from.length > BLOCK_RECORDS / 2) return;
+    if (!into || !from) return;
+    // Merge only up to half a block, so that the next few inserts do not split the result again.
+    if (into.length + from.length > BLOCK_RECORDS / 2) return;
     this.#blocks.splice(left, 2, [...into, ...from]);
   }
 }

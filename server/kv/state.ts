@@ -14,7 +14,7 @@ import { createKvMachine, type KvMachine } from "./machine.ts";
 import { ReplicatedLog } from "./replicated_log.ts";
 
 /** The `kv_quota` of a cluster that has no configuration yet. */
-const DEFAULT_QUOTA_BYTES = 64 << 20;
+const DEFAULT_QUOTA_BYTES = 64 * 1024 * 1024;
 const MAX_LOG_ENTRIES = 100_000;
 
 /** The store takes and gives bytes, and its callers encode them. */
@@ -22,6 +22,7 @@ const BYTES: Codec<Uint8Array> = { encode: (bytes) => bytes, decode: (bytes) => 
 
 type Appended = { readonly index: number };
 
+/** Returns `kv_quota` in bytes. It applies to the store and to the log separately. */
 export function kvQuotaOf(machine: NodeMachine): number {
   return newestConfig(machine.get(CLUSTER))?.cluster.kvQuotaBytes ?? DEFAULT_QUOTA_BYTES;
 }
@@ -61,7 +62,7 @@ function restoringInPlace<S>(state: S, restore: SnapshotRestore): ReturnType<Sta
   };
 }
 
-/** Appends an entry to the log, and counts it. */
+/** Runs `propose`, which must append one entry, and counts the proposal and its commit in the node's statistics. */
 export async function appendToLog({ activity }: LocalNode, propose: () => Promise<Appended>): Promise<Appended> {
   activity.countProposal();
   const result = await propose();

@@ -23,11 +23,19 @@ export interface KvChange {
   readonly before: KvRecord | null;
 }
 
+function tombstone(key: ByteString, modRevision: number): KvRecord {
+  return { key, value: "", createRevision: 0, modRevision, version: 0, createdAtMs: 0, updatedAtMs: 0 };
+}
+
+/** The size with which a record counts against the quota. */
 export function recordBytes({ key, value }: Pick<KvRecord, "key" | "value">): number {
   return RECORD_OVERHEAD_BYTES + key.length + value.length;
 }
 
-/** The data of a key-value store, and its snapshots. The rules of the operations are in `KvMachine`. */
+/**
+ * The data of a key-value store, and its snapshots. `KvMachine` validates the operations. It may read the fields, but
+ * must change them only through the methods, which keep the records, the size and the history consistent.
+ */
 export class KvStore {
   readonly records = new SortedRecords<KvRecord>();
   readonly history = new History();
@@ -57,32 +65,24 @@ export class KvStore {
     return before;
   }
 
-  /** Deletes records that it has. The revision advances only if there are any. */
+  /** Deletes records, which must be current records of this store. The revision advances only if there are any. */
   delete(records: readonly KvRecord[], revision: number): void {
     for (const before of records) {
       const { key } = before;
       this.records.delete(key);
       this.sizeBytes -= recordBytes(before);
-      const after = {
-        key,
-        value: "",
-        createRevision: 0,
-        modRevision: revision,
-        version: 0,
-        createdAtMs: 0,
-        updatedAtMs: 0,
-      };
-      this.history.add({ after, before });
+      this.history.add({ after: tombstone(key, revision), before });
       this.revision = revision;
     }
   }
 
-  /** Adds records as they are, unless their keys exist. */
+  /** Adds the records of a backup with their original revisions. Existing and empty keys are skipped. */
   load(records: readonly KvRecord[], revision: number): void {
     for (const record of records) {
       if (record.key !== "" && !this.records.get(record.key)) this.#add(record);
     }
     this.revision = Math.max(this.revision, revision);
+    // The loaded records are not in the history, so watchers at earlier revisions must read the keys again.
     this.compact(this.revision);
   }
 

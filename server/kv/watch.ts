@@ -25,6 +25,7 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
       if (prefix !== "" && key !== "") {
         throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
       }
+      // An omitted parameter is empty. If both are, the empty prefix matches every key.
       const wanted = textToByteString(key || prefix);
       requireKeyAccess(identity, wanted);
       const after = lastKnownRevision(request.headers.get("last-event-id"), from);
@@ -63,6 +64,7 @@ async function resolveWatchStart(node: LocalNode, after: number | null): Promise
   const kv = node.state(KV);
   if (after === null) return await node.read(() => kv.revision());
   const oldest = kv.oldestRevision();
-  if (after + 1 >= oldest) return after;
+  const firstWanted = after + 1;
+  if (firstWanted >= oldest) return after;
   throw new Problem("compacted", compactedText(oldest), { extra: { oldest_revision: oldest } });
 }

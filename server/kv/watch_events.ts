@@ -9,6 +9,7 @@ import type { KvRevision } from "./machine.ts";
 import type { KvChangeJson } from "./schemas.ts";
 import type { KvChange } from "./store.ts";
 
+/** The error message for a watch that needs changes before `oldest`, the first revision that this node retains. */
 export function compactedText(oldest: number): string {
   return `Changes before revision ${oldest} are compacted on this node; read the keys, and watch from the revision of that response`;
 }
@@ -18,6 +19,7 @@ export function progressEvent(through: number): ServerSentEventMessage {
   return { event: "progress", id: through, data: JSON.stringify({ revision: through }) };
 }
 
+/** Carries the watched changes of one revision. With `withPrevious`, each includes the record that it replaced. */
 export function revisionEvent({ revision, changes }: KvRevision, withPrevious: boolean): ServerSentEventMessage {
   const json = changes.map((change) => changeToJson(change, withPrevious));
   const data = JSON.stringify({ revision, changes: json });
@@ -27,14 +29,15 @@ export function revisionEvent({ revision, changes }: KvRevision, withPrevious: b
 function changeToJson({ after, before }: KvChange, withPrevious: boolean): KvChangeJson {
   const { key, key_base64, ...record } = kvRecordToJson(after);
   const name = key === undefined ? { key_base64 } : { key };
-  const change: KvChangeJson = after.version === 0
+  const isTombstone = after.version === 0;
+  const change: KvChangeJson = isTombstone
     ? { type: "delete", ...name, mod_revision: after.modRevision }
     : { type: "put", ...name, ...record };
   if (!withPrevious) return change;
   return { ...change, previous: before ? kvRecordToJson(before) : null };
 }
 
-/** An event that ends a stream has no ID, so a reconnecting client sends the last revision that it received. */
+/** Ends a stream at shutdown. It has no ID, so a reconnecting client sends the last revision that it received. */
 export function stoppingEvent(): ServerSentEventMessage {
   const data = JSON.stringify({ code: "stopping", detail: "The node is stopping; watch another one" });
   return { event: "end", data };

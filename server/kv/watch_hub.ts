@@ -31,6 +31,7 @@ interface KeyWatchOptions {
   readonly withPrevious: boolean;
   /** Aborted when the watcher disconnects. */
   readonly signal: AbortSignal;
+  /** The caller's memory quota. The history is read only while the caller is below it. */
   readonly load?: CallerLoad | undefined;
 }
 
@@ -70,29 +71,33 @@ export class WatchHub {
     }
     const node = this.node;
     const kv = node.state(KV);
+    // Only `next` advances the cursor. The other callbacks and `list` read it.
     const cursor = { id: this.#nextId++, sentRevisions: 0, through: after };
     return followStream<ServerSentEventMessage>({
       signal,
       load,
       first: { ...progressEvent(after), retry: RETRY_MS },
       keepAlive: () => progressEvent(cursor.through),
+      // Unlike `next`, this is called even if the client is not reading, so it also ends stalled streams.
       mustEnd: () => {
         if (node.signal.aborted || node.stage === "removed") return stoppingEvent();
         const oldest = kv.oldestRevision();
-        return cursor.through + 1 < oldest ? compactedEvent(oldest) : null;
+        const hasMissedChanges = cursor.through + 1 < oldest;
+        return hasMissedChanges ? compactedEvent(oldest) : null;
       },
       // Skips the revisions of other keys until there is a message or the history ends.
       next: (end) => {
         while (true) {
-          const next = kv.changes(cursor.through, isWatched);
-          if (next.type === "compacted") {
-            end(compactedEvent(next.oldest));
+          const batch = kv.changes(cursor.through, isWatched);
+          if (batch.type === "compacted") {
+            end(compactedEvent(batch.oldest));
             return [];
           }
-          const messages = next.revisions.map((revision) => revisionEvent(revision, withPrevious));
-          cursor.through = next.through;
+          const messages = batch.revisions.map((revision) => revisionEvent(revision, withPrevious));
+          cursor.through = batch.through;
           cursor.sentRevisions += messages.length;
-          if (messages.length > 0 || cursor.through >= kv.revision()) return messages;
+          const isCaughtUp = cursor.through >= kv.revision();
+          if (messages.length > 0 || isCaughtUp) return messages;
         }
       },
       subscribe: (listener) => this.#register({ ...listener, cursor }),

@@ -1,6 +1,6 @@
 /**
- * The bridge's listener. The extension connects to it with libpq, so it is a Unix socket with PostgreSQL's naming,
- * beside PostgreSQL's own. session.ts serves each connection.
+ * The listener of the bridge, through which pgraft's SQL functions call this process. They connect with libpq, so it is
+ * a Unix socket with PostgreSQL's naming, beside PostgreSQL's own. session.ts serves each connection.
  *
  * @module
  */
@@ -54,21 +54,6 @@ async function acceptClients(
   const connections = new Set<ClientConnection>();
   await using sessions = new Scope();
 
-  async function serve(connection: ClientConnection): Promise<void> {
-    const { counts } = options.context;
-    counts.connections += 1;
-    try {
-      await serveSession(connection, options);
-    } catch (error) {
-      // Disconnects are normal. Log only protocol errors and timeouts.
-      if (error instanceof ClientProtocolError) {
-        LOG.info("The SQL listener disconnected a client", { reason: messageOf(error) });
-      }
-    } finally {
-      counts.connections -= 1;
-    }
-  }
-
   while (!signal.aborted) {
     // accept() fails when the listener is closed, and while the process is out of file descriptors. Only the
     // signal ends this loop.
@@ -83,7 +68,7 @@ async function acceptClients(
     connections.add(connection);
     sessions.spawn(async () => {
       if (isFull) await refuse(connection);
-      else await serve(connection);
+      else await serve(connection, options);
       connection.close();
       connections.delete(connection);
     });
@@ -93,6 +78,23 @@ async function acceptClients(
   for (const connection of connections) connection.close();
 }
 
+/** Serves and counts one client. It never rejects, so the caller always closes the connection. */
+async function serve(connection: ClientConnection, options: SessionOptions): Promise<void> {
+  const { counts } = options.context;
+  counts.connections += 1;
+  try {
+    await serveSession(connection, options);
+  } catch (error) {
+    // Disconnects are normal. Log only protocol errors and timeouts.
+    if (error instanceof ClientProtocolError) {
+      LOG.info("The SQL listener disconnected a client", { reason: messageOf(error) });
+    }
+  } finally {
+    counts.connections -= 1;
+  }
+}
+
+/** Sends PostgreSQL's `too_many_connections` error. It never rejects. */
 function refuse(connection: ClientConnection): Promise<void> {
   return connection.write(
     errorResponse({

@@ -1,5 +1,5 @@
 /**
- * Message framing for the bridge's connections, with limits on size and time.
+ * Message framing for the connections from pgraft's SQL functions, with limits on size and time.
  *
  * @module
  */
@@ -23,7 +23,12 @@ export class ClientConnection {
 
   constructor(private readonly conn: Deno.Conn) {}
 
-  /** Reads the next message; null if the client has disconnected. A startup packet has no type byte. */
+  /**
+   * Reads the next message; null if the client has disconnected. A startup packet has no type byte. Calls must not
+   * overlap, because they share one buffer.
+   *
+   * @throws {ClientProtocolError} If the length is invalid or the client times out.
+   */
   next(maxBytes: number, timeoutMs: number, { isStartup = false } = {}): Promise<RawMessage | null> {
     const checkLength = (length: number): void => {
       if (length >= MIN_MESSAGE_BYTES && length <= maxBytes) return;

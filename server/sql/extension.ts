@@ -38,10 +38,10 @@ select pg_catalog.pg_is_in_recovery() as "inRecovery",
   (select default_version from pg_catalog.pg_available_extensions where name = 'pgraft') as offered,
   (select p.prosrc from pg_catalog.pg_proc as p
      join pg_catalog.pg_namespace as n on n.oid = p.pronamespace
-     join pg_catalog.pg_roles as r on r.oid = p.proowner
-     join pg_catalog.pg_roles as o on o.oid = n.nspowner
+     join pg_catalog.pg_roles as function_owner on function_owner.oid = p.proowner
+     join pg_catalog.pg_roles as schema_owner on schema_owner.oid = n.nspowner
    where n.nspname = 'pgraft' and p.proname = '_schema_version' and p.pronargs = 0
-     and r.rolsuper and o.rolsuper) as plain`;
+     and function_owner.rolsuper and schema_owner.rolsuper) as plain`;
 
 /**
  * Installs the extension's files on this node and, where its server is the primary, creates the functions in a
@@ -71,9 +71,11 @@ export async function installExtension(
 
 async function createIfMissing(connection: DedicatedConnection): Promise<ExtensionCreateResult> {
   const [installed] = await connection.run<InstalledState>(INSTALLED_STATE_QUERY, [], STATEMENT_TIMEOUT_MS);
+  // A standby is read-only, and receives the functions through replication.
   if (!installed || installed.inRecovery) return { action: "standby", form: null, version: null };
   if (installed.extension !== null) return acceptInstalled("extension", installed.extension);
   if (installed.plain !== null) {
+    // The version is a literal in the function's body. Without one, the installation is rejected as too old.
     const version = /'([\d.]+)'/.exec(installed.plain)?.[1] ?? "0";
     return acceptInstalled("plain", version);
   }

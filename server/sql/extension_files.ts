@@ -15,7 +15,7 @@ import type { ExtensionJson } from "./schemas.ts";
 export type ExtensionFilesResult = ExtensionJson["files"];
 
 /**
- * Compares versions number by number: negative if `a` is older, positive if it is newer.
+ * Compares versions number by number: negative if `a` is older, positive if it is newer. A missing number is 0.
  *
  * @example Usage
  * ```ts
@@ -56,6 +56,7 @@ export async function writeExtensionFiles(directory: string): Promise<ExtensionF
     return { kind: "newer", directory, version };
   }
   try {
+    // extensionFiles() lists the control file first. It must not announce a version whose script is still missing.
     for (const { name, text } of extensionFiles().toReversed()) await replaceFile(join(directory, name), text);
     return { kind: "installed", directory, version: EXTENSION_VERSION };
   } catch (error) {

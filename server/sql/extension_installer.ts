@@ -1,6 +1,6 @@
 /**
  * Installs the extension automatically, in the background. Every node installs the files, because any may become the
- * primary. Each new primary creates the extension and pg_stat_statements in the control database, unless they exist.
+ * primary. Each new primary creates the extension and pg_stat_statements in the `postgres` database, unless they exist.
  * Failures are logged and retried, and never stop the node.
  *
  * @module
@@ -15,7 +15,7 @@ import { installExtension, LOCK_TIMEOUT, STATEMENT_TIMEOUT_MS } from "./extensio
 import { type ExtensionFilesResult, installFilesForInstance } from "./extension_files.ts";
 import { CONTROL_DATABASE } from "./schemas.ts";
 
-/** The delay after a primary opens, so that clients are served first. */
+/** The delay after a new primary begins to accept writes, so that clients are served first. */
 const DELAY_MS = 300;
 /** The retry delay. It doubles with each failure. */
 const RETRY = { firstMs: 1000, maxMs: 60_000 };
@@ -35,7 +35,10 @@ end $$`;
 /** Schedules the two installation tasks. They are fields, because the queue recognizes a task by its identity. */
 export class ExtensionInstaller {
   readonly #tasks: TaskQueue;
-  /** The last epoch in which this node, as the primary, has ensured that the extensions exist. */
+  /**
+   * The last epoch (the numbered tenure of one primary) in which this node has ensured that the extensions exist.
+   * `ownOpenEpoch` is 0 unless this node is the writable primary, so on other nodes it never exceeds this.
+   */
   #ensuredEpoch = 0;
   #consecutiveFailures = 0;
   /** Whether the files were written, or found to be unwritable. Neither needs a retry. */

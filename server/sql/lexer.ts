@@ -47,17 +47,17 @@ function* lexemes(sql: string): Generator<string> {
     const match = LEXEME.exec(sql);
     if (!match) return;
     offset = LEXEME.lastIndex;
-    const [text, space, dollar] = match;
-    if (dollar !== undefined) {
-      const end = sql.indexOf(dollar, offset);
-      offset = end < 0 ? sql.length : end + dollar.length;
+    const [text, space, dollarTag] = match;
+    if (dollarTag !== undefined) {
+      const end = sql.indexOf(dollarTag, offset);
+      offset = end < 0 ? sql.length : end + dollarTag.length;
     }
     if (text === "/*") offset = endOfComment(sql, offset);
     else if (space === undefined) yield text;
   }
 }
 
-/** Whether a text has a COPY from or to the client. */
+/** Whether a text may COPY from or to the client. It errs towards yes: STDIN or STDOUT may be anywhere. */
 export function copiesWithClient(sql: string): boolean {
   const tokens = [...lexemes(sql)];
   const firstWords = tokens.filter((_, index) => index === 0 || tokens[index - 1] === ";");
@@ -67,5 +67,6 @@ export function copiesWithClient(sql: string): boolean {
 /** Whether a text ends with a semicolon outside of quotes and comments. */
 export function endsWithSemicolon(sql: string): boolean {
   const tokens = [...lexemes(sql)];
-  return tokens.at(-1) === ";" && !tokens.some((text) => text === "'" || text === '"');
+  const hasUnclosedQuote = tokens.some((text) => text === "'" || text === '"');
+  return tokens.at(-1) === ";" && !hasUnclosedQuote;
 }

@@ -1,6 +1,6 @@
 /**
- * Runs one query of a bridge session, and encodes its result as one row of JSON. Calls that change something are
- * recorded in the audit log, whether they succeed or fail.
+ * Runs one query from pgraft's SQL functions, and encodes its result as a row of JSON. Calls that change state
+ * are recorded in the audit log, whether they succeed or fail.
  *
  * @module
  */
@@ -27,6 +27,7 @@ import { type BridgeStatement, parseStatement } from "./statement.ts";
 
 const LOG = logger("bridge");
 
+/** The services that all connections share. */
 export interface SessionOptions {
   readonly context: BridgeContext;
   readonly audit: AuditLog;
@@ -53,6 +54,7 @@ export async function runQuery(query: QueryContext, body: RawText): Promise<Outc
   const { activity, clock } = query.context.node;
   const startedAtMs = clock.nowMs();
   const { signal } = query;
+  // There is no time limit here, but a disconnect aborts the call.
   const deadline = createCallDeadline({ nowMs: () => clock.nowMs(), endMs: Infinity, signal, id: null });
   let call: BridgeCall | null = null;
   try {
@@ -103,21 +105,24 @@ function textOfQuery(body: RawText): string {
   return new TextDecoder().decode(bytes);
 }
 
-/** Records a call that changes something. */
+/** Records a call that changes something. `outcome` is "done" or an SQLSTATE. */
 function auditCall(
-  { audit, context: { node } }: QueryContext,
+  { audit, context }: QueryContext,
   call: BridgeCall,
   outcome: string,
   startedAtMs: number,
 ): void {
-  const { operation, arguments: values } = call;
+  const { operation } = call;
+  const values = call.arguments;
   const functions = mutatingFunctionsOf(call);
   const kind = functions[0]?.audit ?? "none";
   if (kind === "none") return;
-  const fields = functions.find((overload) => overload.arguments.length === values.length)?.arguments;
+
+  // A call carries only values. Their names come from the overload with that many arguments.
+  const parameters = functions.find((overload) => overload.arguments.length === values.length)?.arguments;
   const request = Object.fromEntries(
-    values.map((value, index) => [fields?.[index]?.name ?? `argument ${index + 1}`, value]),
+    values.map((value, index) => [parameters?.[index]?.name ?? `argument ${index + 1}`, value]),
   );
-  const tookMs = node.clock.nowMs() - startedAtMs;
+  const tookMs = context.node.clock.nowMs() - startedAtMs;
   audit.record({ kind, caller: "sql function", call: operation, request, from: "unix socket", outcome, tookMs });
 }

@@ -9,11 +9,14 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 /** The database in which each cluster gets the extension automatically. */
 export const CONTROL_DATABASE = "postgres";
-const NAME = v.pipe(v.string(), v.nonEmpty(), v.maxLength(63));
+/** PostgreSQL limits identifiers to 63 bytes. */
+const DATABASE_NAME = v.pipe(v.string(), v.nonEmpty(), v.maxLength(63));
 
 const EXTENSION_RESPONSE = responseSchema("The extension is installed", {
   database: v.string(),
+  // Only "created" changes the database. Otherwise it has this version or a newer one, or is read-only.
   action: v.picklist(["created", "current", "newer", "standby"]),
+  // "extension", or "plain" for functions created without the extension's files. Null on a standby.
   form: v.nullable(v.string()),
   version: v.nullable(v.string()),
   files: v.object({
@@ -42,7 +45,7 @@ export const SQL_API = {
   "POST /v1/functions": {
     access: "administer",
     summary: "Install pgraft's SQL functions",
-    body: v.strictObject({ database: v.optional(NAME, CONTROL_DATABASE) }),
+    body: v.strictObject({ database: v.optional(DATABASE_NAME, CONTROL_DATABASE) }),
     response: EXTENSION_RESPONSE,
     isLocal: true,
   },

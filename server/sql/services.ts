@@ -1,6 +1,6 @@
 /**
- * Wires the SQL interface into a node: the bridge, the `pgraft.*` settings, the extension's installer and the periodic
- * health check.
+ * Wires the SQL interface into a node: the bridge (the socket that pgraft's SQL functions call), the `pgraft.*`
+ * settings, the extension's installer and the periodic health check.
  *
  * @module
  */
@@ -29,7 +29,7 @@ export class SqlServices {
   readonly #ha: Ha;
   /** Null if there is no PostgreSQL, or no extension is wanted. */
   readonly #installer: ExtensionInstaller | null;
-  /** The replicated state at the last notification. */
+  /** The replicated state at the last notification. It is immutable, so a change gives a different object. */
   #lastState: ClusterState | null = null;
 
   constructor(health: Health, hub: WatchHub, stopNode: () => void) {
@@ -60,6 +60,7 @@ export class SqlServices {
     const { node, local } = this.#ha;
     const { context } = this;
     node.background.spawn(() => context.health.run(() => node.config.bridge.healthPeriodMs));
+    // A witness has no PostgreSQL that could call the bridge.
     if (!local) return;
     await startBridge(
       { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
@@ -77,20 +78,21 @@ export class SqlServices {
     this.#installer?.onClusterChange();
   }
 
-  /** PostgreSQL has read its configuration files again. */
+  /** Call it after PostgreSQL has read its configuration files again. */
   configurationLoaded(): void {
     this.settings.configurationLoaded();
     this.#installer?.onServerRunning();
   }
 
-  #onHealthCheck({ overall_status: status, warnings, errors }: ClusterHealth, hasChanged: boolean): void {
+  #onHealthCheck(health: ClusterHealth, hasChanged: boolean): void {
     const { node } = this.#ha;
     // A change of the members does not show in the state that `onClusterChange` compares.
     if (node.hasJoined) this.settings.onClusterChange();
 
-    const why = [...errors, ...warnings].join("; ");
-    if (node.config.bridge.healthVerbose || (hasChanged && why !== "")) {
-      LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
+    const why = [...health.errors, ...health.warnings].join("; ");
+    const isNewProblem = hasChanged && why !== "";
+    if (node.config.bridge.healthVerbose || isNewProblem) {
+      LOG.info(`The cluster's health is ${health.overall_status}`, why ? { why } : {});
     }
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Serves one connection of the bridge: reads simple queries, has run_query.ts run them, and sends the responses.
+ * Serves one connection from pgraft's SQL functions: reads simple queries, passes them to run_query.ts, and responds.
  *
  * @module
  */
@@ -19,7 +19,7 @@ import { acceptLogin } from "./startup.ts";
 const IDLE_TIMEOUT_MS = 600_000;
 /** How long a client may take to read an answer. */
 const WRITE_TIMEOUT_MS = 10_000;
-/** The maximum expansion of a value in a call: JSON escapes, then hexadecimal. */
+/** The maximum expansion of a value in a call: 6 times for JSON escapes, doubled by hexadecimal. */
 const CALL_RATIO = 12;
 const CALL_OVERHEAD_BYTES = 65_536;
 
@@ -38,16 +38,7 @@ export async function serveSession(connection: ClientConnection, options: Sessio
   const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.config.raft.maxEntrySizeBytes;
 
   const disconnected = new AbortController();
-  // Reading one message ahead detects a disconnect while a call is running.
-  const readAhead = (): Promise<RawMessage | null> => {
-    const message = connection.next(maxBytes, IDLE_TIMEOUT_MS);
-    message.then((next) => {
-      if (next === null || next.type === TERMINATE) disconnected.abort();
-    }, () => disconnected.abort());
-    return message;
-  };
-
-  let nextMessage = readAhead();
+  let nextMessage = readAhead(connection, maxBytes, disconnected);
   // Only errors depend on the client's encoding: calls and results are always ASCII.
   let usesUtf8 = true;
   let hasCalled = false;
@@ -58,12 +49,13 @@ export async function serveSession(connection: ClientConnection, options: Sessio
 
     // A connection of the extension is valid only for the one call that its login has announced.
     if (login.callDigest !== null && !SET_STATEMENT.test(message.body)) {
-      const digest = createHash("sha256").update(message.body.slice(0, -1)).digest("hex");
+      const withoutTerminator = message.body.slice(0, -1);
+      const digest = createHash("sha256").update(withoutTerminator).digest("hex");
       if (hasCalled || digest !== login.callDigest) throw new ClientProtocolError("The login was for another call");
       hasCalled = true;
     }
 
-    nextMessage = readAhead();
+    nextMessage = readAhead(connection, maxBytes, disconnected);
     const outcome = await runQuery({ ...options, signal: disconnected.signal }, message.body);
     let response: RawText;
     if (outcome.kind === "done") {
@@ -74,6 +66,22 @@ export async function serveSession(connection: ClientConnection, options: Sessio
     }
     await connection.write(response + READY_FOR_QUERY, WRITE_TIMEOUT_MS);
   }
+}
+
+/**
+ * Starts reading the next message, and aborts `disconnected` if the client leaves instead. This detects a disconnect
+ * while a call is still running. A read error is thrown only when the caller awaits the result.
+ */
+function readAhead(
+  connection: ClientConnection,
+  maxBytes: number,
+  disconnected: AbortController,
+): Promise<RawMessage | null> {
+  const message = connection.next(maxBytes, IDLE_TIMEOUT_MS);
+  message.then((next) => {
+    if (next === null || next.type === TERMINATE) disconnected.abort();
+  }, () => disconnected.abort());
+  return message;
 }
 
 /** Replaces the non-ASCII characters of an error, for a client whose encoding is not UTF-8. */

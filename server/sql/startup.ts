@@ -1,5 +1,6 @@
 /**
- * The startup phase of a bridge connection: just enough of PostgreSQL's for libpq to consider itself logged in.
+ * The startup phase of a connection to the bridge, the socket that pgraft's SQL functions call. It implements just
+ * enough of PostgreSQL's protocol for libpq to consider itself logged in.
  *
  * @module
  */
@@ -39,9 +40,12 @@ export async function acceptLogin(connection: ClientConnection, version: string)
   const packet = await connection.next(MAX_STARTUP_BYTES, LOGIN_TIMEOUT_MS, { isStartup: true });
   const body = packet?.body ?? "";
   const code = rawIntegerAt(body);
+  // The bridge issues no cancel keys, so a cancel request is dropped like a packet without a code.
   if (body.length < 4 || code === CANCEL_REQUEST) return null;
   // libpq never asks for encryption on a Unix socket.
-  if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) throw new ClientProtocolError("The client speaks another protocol");
+  const isSameMajorVersion = code >>> 16 === PG_PROTOCOL_VERSION >>> 16;
+  if (!isSameMajorVersion) throw new ClientProtocolError("The client speaks another protocol");
+  // A client with a newer minor version is told to use ours.
   if (code !== PG_PROTOCOL_VERSION) await connection.write(negotiateVersion(), LOGIN_TIMEOUT_MS);
 
   await connection.write(

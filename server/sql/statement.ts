@@ -1,5 +1,6 @@
 /**
- * Parses the two statements that the bridge understands. A call is `CALL` followed by JSON in hexadecimal, so it needs
+ * Parses the two statements that the bridge, the socket behind pgraft's SQL functions, understands. A call is `CALL`
+ * followed by JSON such as `{"operation":"pgraft_kv_get","arguments":["a"]}`. The JSON is in hexadecimal, so it needs
  * no quoting and is the same in every encoding.
  *
  * @module
@@ -11,7 +12,6 @@ import type { BridgeArgument, BridgeCall } from "./functions/call.ts";
 const CALL = /^CALL ([0-9a-f]*)$/;
 const SET_ENCODING = /^set\s+client_encoding\s+to\s+'([A-Za-z0-9_-]{1,32})'$/i;
 
-/** The maximum number of arguments. */
 const MAX_ARGUMENTS = 8;
 
 /** A parsed client statement. */
@@ -35,7 +35,9 @@ export function parseStatement(text: string): BridgeStatement {
 }
 
 function parseCall(hex: string): BridgeCall {
-  const { operation, arguments: values } = decodeHexJson(hex) ?? {};
+  const json = decodeHexJson(hex);
+  const operation = json?.operation;
+  const values = json?.arguments;
   if (typeof operation === "string" && Array.isArray(values)) {
     const checked = values.map(asArgument);
     if (checked.length <= MAX_ARGUMENTS) return { kind: "call", operation, arguments: checked };

@@ -11,12 +11,13 @@ import { Problem } from "../platform/http/problem.ts";
 import { MemberCall } from "../platform/member_call.ts";
 
 /** Counting more WAL than this would keep the operator waiting. */
-const MAX_COUNTED_BYTES = 256 << 20;
+const MAX_COUNTED_BYTES = 256 * 1024 * 1024;
 
 const CALL_TIMEOUT_MS = 8000;
 
 /** Registers the remote calls that the checks need, and makes them. */
 export class RollbackChecks {
+  /** Counts the commits in a member's WAL from an LSN on; null if they cannot be counted. */
   readonly #countCommits: MemberCall<Lsn, number | null>;
   /** Takes the old version's system identifier, and returns why that data directory is unusable, or null. */
   readonly #findBlocker: MemberCall<string | null, string | null>;
@@ -36,12 +37,14 @@ export class RollbackChecks {
   }
 
   /** Throws unless a standby was kept on the old version, and confirms that it can take over. */
-  async requireUsableStandby({ kept: standby, former }: Upgrade): Promise<void> {
+  async requireUsableStandby(upgrade: Upgrade): Promise<void> {
+    const standby = upgrade.kept;
     if (!standby) {
       throw new Problem("conflict", "No member keeps the old version: restore a backup from before the upgrade");
     }
 
-    const blocker = await this.#findBlocker.ask(standby.id, former?.systemId ?? null).catch((error) => {
+    const oldSystemId = upgrade.former?.systemId ?? null;
+    const blocker = await this.#findBlocker.ask(standby.id, oldSystemId).catch((error) => {
       if (error instanceof Problem) return "it does not answer";
       throw error;
     });
@@ -57,11 +60,14 @@ export class RollbackChecks {
   async countNewCommits(): Promise<number | null> {
     const state = this.ha.state();
     const primary = currentPrimary(state);
+    // A grant records a promotion. The upgrade resets the list to a single entry for pg_upgrade's output, so the
+    // second entry marks where the first primary of the new version began to write.
     const newVersionStartLsn = state.grants[1]?.startLsn;
     if (!primary || newVersionStartLsn === undefined) return null;
 
     const endLsn = this.ha.reports.report(primary.id)?.primary?.flushLsn;
     if (endLsn === undefined || endLsn - newVersionStartLsn > MAX_COUNTED_BYTES) return null;
+    // The count only informs the operator, so an unreachable primary must not prevent the rollback.
     return await this.#countCommits.ask(primary.id, newVersionStartLsn).catch(nullIf(Problem));
   }
 }

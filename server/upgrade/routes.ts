@@ -1,6 +1,10 @@
 /**
- * The routes that start, cancel, finish and roll back a major upgrade (R44). Each checks its preconditions and commits
+ * The routes that start, cancel, finish and roll back a major upgrade. Each checks its preconditions and commits
  * one command. The leader and the agents do the work, so an upgrade continues if the caller disconnects.
+ *
+ * One Raft entry commits an upgrade. Until then it can be cancelled. Afterwards, the old data directories are unusable,
+ * because `pg_upgrade --link` shares their files with the new ones. A rollback therefore needs a standby that was kept
+ * on the old version (docs/internals/rules.md, R44).
  *
  * @module
  */
@@ -22,10 +26,17 @@ function requireUpgrade(ha: Ha): Upgrade {
   throw new Problem("conflict", "No upgrade is under way: pgraft ctl upgrade status shows the last one");
 }
 
-/** Binds the routes. `whyArchivingLags` returns why WAL is not archived yet, or null. */
+/**
+ * Returns the upgrade routes.
+ *
+ * @param shared The node's view of the cluster. A route that changes the upgrade first derives an up-to-date view.
+ * @param raiseLevel Raises pgraft's own feature level, which is independent of PostgreSQL's version.
+ * @param whyArchivingLags Returns why WAL is not archived yet, or null if there is no backlog.
+ */
 export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyArchivingLags: () => string | null): Route[] {
   const rollbackChecks = new RollbackChecks(shared);
 
+  /** Finishes or cancels the active upgrade. The command carries its number, so it cannot affect a later one. */
   async function endUpgrade(
     call: RouteCall,
     outcome: { step: "finish" } | { step: "fail"; why: UpgradeFailure },
@@ -68,6 +79,7 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyArchivingLa
       const { number } = upgrade;
       await rollbackChecks.requireUsableStandby(upgrade);
 
+      // Count before the rollback is proposed, while the primary of the new version still runs.
       const discarded = { since_ms: beganAtMs(upgrade, "open"), commits: await rollbackChecks.countNewCommits() };
       if (!body.dry_run) await proposeRequest(ha, { type: "upgrade", step: "rollback", number, atMs: Date.now() });
       return discarded;

@@ -11,9 +11,11 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 const MIN_PAUSE_MS = 1000;
 const MAX_PAUSE_MS = 86_400_000;
 const DEFAULT_PAUSE_MS = 300_000;
+
 const MAX_SETTINGS = 20;
 const MAX_AUTHOR_CHARS = 100;
 
+/** Five stages in order, then four outcomes. `UpgradeStage` in pg/cluster/upgrade_state.ts explains each. */
 const STAGE = v.picklist([
   "preparing",
   "holding",
@@ -41,9 +43,16 @@ const UPGRADE = v.object({
   notes: described(v.array(v.string()), "What does not come along, and what is left to do"),
   steps: v.array(v.object({ stage: STAGE, text: v.string(), at_ms: UINT })),
 });
+/** An upgrade, or a rehearsal: a dry run that tries pg_upgrade on a copy of the schema. */
 export type UpgradeJson = JsonOf<typeof UPGRADE>;
 
 const RESPONSE = responseSchema("The latest major upgrade or rehearsal", { upgrade: v.nullable(UPGRADE) });
+
+/** For example, `18` or `/usr/lib/postgresql/18/bin`. */
+const TARGET_VERSION = v.pipe(
+  v.string(),
+  v.regex(/^(?:\d\d|\/[^\0\n]{1,1000})$/, "it must be a major version or an absolute path"),
+);
 
 /** Settings are written to a configuration file, so they must not be `include` directives or span lines. */
 const SETTING_NAME = v.pipe(
@@ -52,6 +61,7 @@ const SETTING_NAME = v.pipe(
 );
 const SETTING_VALUE = v.pipe(v.string(), v.regex(/^[ -~]{0,1000}$/, "it must be a short line of ASCII"));
 
+/** The contracts of the routes that `routes.ts` implements. */
 export const UPGRADE_API = {
   "GET /v1/upgrade": {
     access: "read",
@@ -63,7 +73,7 @@ export const UPGRADE_API = {
     summary: "Begin a major upgrade, or its rehearsal",
     body: v.strictObject({
       to: described(
-        v.pipe(v.string(), v.regex(/^(?:\d\d|\/[^\0\n]{1,1000})$/, "it must be a major version or an absolute path")),
+        TARGET_VERSION,
         "The major version, or the directory of its programs on every member",
       ),
       dry_run: v.optional(v.boolean(), false),

@@ -2,6 +2,8 @@
  * The functions that report the state of this node and of the Raft group. Many overlap, because each keeps the name and
  * the result that it had in a version of the original extension.
  *
+ * In these results, an ID, epoch or port of 0 means that there is none or that it is unknown.
+ *
  * @module
  */
 import { parseHostPort } from "../../../base/mod.ts";
@@ -26,6 +28,18 @@ function workerState({ node }: BridgeContext): string {
   }
 }
 
+/** The size of the Raft group; 0 until this node has joined it. */
+function memberCount(context: BridgeContext): number {
+  return raftStatusOrNull(context)?.members.length ?? 0;
+}
+
+/** The ID of PostgreSQL's primary; 0 unless it is open for writes. */
+function writablePrimaryId({ ha }: BridgeContext): number {
+  const state = ha.state();
+  if (state.phase.kind !== "open") return 0;
+  return currentPrimary(state)?.id ?? 0;
+}
+
 function clusterStatus(context: BridgeContext): Record<string, unknown> {
   const { messagesReceived, heartbeatsSent, electionsStarted } = context.node.peers.traffic;
   return {
@@ -33,7 +47,7 @@ function clusterStatus(context: BridgeContext): Record<string, unknown> {
     current_term: termOf(context),
     leader_id: knownLeaderId(context),
     state: raftStateName(context),
-    num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
+    num_nodes: memberCount(context),
     messages_processed: messagesReceived,
     heartbeats_sent: heartbeatsSent,
     elections_triggered: electionsStarted,
@@ -44,7 +58,6 @@ function localStatus(context: BridgeContext): Record<string, unknown> {
   const { node, ha } = context;
   const state = ha.state();
   const report = ha.reports.report(node.id);
-  const isOpen = state.phase.kind === "open";
   const leaderId = knownLeaderId(context);
   return {
     node_id: node.id,
@@ -56,8 +69,9 @@ function localStatus(context: BridgeContext): Record<string, unknown> {
     leader_id: leaderId,
     is_leader: isRaftLeader(context),
     has_quorum: leaderId !== 0,
-    num_nodes: raftStatusOrNull(context)?.members.length ?? 0,
-    primary_id: isOpen ? currentPrimary(state)?.id ?? 0 : 0,
+    num_nodes: memberCount(context),
+    primary_id: writablePrimaryId(context),
+    // Each appointment of a primary (a grant) has a new epoch number.
     epoch: newestGrant(state)?.epoch ?? 0,
     postgres_role: report?.role ?? null,
     postgres_state: report?.state ?? null,
@@ -106,14 +120,14 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       node_id: node.id,
       node_name: node.name,
       node_ip: localAddress(context).host,
-      is_primary: localStatus(context).primary_id === node.id,
+      is_primary: writablePrimaryId(context) === node.id,
       cluster_name: node.clusterName,
     }];
   },
   pgraft_status: (context) => [localStatus(context)],
   pgraft_get_cluster_status: (context) => [clusterStatus(context)],
   pgraft_get_cluster_status_v1: (context) => [{
-    node_count: raftStatusOrNull(context)?.members.length ?? 0,
+    node_count: memberCount(context),
     is_leader: isRaftLeader(context),
     leader_id: knownLeaderId(context),
     has_quorum: knownLeaderId(context) !== 0,

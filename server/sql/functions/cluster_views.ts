@@ -22,7 +22,7 @@ export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       waiting_for: node.waitingFor,
       num_nodes: members.length,
       voters: members.filter(({ role }) => role !== "learner").length,
-      reachable_nodes: members.filter((member) => context.node.isReachable(member)).length,
+      reachable_nodes: members.filter((member) => node.isReachable(member)).length,
       has_quorum: knownLeaderId(context) !== 0,
     }];
   },
@@ -43,6 +43,7 @@ export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   network_status: ({ node }) => {
     const others = node.status().members.filter(({ id }) => id !== node.id);
     return others.map((member) => {
+      // A member without a link is shown as idle, with no traffic.
       const link = node.peers.http.stats().get(member.id);
       return {
         node_id: member.id,
@@ -50,7 +51,7 @@ export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
         address: member.address,
         is_reached: node.isReachable(member),
         sending: link?.sending ?? false,
-        receiving: (link?.receivingSinceMs ?? null) !== null,
+        receiving: typeof link?.receivingSinceMs === "number",
         rtt_ms: link?.rttMs ?? null,
         messages_received: link?.receivedMessages ?? 0,
         messages_queued: link?.queuedMessages ?? 0,
@@ -58,6 +59,8 @@ export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       };
     });
   },
+  // One row per appointed primary, newest first: why it was chosen, and when it began to accept writes. If it has not,
+  // the time is that of its appointment.
   cluster_events: (context) =>
     context.ha.joined().state().history.toReversed().map((record) => ({
       id: record.epoch,
@@ -72,6 +75,7 @@ export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       watcher_id: id,
       is_active: true,
       watch_count: sentRevisions,
+      // `through` is the revision up to which the watcher has been served.
       watch_pending: revision - through,
     }));
   },

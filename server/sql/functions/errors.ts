@@ -9,23 +9,23 @@ import { problemOf } from "../../platform/http/error_responses.ts";
 
 /** The SQLSTATE of each problem code: PostgreSQL's where one fits, else pgraft's own class `RF`. */
 const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
-  bad_request: "22023",
-  unauthorized: "28000",
-  forbidden: "42501",
-  not_found: "P0002",
-  method_not_allowed: "0A000",
-  request_timeout: "57014",
-  conflict: "55000",
-  precondition_failed: "55000",
-  compacted: "55000",
-  too_large: "54000",
-  key_reused: "22023",
-  busy: "53000",
-  internal: "XX000",
+  bad_request: "22023", // invalid_parameter_value
+  unauthorized: "28000", // invalid_authorization_specification
+  forbidden: "42501", // insufficient_privilege
+  not_found: "P0002", // no_data_found
+  method_not_allowed: "0A000", // feature_not_supported
+  request_timeout: "57014", // query_canceled
+  conflict: "55000", // object_not_in_prerequisite_state
+  precondition_failed: "55000", // object_not_in_prerequisite_state
+  compacted: "55000", // object_not_in_prerequisite_state
+  too_large: "54000", // program_limit_exceeded
+  key_reused: "22023", // invalid_parameter_value
+  busy: "53000", // insufficient_resources
+  internal: "XX000", // internal_error
   not_leader: "RF002",
   no_quorum: "RF002",
-  stopping: "57P03",
-  outcome_unknown: "40003",
+  stopping: "57P03", // cannot_connect_now
+  outcome_unknown: "40003", // statement_completion_unknown
 };
 
 const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
@@ -46,7 +46,8 @@ export class SqlProblem extends Problem {
 /** Converts an error to the fields of an ErrorResponse. A mutating call may have an unknown outcome. */
 export function toSqlError(error: unknown, isMutating: boolean): ErrorFields {
   const problem = problemOf(error, isMutating);
-  const { message, options: { extra } } = problem;
+  const { message } = problem;
+  const { extra } = problem.options;
   const sqlState = problem instanceof SqlProblem ? problem.sqlState : SQL_STATES[problem.code];
   const hint = typeof extra?.hint === "string" ? extra.hint : HINTS[problem.code];
   const fields: ErrorFields = { severity: "ERROR", sqlState, message };

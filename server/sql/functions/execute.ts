@@ -20,7 +20,7 @@ import { HEALTH_OPERATIONS } from "./monitoring.ts";
 import { NODE_LISTS } from "./node_lists.ts";
 import { QUEUE_OPERATIONS } from "./queue_status.ts";
 
-/** All operations by name. */
+/** All operations by name. Names must be unique across the groups, since a later one would replace an earlier. */
 export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(Object.entries({
   ...STATE_OPERATIONS,
   ...MEMBER_OPERATIONS,
@@ -55,11 +55,12 @@ export async function executeCall(context: BridgeContext, call: BridgeCall, dead
   const perform = BRIDGE_OPERATIONS.get(call.operation);
   if (!perform) {
     throw new SqlProblem(
-      "42883",
+      "42883", // undefined_function
       `The agent does not know "${call.operation}"`,
       "Run the same version of pgraft as that of the extension, or a later one.",
     );
   }
+  // pgraft_get_queue_status() lists the changes in progress.
   if (isMutatingCall(call)) context.pending.add(call);
   try {
     const result = await perform(context, call.arguments, deadline);

@@ -14,8 +14,13 @@ import { namesIn } from "../../platform/state/member_table.ts";
 import { requireNumberArgument } from "./call.ts";
 import type { BridgeOperation } from "./context.ts";
 
+/** The member IDs that a switchover accepts as its target. */
 const TARGET_RANGE = { min: 1, max: 1000 };
 
+/**
+ * Describes the start of an epoch, the tenure of one primary. `detail` says why the previous epoch ended, and `why` how
+ * the new primary was chosen. It was appointed at `granted_at`, and began to accept writes at `opened_at`.
+ */
 function historyRow(record: HistoryRecord, nameOf: NameOf): Record<string, unknown> {
   return {
     epoch: record.epoch,
@@ -57,6 +62,7 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     const syncStandbys = syncToJson(ha)?.standbys ?? [];
     return [...ha.state().members.keys()].map((id) => {
       const postgres = memberPostgresToJson(ha, id);
+      // The member's last report of its PostgreSQL. Without one, it is shown at epoch 0 and as not streaming.
       const report = ha.reports.report(id);
       return {
         node_id: id,

@@ -47,19 +47,19 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
   };
 }
 
-/** Checks the cluster's health periodically. A check asks others only for a measurement that is missing. */
+/** Checks the cluster's health periodically. A check contacts other nodes only if a measurement is missing. */
 export class HealthMonitor {
-  /** `failed_checks` counts those that found a problem. */
+  /** `failed_checks` counts the checks that found a problem. */
   readonly #totals = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
   #status: ClusterHealth["overall_status"] | null = null;
 
-  /** `onCheck` learns whether the status has changed. */
+  /** `onCheck` is called after every check. The first check counts as a change of status. */
   constructor(
     private readonly health: Health,
     private readonly onCheck: (health: ClusterHealth, hasChanged: boolean) => void,
   ) {}
 
-  /** Checks now, and adds the totals of earlier checks. */
+  /** Checks now. The result also carries the totals, which the SQL views pass on as columns. */
   async check(): Promise<ClusterHealth> {
     const health = await this.#rate();
     const totals = this.#totals;
@@ -74,6 +74,7 @@ export class HealthMonitor {
   async #rate(): Promise<ClusterHealth> {
     const { stage, waitingFor } = this.health.node;
     if (stage === "running") return rateCluster(await this.health.checked());
+    // A node that is still starting, or was removed, can't rate the cluster, and reports its own state instead.
     return {
       overall_status: "critical",
       healthy_nodes: 0,
@@ -91,7 +92,8 @@ export class HealthMonitor {
       const wasRunning = node.stage === "running";
       await pause(clock, delayToNextTick(clock.nowMs(), periodMs()), signal);
       // A node that has only just begun to run has heard no report yet, and would say that clients can't write.
-      if (wasRunning && node.stage === "running" && !signal.aborted) {
+      const ranThroughoutWait = wasRunning && node.stage === "running";
+      if (ranThroughoutWait && !signal.aborted) {
         await this.check().catch(logAtDebug("The health was not checked"));
       }
     }

@@ -14,7 +14,7 @@ import { type BridgeArgument, requireTextArgument } from "./call.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { formatTextOrHex, requireText } from "./text.ts";
 
-/** How many keys a list has at most. */
+/** A list of keys is truncated to this length, without an error. */
 const MAX_KEYS = 10_000;
 
 /** Commits an operation, and throws if the store refuses it. */
@@ -25,12 +25,13 @@ async function commit({ node }: BridgeContext, operation: KvOperation, deadline:
   return result;
 }
 
-/** Returns the key argument; null if it is NULL or empty. */
+/** Returns the key argument; null if it is NULL or empty, for which the functions return false or NULL. */
 function keyOf(args: readonly BridgeArgument[]): string | null {
   const key = args[0] ?? null;
   return key === null || key === "" ? null : textToByteString(requireTextArgument(args, 0, "key"));
 }
 
+/** The operation counts cover only the SQL calls to this node since it started. */
 function stats(context: BridgeContext): Record<string, number> {
   const { node, counts } = context;
   const { appliedIndex } = node.status();
@@ -66,7 +67,8 @@ function listLocalKeys({ node }: BridgeContext): unknown {
 export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_kv_put: async (context, args, deadline) => {
     const key = keyOf(args);
-    if (key === null || (args[1] ?? null) === null) return false;
+    const hasValue = args[1] !== undefined && args[1] !== null;
+    if (key === null || !hasValue) return false;
     const value = textToByteString(requireTextArgument(args, 1, "value"));
     await commit(context, { type: "put", key, value, returnPrevious: false, atMs: Date.now() }, deadline);
     context.counts.puts += 1;
@@ -95,8 +97,8 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return await node.read(() => node.state(KV).get(key) !== null);
   },
   pgraft_kv_list_keys: async ({ node }) => {
-    const keys = await node.read(() => node.state(KV).list("", { limit: MAX_KEYS }).records);
-    return JSON.stringify(keys.map(({ key }) => formatTextOrHex(key)));
+    const records = await node.read(() => node.state(KV).list("", { limit: MAX_KEYS }).records);
+    return JSON.stringify(records.map(({ key }) => formatTextOrHex(key)));
   },
   pgraft_kv_get_stats: (context) => [stats(context)],
   pgraft_kv_status: (context) => {

@@ -2,6 +2,9 @@
  * The SQL functions and views of the applications' replicated log. An entry appears in that log only when it is
  * committed and applied, so the columns for the last, committed and applied index are equal.
  *
+ * An index here is a position in that log, starting at 1. It is not an index of the Raft log, which has other entries
+ * as well.
+ *
  * @module
  */
 import { byteStringToBytes, textToByteString } from "../../../raft/node/mod.ts";
@@ -16,10 +19,12 @@ import { decodeSqlText, requireText } from "./text.ts";
 
 /** How many entries `pgraft_get_log()` returns at most, and how much data. The newest entry may exceed that. */
 const MAX_LISTED = { entries: 100, bytes: 1024 * 1024 };
-/** How long an entry is waited for. */
+/** How long `pgraft_commit_log()` waits for an entry. */
 const COMMIT_WAIT_MS = 5000;
 /** The largest value of an SQL `integer` column. */
 const INTEGER_MAX = 2 ** 31 - 1;
+/** The SQLSTATE for an index that is not in the log. */
+const NO_DATA_FOUND = "P0002";
 
 interface Entry {
   readonly index: number;
@@ -48,7 +53,7 @@ async function readEntry({ node }: BridgeContext, index: number): Promise<Entry>
     last: log.lastPosition(),
   }));
   if (!entry) {
-    throw new SqlProblem("P0002", `invalid log index ${index}: entries ${first} to ${last} are there`);
+    throw new SqlProblem(NO_DATA_FOUND, `invalid log index ${index}: entries ${first} to ${last} are there`);
   }
   return { index, term: entry.term, data: requireText(byteStringToBytes(entry.data), `Entry ${index}`) };
 }
@@ -67,16 +72,17 @@ function newestEntries(log: ReplicatedLog): object[] {
   return entries.reverse();
 }
 
+/** Raft commits entries automatically, so `pgraft_commit_log()` only waits until this node has the entry. */
 async function waitForCommit({ node }: BridgeContext, index: number): Promise<true> {
   node.requireMember();
   const log = node.state(REPLICATED_LOG);
   const neverAborted = new AbortController().signal;
   const isCommitted = await node.waitFor(() => log.lastPosition() >= index, COMMIT_WAIT_MS, neverAborted);
   if (isCommitted) return true;
-  throw new SqlProblem("P0002", `invalid log index ${index}: the newest entry here is ${log.lastPosition()}`);
+  throw new SqlProblem(NO_DATA_FOUND, `invalid log index ${index}: the newest entry here is ${log.lastPosition()}`);
 }
 
-function positionOf(args: readonly BridgeArgument[]): number {
+function indexArgument(args: readonly BridgeArgument[]): number {
   return requireNumberArgument(args, 0, "index", { min: 1 });
 }
 
@@ -92,12 +98,12 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     if (term !== currentTerm) throw new Problem("conflict", `invalid term ${term}: the present one is ${currentTerm}`);
     return await append(context, text, deadline);
   },
-  pgraft_read_log: async (context, args) => JSON.stringify(await readEntry(context, positionOf(args))),
+  pgraft_read_log: async (context, args) => JSON.stringify(await readEntry(context, indexArgument(args))),
   pgraft_log_get_entry: async (context, args) => {
-    const { index, term, data } = await readEntry(context, positionOf(args));
+    const { index, term, data } = await readEntry(context, indexArgument(args));
     return `Index: ${index}, Term: ${term}, Timestamp: none, Data: ${data}, Committed: true, Applied: true`;
   },
-  pgraft_commit_log: (context, args) => waitForCommit(context, positionOf(args)),
+  pgraft_commit_log: (context, args) => waitForCommit(context, indexArgument(args)),
   pgraft_get_log: ({ node }) => {
     node.requireJoined();
     const log = node.state(REPLICATED_LOG);
@@ -134,6 +140,7 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       last_index: last,
       commit_index: last,
       last_applied: last,
+      // These three flags describe this node's Raft log.
       replicated: commitIndex === lastIndex,
       committed: commitIndex === lastIndex,
       applied: appliedIndex === commitIndex,
@@ -145,6 +152,7 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   log_index_mapping: () => [],
   pgraft_log_sync_with_leader: async ({ node }) => {
     node.requireMember();
+    // A linearizable read returns once this node has applied all that the leader had committed.
     await node.raft.read(() => {});
     return true;
   },

@@ -13,6 +13,7 @@ import { uptimeSeconds } from "./node_state.ts";
 /** The timeout of the probe read in `endpoint_health`. */
 const PROBE_TIMEOUT_MS = 2000;
 
+/** An unknown address is empty, and so is its URL. */
 function urlOf(scheme: string, address: string): string {
   return address === "" ? "" : `${scheme}://${address}`;
 }
@@ -34,6 +35,7 @@ async function canRead(node: LocalNode): Promise<boolean> {
   }
 }
 
+/** The views by name. Those named `endpoint_*` describe only this node. "Leader" is Raft's, not the primary. */
 export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   cluster_overview: ({ ha }) => {
     const { leader_id, primary, sync, members } = clusterToJson(ha);

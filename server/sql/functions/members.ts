@@ -14,6 +14,10 @@ import { SqlProblem } from "./errors.ts";
 
 const PORT_RANGE = { min: 1, max: 65_535 };
 
+// SQLSTATE codes.
+const INVALID_PARAMETER_VALUE = "22023";
+const DUPLICATE_OBJECT = "42710";
+
 /** Throws unless the arguments `(node_id, address, port)` describe this node. */
 function requireLocalNode(context: BridgeContext, args: readonly BridgeArgument[]): void {
   const { node } = context;
@@ -21,7 +25,7 @@ function requireLocalNode(context: BridgeContext, args: readonly BridgeArgument[
   const requested = addressArguments(args);
   if (id === node.id && isAddressOf(context, { id, address: node.raftAddress }, requested)) return;
   throw new SqlProblem(
-    "55000",
+    "55000", // object_not_in_prerequisite_state
     `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(requested)}`,
     "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
   );
@@ -29,7 +33,9 @@ function requireLocalNode(context: BridgeContext, args: readonly BridgeArgument[
 
 /** Whether an address is a member's. The original extension accepted Raft's port or PostgreSQL's. */
 function isAddressOf({ ha }: BridgeContext, { id, address }: BootstrapPeer, requested: HostPort): boolean {
-  return [parseHostPort(address), ha.state().members.get(id)].some((known) => known && isSameAddress(known, requested));
+  const raftAddress = parseHostPort(address);
+  const postgresAddress = ha.state().members.get(id);
+  return [raftAddress, postgresAddress].some((known) => known && isSameAddress(known, requested));
 }
 
 function isSameAddress(a: HostPort, b: HostPort): boolean {
@@ -40,7 +46,7 @@ function isSameAddress(a: HostPort, b: HostPort): boolean {
 /** Reads the address from the arguments `(node_id, address, port)`. */
 function addressArguments(args: readonly BridgeArgument[]): HostPort {
   const host = requireTextArgument(args, 1, "address").trim();
-  if (host === "") throw new SqlProblem("22023", "invalid address: it is empty");
+  if (host === "") throw new SqlProblem(INVALID_PARAMETER_VALUE, "invalid address: it is empty");
   return { host, port: requireNumberArgument(args, 2, "port", PORT_RANGE) };
 }
 
@@ -49,7 +55,7 @@ function peerArgument(args: readonly BridgeArgument[]): HostPort {
   const peer = requireTextArgument(args, 0, "peer").trim();
   const address = parseHostPort(peer);
   if (address) return address;
-  throw new SqlProblem("22023", `invalid address: "${peer}" is no host:port`);
+  throw new SqlProblem(INVALID_PARAMETER_VALUE, `invalid address: "${peer}" is no host:port`);
 }
 
 /** Whether a member has this ID and this address. Throws if one has only the ID or only the address. */
@@ -60,12 +66,12 @@ async function isMemberAt(context: BridgeContext, id: number, address: HostPort)
     members.find((member) => isAddressOf(context, member, address));
   if (!existing) return false;
   if (existing.id === id && isAddressOf(context, existing, address)) return true;
-  throw new SqlProblem("42710", `Node ${existing.id} at ${existing.address} is a member already`);
+  throw new SqlProblem(DUPLICATE_OBJECT, `Node ${existing.id} at ${existing.address} is a member already`);
 }
 
 function unreachable(why: string): SqlProblem {
   return new SqlProblem(
-    "08001",
+    "08001", // sqlclient_unable_to_establish_sqlconnection
     why,
     "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
   );
@@ -87,9 +93,11 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_add_node: async (context, args, deadline) => {
     context.node.requireMember();
+    // The overloads are (peer, node_id) and (node_id, address, port).
     const isPeerForm = args.length === 2;
     const id = requireNumberArgument(args, isPeerForm ? 1 : 0, "node_id", MEMBER_ID_RANGE);
     const address = isPeerForm ? peerArgument(args) : addressArguments(args);
+    // Adding an existing member succeeds, so that the call is safe to repeat.
     if (await isMemberAt(context, id, address)) return true;
     try {
       await context.members.add({ id, address: formatHostPort(address) }, deadline, unreachable);

@@ -54,6 +54,7 @@ function quorumStatus(context: BridgeContext): string {
   const { members, leaderId } = context.node.status();
   const voters = members.filter(({ role }) => role !== "learner");
   return JSON.stringify({
+    // The ID is 0 while no leader is known. A leader needs a quorum, so it serves as evidence of one.
     has_quorum: leaderId !== 0,
     voters: voters.length,
     required: Math.floor(voters.length / 2) + 1,
@@ -67,6 +68,7 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_cluster_health: clusterHealth,
   health_status: healthStatus,
   pgraft_is_cluster_healthy: async ({ health }) => (await health.check()).errors.length === 0,
+  // Concerns only this node: it must be ready, and must not have reported an error.
   pgraft_is_healthy: ({ node, ha }) => {
     const localError = ha.reports.report(node.id)?.trouble ?? null;
     return notReadyReason(node) === null && localError === null;
@@ -74,8 +76,8 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_performance_metrics: performanceMetrics,
   pgraft_get_system_stats: (context) => JSON.stringify({ metrics_initialized: true, ...usageStats(context) }),
   pgraft_get_quorum_status: quorumStatus,
-  pgraft_reset_metrics: ({ node: { activity } }) => {
-    activity.reset();
+  pgraft_reset_metrics: ({ node }) => {
+    node.activity.reset();
     return true;
   },
   pgraft_get_metrics: async ({ measure }) =>
@@ -85,6 +87,7 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       value: String(value),
     })),
   pgraft_set_debug: ({ node }, args) => {
+    // Null restores the configured level.
     node.logLevel.override(requireBooleanArgument(args, 0, "enabled") ? "debug" : null);
     return true;
   },

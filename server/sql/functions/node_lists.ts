@@ -9,9 +9,11 @@ import type { MemberStatus } from "../../../raft/mod.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { knownLeaderId } from "./node_state.ts";
 
+/** Splits a member's Raft address. One that can't be parsed is shown whole, with port 0. */
 function endpointOf(member: MemberStatus): { address: string; port: number } {
   const parsed = parseHostPort(member.address);
-  return { address: parsed?.host ?? member.address, port: parsed?.port ?? 0 };
+  if (!parsed) return { address: member.address, port: 0 };
+  return { address: parsed.host, port: parsed.port };
 }
 
 function nodeRow(member: MemberStatus, leaderId: number): Record<string, unknown> {

@@ -1,6 +1,6 @@
 /**
  * `pgraft_get_queue_status()`. The original extension queued commands for its worker. Nothing is queued now, so it
- * lists the changes that came over the bridge and are in progress.
+ * lists the changes that were requested through SQL on this node and are in progress.
  *
  * @module
  */
@@ -20,13 +20,14 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
 ]);
 
 /** Describes a change in progress, as a row of `pgraft_get_queue_status()`. */
-function queueRow({ operation, arguments: values }: BridgeCall, index: number): Record<string, unknown> {
-  const type = COMMAND_TYPES.get(operation) ?? COMMAND_TYPE.other;
+function queueRow(call: BridgeCall, index: number): Record<string, unknown> {
+  const values = call.arguments;
+  const type = COMMAND_TYPES.get(call.operation) ?? COMMAND_TYPE.other;
   const row = { cmd_position: index + 1, command_type: type, node_id: null, address: null, port: null, log_data: null };
   switch (type) {
     case COMMAND_TYPE.addNode:
     case COMMAND_TYPE.removeNode:
-      // The overloads order their arguments differently.
+      // The arguments are (node_id), (peer, node_id) or (node_id, address, port), so the ID is always the first number.
       return {
         ...row,
         node_id: values.find((value) => typeof value === "number") ?? null,

@@ -40,6 +40,7 @@ export class GucService {
   /** Why the value in the files was refused. */
   readonly #refusals = new Map<Guc, string>();
   #needsReload = false;
+  /** The last logged failure, so that retries do not repeat it. */
   #loggedReason = "";
 
   constructor(
@@ -94,11 +95,13 @@ export class GucService {
   readonly #readTask = async (): Promise<void> => {
     if (this.ha.node.stage === "removed") return;
     const { kind } = this.ha.state().phase;
-    // PostgreSQL is left alone during a failover.
-    if (kind === "sealing" || kind === "granted") this.#tasks.after(BUSY_DELAY_MS, this.#readTask);
+    // PostgreSQL is left alone while a new primary is being chosen ("sealing") or promoted ("granted").
+    const isChangingPrimary = kind === "sealing" || kind === "granted";
+    if (isChangingPrimary) this.#tasks.after(BUSY_DELAY_MS, this.#readTask);
     else await this.#submitEditedLines().catch(this.#logAndReadAgain);
   };
 
+  /** Only reads are retried here. A failed write leaves `#writtenDefaults` as is, so `onClusterChange` repeats it. */
   readonly #logAndReadAgain = (error: unknown): void => {
     const reason = messageOf(error);
     if (reason !== this.#loggedReason) LOG.info("The pgraft.* settings could not be applied yet", { reason });
@@ -112,7 +115,7 @@ export class GucService {
     const previous = this.#files;
     this.#files = files;
     // A line that was there at startup, or came with a clone or a rewind, may be older than the cluster's value.
-    const mayRequest = previous !== null && files.copiedAt === previous.copiedAt;
+    const areEditsFresh = previous !== null && files.copiedAt === previous.copiedAt;
 
     const requests: ChangeRequest[] = [];
     for (const guc of GUCS) {
@@ -124,7 +127,7 @@ export class GucService {
 
       const why = text === undefined ? null : whyRefused(guc, text);
       if (why !== null) this.#refuse(guc, text, why);
-      else if (guc.kind === "live" && mayRequest) requests.push({ guc, text });
+      else if (guc.kind === "live" && areEditsFresh) requests.push({ guc, text });
     }
 
     // Timings are submitted separately, so that their refusal does not hold the other settings back.
@@ -132,11 +135,12 @@ export class GucService {
     for (const batch of batches.values()) await this.#submit(batch);
   }
 
-  /** Whether an edited line asks for a change. A removed line resets the value only if that is still the line's. */
+  /** Whether editing a line from `before` to `text` asks for a change. Undefined means that the line is absent. */
   #hasEffect(guc: Guc, before: string | undefined, text: string | undefined): boolean {
     const { node } = this.ha;
+    // Removing a line resets the setting only if its value still applies, so a later change elsewhere is not undone.
     if (text === undefined) return isApplied(guc, before ?? "", node);
-    // Until the cluster has a value, other nodes may have another one than this node.
+    // Without a cluster-wide value, each node uses its own. Even this node's current value may then change the others.
     const mayDifferElsewhere = guc.kind === "live" && !(guc.setting.name in node.settings.shared);
     return mayDifferElsewhere || !isApplied(guc, text, node);
   }

@@ -18,27 +18,32 @@ export type Guc =
   & (
     /** A change is applied to the whole cluster, without a restart. */
     | { readonly kind: "live"; readonly setting: KnownSetting }
-    /** A change is refused: it is set in pgraft.conf, only shows the current state, or is ignored. */
+    /**
+     * A change is refused, and `why` tells the user the reason. A "restart" parameter must be set in pgraft.conf, a
+     * "shown" one is a read-only view of the cluster's state, and an "inert" one has no effect.
+     */
     | { readonly kind: "restart" | "shown" | "inert"; readonly why: string }
   );
 
-/** A name that stands for a setting. `part` derives its value from the setting's, where the two differ. */
-function alias(key: string, part?: (config: NodeConfig) => unknown): Guc {
+/** A name that stands for a setting. `derive` computes its value from the setting's, where the two differ. */
+function alias(key: string, derive?: (config: NodeConfig) => unknown): Guc {
   const name = PREFIX + key;
   const target = lookUpSettingName(name, name);
   invariant(target?.kind === "setting", `${name} stands for a setting`);
   const { setting } = target;
   const { section, property, definition } = setting;
-  const value = ({ config }: LocalNode): unknown => part ? part(config) : configValue(config, section, property);
+  const value = ({ config }: LocalNode): unknown => derive ? derive(config) : configValue(config, section, property);
   if (definition.isShared) return { name, kind: "live", setting, description: definition.help, value };
   const why = `it needs a restart: set ${definition.key} in [${section}] of pgraft.conf, and restart pgraft serve`;
   return { name, kind: "restart", why, description: definition.help, value };
 }
 
+/** A name that shows the cluster's state. `why` tells a user who sets it what to do instead. */
 function readOnly(key: string, why: string, value: Guc["value"], description: string): Guc {
   return { name: PREFIX + key, kind: "shown", why, description, value };
 }
 
+/** A legacy name without effect, which always shows `value`. */
 function ignored(key: string, value: unknown): Guc {
   const name = PREFIX + key;
   const target = lookUpSettingName(name, name);
@@ -124,7 +129,7 @@ export function isApplied(guc: Guc, text: string, node: LocalNode): boolean {
   return parsed.ok && parsed.value === guc.value(node);
 }
 
-/** Returns why a text is refused before the cluster is asked; null if it is not. */
+/** Validates a new value locally. Returns why it is refused, or null if it may be submitted to the cluster. */
 export function whyRefused(guc: Guc, text: string): string | null {
   if (guc.kind !== "live") return guc.why;
   const { type } = guc.setting.definition;

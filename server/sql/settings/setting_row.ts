@@ -28,6 +28,7 @@ export interface SettingRow {
 
 /** What PostgreSQL's files have for one parameter. */
 interface FileEntry {
+  /** The value that a user has set, for example with `ALTER SYSTEM`. It takes precedence over the default. */
   readonly userValue: string | undefined;
   /** The default that pgraft has written. */
   readonly defaultValue: string | undefined;
@@ -53,6 +54,8 @@ export function settingRowOf(guc: Guc, node: LocalNode, entry: FileEntry | null)
 function statusOf(guc: Guc, node: LocalNode, entry: FileEntry | null): Pick<SettingRow, "state" | "reason"> {
   const text = entry?.userValue;
   if (text !== undefined && !isApplied(guc, text, node)) {
+    // The user's value does not apply. Unless a refusal was recorded, the cluster's value has overridden it.
+    // This case comes first, so that an attempt to change an ignored parameter also shows as refused.
     const applied = showGuc(guc, node);
     const overridden =
       `"${text}" is set in this server's files, and all nodes have ${applied}: it was set elsewhere or later`;

@@ -2,6 +2,13 @@
  * The end of a tunnel on the operator's node. It offers a Unix socket for each remote node, in a directory that only
  * the node's OS user and root can enter. That is all the authentication there is.
  *
+ * A tunnel carries one SQL connection over two downloads, which are one-way streams that a node requests by name:
+ *
+ * ```text
+ * client <-> this node  --- "client" download -->  remote node <-> PostgreSQL
+ *                       <-- "server" download ---
+ * ```
+ *
  * @module
  */
 import { nullIfClosed, removeIfExists, Scope, writeAll } from "../../../base/mod.ts";
@@ -14,6 +21,7 @@ import { downloadInto, type Frames, framesOf } from "./frames.ts";
 
 /** Each session takes a connection to both peer ports, which Raft needs too. */
 const MAX_SESSIONS = 20;
+const CONNECTION_FAILURE = "08006";
 
 /** A Unix socket as libpq names it. A tunnel's socket has the remote node's ID as its port. */
 export interface SocketAddress {
@@ -36,6 +44,7 @@ export class TunnelClientEnd {
     try {
       await this.#listening.get(remoteId);
     } catch (error) {
+      // Do not cache the failure, so that the next call tries again.
       this.#listening.delete(remoteId);
       throw error;
     }
@@ -51,6 +60,7 @@ export class TunnelClientEnd {
   async #listen(remoteId: number): Promise<void> {
     const socketPath = socketIn(this.directory, remoteId);
     await Deno.mkdir(this.directory, { recursive: true, mode: 0o700 });
+    // A socket file left by an earlier listener would make the bind fail.
     await removeIfExists(socketPath);
     const listener = Deno.listen({ transport: "unix", path: socketPath });
     this.scope.spawn((signal) => this.#acceptClients(listener, remoteId, signal));
@@ -75,6 +85,7 @@ export class TunnelClientEnd {
       return await sendUnreachable(client, remoteId, `${MAX_SESSIONS} such sessions are open already`);
     }
 
+    // Register the client first: the remote node reacts to our request by requesting the client's download.
     const tunnel: TunnelId = { clientNode: this.node.id, uuid: crypto.randomUUID() };
     const clientDownload = downloadName("client", tunnel);
     this.#clients.set(clientDownload, client);
@@ -86,8 +97,9 @@ export class TunnelClientEnd {
   }
 }
 
+/** Sends a PostgreSQL error in place of the server, unless the client has already disconnected. */
 async function sendUnreachable(client: Deno.Conn, remoteId: number, reason: string): Promise<void> {
   const message = `The PostgreSQL of node ${remoteId} can't be reached: ${reason}`;
-  const response = errorResponse({ severity: "FATAL", sqlState: "08006", message });
+  const response = errorResponse({ severity: "FATAL", sqlState: CONNECTION_FAILURE, message });
   await writeAll(client, bytesOfRawText(response)).catch(nullIfClosed);
 }

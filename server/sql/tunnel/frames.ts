@@ -1,7 +1,8 @@
 /**
- * Carries one direction of a connection in a download. A download is aborted when it is idle, but an SQL session may be
- * idle for hours. So the bytes travel in frames, each a two-byte length and a payload, and empty frames keep the
- * download alive.
+ * Carries one direction of a connection in a download, which is a one-way stream that one node requests from another.
+ *
+ * A download is aborted when it is idle, but an SQL session may be idle for hours. So the bytes travel in frames, each
+ * a two-byte big-endian length and a payload, and empty frames keep the download alive.
  *
  * @module
  */
@@ -22,6 +23,7 @@ const KEEP_ALIVE_MS = 5000;
 const HEADER_BYTES = 2;
 const MAX_PAYLOAD_BYTES = 0xffff;
 
+/** The body of a download. Each chunk is one whole frame. */
 export type Frames = ReadableStream<Uint8Array<ArrayBuffer>>;
 
 /** How a download into a connection has ended. */
@@ -39,6 +41,7 @@ export function framesOf(connection: Deno.Conn, clock: Clock): Frames {
   let pendingRead: Promise<number | "closed"> | null = null;
 
   async function readPayload(): Promise<number | "closed"> {
+    // A read error, such as a reset, ends the session just as a regular close does.
     const size = await connection.read(buffer.subarray(HEADER_BYTES)).catch(nullIfClosed).catch(nullIfSystemError);
     return size ?? "closed";
   }
@@ -53,6 +56,7 @@ export function framesOf(connection: Deno.Conn, clock: Clock): Frames {
       const size = completed.value;
       if (size === "closed") return output.close();
       dataViewOf(buffer).setUint16(0, size);
+      // Copy the frame, because the next read reuses the buffer.
       output.enqueue(buffer.slice(0, HEADER_BYTES + size));
     },
     cancel: () => connection[Symbol.dispose](),

@@ -1,6 +1,9 @@
 /**
  * Wires both ends of the SQL tunnels into a database node, which may be either end of any tunnel.
  *
+ * A tunnel lets an operator on one node (the client end) connect to the PostgreSQL of another (the server end). Each
+ * end receives the other's bytes as a download: a one-way stream that it requests by name.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -35,9 +38,11 @@ export class SqlTunnels {
     return await this.#clientEnd.ensureListening(nodeId);
   }
 
+  /** Serves either direction of a tunnel. Returns null if the name belongs to no tunnel. */
   async #serveDownload(name: string): Promise<Frames | null> {
     const tunnel = parseServerDownloadName(name);
     if (!tunnel) return this.#clientEnd.serveDownload(name);
+    // A request for the server's direction opens a new tunnel to the local PostgreSQL.
     const { directory, port } = this.#localSocket;
     return await openServerEnd(this.node, this.#scope, socketIn(directory, port), tunnel);
   }
