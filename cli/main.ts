@@ -23,6 +23,7 @@ function requireLinux(command: string): void {
   throw commandFailure(`${command} needs Linux, and only pgraft ctl runs here: use a container or a virtual machine`);
 }
 
+/** Runs what the command line asks for. A failure is thrown, and {@linkcode main} prints it. */
 async function dispatch({ program, args }: Invocation, io: Io): Outcome {
   // A node starts this program again as its backup worker, which is not in the table of commands.
   if (args[0] === "backup-worker") {
@@ -76,6 +77,7 @@ export async function main(args: readonly string[], io: Io, calledAs = "pgraft")
     const exitCode = await dispatch(invocation, io) ?? EXIT.ok;
     return translateExitCode(invocation, exitCode, null);
   } catch (error) {
+    // The reader has closed the pipe, as `head` does. That is not worth an error message.
     if (error instanceof Deno.errors.BrokenPipe) return EXIT.brokenPipe;
     const { text, exitCode, kind } = error instanceof CommandFailure ? error : commandFailure(messageOf(error));
     await io.err(`${text}\n`);

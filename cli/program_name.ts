@@ -15,6 +15,7 @@ const NAME_FLAG = "--program-name=";
 
 /** Follows `ctl` in the arguments of an {@linkcode Invocation} if ramctrl is emulated. */
 const RAMCTRL_MARKER = "--ramctrl";
+const RAMCTRL_PREFIX = ["ctl", RAMCTRL_MARKER];
 
 /** Global flags of ramctrl that are safe to ignore, unlike `--dry-run`. */
 const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
@@ -42,7 +43,8 @@ export function resolveInvocation(calledAs: string, words: readonly string[]): I
   const args = isFromLauncher ? rest : words;
 
   if (name === "ramd") return { program: "ramd", args };
-  return { program: "pgraft", args: name === "ramctrl" ? ["ctl", RAMCTRL_MARKER, ...args] : args };
+  if (name === "ramctrl") return { program: "pgraft", args: [...RAMCTRL_PREFIX, ...args] };
+  return { program: "pgraft", args };
 }
 
 /** Whether the program was started under the name ramctrl. */
@@ -59,9 +61,10 @@ export function translateExitCode({ args }: Invocation, exitCode: number, kind: 
 /** Parses a command line for which {@linkcode isRamctrl} holds, with ramctrl's variables and global flags. */
 export function parseRamctrlLine(
   root: CommandNode,
-  [_ctl, _marker, ...args]: readonly string[],
+  commandLine: readonly string[],
   env: Io["env"],
 ): ParsedCommandLine {
+  const args = commandLine.slice(RAMCTRL_PREFIX.length);
   const mergedEnv = {
     ...env,
     PGRAFT_API: env["RAMCTRL_API_URL"] || env["PGRAFT_API"],
@@ -80,9 +83,10 @@ export function parseRamctrlLine(
   }
 
   // ramctrl accepts its global flags everywhere. Drop them only if the command does not know them.
-  for (const ignoredFlags of [[], COSMETIC_FLAGS]) {
-    const parsed = parseWithout(ignoredFlags);
-    if (parsed.kind !== "usage_error") return parsed;
-  }
+  const asWritten = parseWithout([]);
+  if (asWritten.kind !== "usage_error") return asWritten;
+  const withoutCosmetics = parseWithout(COSMETIC_FLAGS);
+  if (withoutCosmetics.kind !== "usage_error") return withoutCosmetics;
+  // --force is dropped last, so that a command which supports it still receives it.
   return parseWithout([...COSMETIC_FLAGS, "--force"]);
 }

@@ -9,7 +9,7 @@ import { readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { findBinaries, showSetting } from "../../pg/instance/mod.ts";
 import { hasStartedBefore, type VolumeLayout } from "./volume.ts";
 
-/** Holds the parameters of an adopted database, whose own files soon show pgraft's values. */
+/** Holds the original values. Once the node has started, the database's own files report pgraft's values instead. */
 const ADOPTED_PARAMETERS_FILE = "adopted_parameters.json";
 /** The parameters in which the cluster overrides a database's own files, with PostgreSQL's defaults. */
 const OVERRIDDEN_PARAMETERS = {
@@ -27,8 +27,10 @@ const OVERRIDDEN_PARAMETERS = {
   hot_standby_feedback: "off",
   log_destination: "stderr",
 };
+
 /**
- * Returns the settings that preserve an adopted database's parameters. They are saved before the node's first start.
+ * Returns the settings that preserve an adopted database's non-default parameters. Before the node's first start, they
+ * are read from the database and saved. Every later call returns the saved values.
  */
 export async function preserveAdoptedParameters(
   { nodeDir, dataDir, major }: VolumeLayout,

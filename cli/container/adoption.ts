@@ -17,6 +17,7 @@ import { currentDataDir, hasStartedBefore, type VolumeLayout, wasRestored } from
 /** Holds the pg_hba.conf of an adopted database. It also marks the adoption, which a restart must resume. */
 export const ADOPTED_HBA_FILE = "adopted_hba.conf";
 const SSL_IS_ON = /^\s*ssl[\s=']+(?:on|true|yes|1)\b/im;
+const SETS_HBA_FILE = /^\s*hba_file\b/im;
 
 /**
  * Checks that another image's database can be adopted, and returns its pg_hba rules and ident maps. Returns null if
@@ -25,6 +26,7 @@ const SSL_IS_ON = /^\s*ssl[\s=']+(?:on|true|yes|1)\b/im;
 export async function inspectForAdoption(env: Environment, layout: VolumeLayout): Promise<string | null> {
   if (layout.database === "none" || await wasRestored(layout)) return null;
   if (await hasStartedBefore(layout)) {
+    // The checks ran before the first start. The saved rules exist only if the database was adopted then.
     return await readTextFileIfExists(join(layout.nodeDir, ADOPTED_HBA_FILE));
   }
 
@@ -41,6 +43,7 @@ async function readAccessRules(layout: VolumeLayout): Promise<string> {
   return `${rules}\n${maps}`;
 }
 
+/** Throws if the adoption could lose data or change who can connect, unless a variable explicitly allows that. */
 async function refuseUnsafeAdoption(env: Environment, layout: VolumeLayout): Promise<void> {
   await refuseUncleanDatabase(layout);
   if (env["PGRAFT_EMPTY_UNLOGGED"] !== "true") await refuseFilledUnlogged(layout);
@@ -68,9 +71,10 @@ async function refuseUnsupportedSettings(env: Environment, layout: VolumeLayout)
         'PGRAFT_POSTGRESQL_AUTO_TLS: "true"',
       );
     }
-    if (!/^\s*hba_file\b/im.test(text)) continue;
-    // Only pg_hba.conf is carried over, and it may admit more clients than the file that was in use.
-    throw usageFailure(`${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`);
+    if (SETS_HBA_FILE.test(text)) {
+      // Only pg_hba.conf is carried over, and it may admit more clients than the file that was in use.
+      throw usageFailure(`${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`);
+    }
   }
 }
 

@@ -25,11 +25,21 @@ export function splitHosts(nodes: string): string[] {
   return nodes.split(/[\s,]+/).filter((host) => host !== "");
 }
 
-/** Derives a node's ID and addresses from the container's host name. */
+/**
+ * Derives a node's ID and addresses from the container's host name and the value of `PGRAFT_NODES`.
+ *
+ * ```text
+ * nodes        hostname  result
+ * (empty)      any       node 1 of a single-node cluster
+ * pg1,pg2,pg3  pg2       node 2, one of the initial members
+ * pg-0,pg-1    pg-1      node 2, because these names count from 0
+ * pg1,pg2,pg3  pg4       node 4, which joins the listed nodes
+ * ```
+ */
 export function memberSettings(hostname: string, nodes: string): Record<string, string> {
   const hosts = splitHosts(nodes);
   const [first] = hosts;
-  // The container engine generates a new host name for each container, so it can't name the node.
+  // A single node gets no node.name, because its host name may be generated anew for each container.
   if (first === undefined) return { "node.id": "1", "cluster.members": `1@${singleNodeHost(hostname)}:${RAFT_PORT}` };
 
   // A StatefulSet counts from 0, and IDs start at 1.
@@ -77,6 +87,7 @@ function stemOf(host: string): string {
   return shortName(host).replace(/\d+$/, "");
 }
 
+/** Returns 2 for `pg2.example.com`. Throws if the name does not end in a number. */
 function numberOf(host: string): number {
   const digits = /\D(\d+)$/.exec(shortName(host))?.[1];
   if (digits === undefined) refuseContainer(`The host name ${host} does not end in the node's number`, "hostname: pg1");

@@ -10,7 +10,10 @@ import { refuseContainer } from "./refuse.ts";
 
 /** The official image's locale. Text sorts the same in both images. */
 const DEFAULT_LOCALE = "en_US.utf8";
-/** pgraft always turns checksums on, and writes pg_hba.conf itself. */
+/**
+ * The initdb options that are not passed on. pgraft enables checksums, defaults to UTF-8, writes pg_hba.conf, and takes
+ * the locale from a separate setting.
+ */
 const NEEDLESS_INITDB_OPTION = /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
 
 /** The address ranges of containers and pods. */
@@ -41,6 +44,7 @@ export function newDatabaseSettings(env: Environment): Record<string, string> {
   return {
     "postgresql.initdb_locale": localeOf(options) || env["LANG"] || DEFAULT_LOCALE,
     "postgresql.initdb_options": options.filter((option) => !NEEDLESS_INITDB_OPTION.test(option)).join(" "),
+    // initdb always creates the database postgres.
     "postgresql.first_database": database === "postgres" ? "" : database,
   };
 }
@@ -53,6 +57,7 @@ function localeOf(options: readonly string[]): string | undefined {
 
 /** Splits initdb's arguments, and normalizes each to `--name` or `--name=value`. */
 function splitInitdbArguments(text: string): string[] {
+  // Split only before a dash, so that `-E UTF8 -k` gives `-E UTF8` and `-k`.
   const options = text.replaceAll(/["']/g, "").trim().split(/\s+(?=-)/);
   return options.filter((option) => option !== "").map((option) => {
     const [, name = option, value = ""] = /^(--[\w-]+|-\w)[=\s]*(.*)$/.exec(option) ?? [];

@@ -62,7 +62,8 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
   await Deno.mkdir(layout.nodeDir, { recursive: true, mode: 0o700 });
   if (adoptedHba !== null) {
     await writePrivateFile(join(layout.nodeDir, ADOPTED_HBA_FILE), adoptedHba);
-    // The parameters can be read only now that the database is in its final directory.
+    // The parameters can be read only now that the database is in its final directory. They come first, so
+    // that the container's own settings override them.
     await writeConfiguration(env, file, { ...await preserveAdoptedParameters(layout), ...settings });
   }
   await restrictPermissions(layout);
@@ -79,6 +80,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
 async function restrictPermissions(layout: VolumeLayout): Promise<void> {
   if (layout.database !== "none") await Deno.chmod(layout.dataDir, 0o700);
   for (const key of [AUTO_TLS_FILES.tlsKey, AUTO_TLS_FILES.tlsCaKey]) {
+    // A key that has not been generated yet needs no repair.
     await nullIfMissing(Deno.chmod(join(layout.nodeDir, AUTO_TLS_DIRECTORY, key), 0o600));
   }
 }
@@ -90,8 +92,8 @@ async function writeConfiguration(
   settings: Readonly<Record<string, string>>,
 ): Promise<NodeConfig> {
   const directory = dirname(file);
-  const created = await Deno.mkdir(directory, { recursive: true, mode: 0o700 }).catch(nullIfSystemError);
-  if (created === null) refuseContainer(`${directory} can't be created`, "tmpfs: [/tmp, /run/postgresql]");
+  const mkdirFailed = await Deno.mkdir(directory, { recursive: true, mode: 0o700 }).catch(nullIfSystemError) === null;
+  if (mkdirFailed) refuseContainer(`${directory} can't be created`, "tmpfs: [/tmp, /run/postgresql]");
 
   const secretSettings = await writeSecretFiles(env, directory);
   await writePrivateFile(file, formatConfigFile({ ...settings, ...secretSettings }));
@@ -121,7 +123,8 @@ async function writeSecretFiles(env: Environment, directory: string): Promise<Re
 
 async function warnOfSmallShm(io: Io): Promise<void> {
   const { blocks, bsize } = await statfs("/dev/shm");
-  if (blocks === 0 || blocks * bsize > SMALL_SHM_BYTES) return;
+  const isUnlimited = blocks === 0;
+  if (isUnlimited || blocks * bsize > SMALL_SHM_BYTES) return;
   await io.err(
     "pgraft: /dev/shm has 64 MB or less, so large parallel queries will fail; write a line such as:\n  shm_size: 256mb\n",
   );

@@ -46,16 +46,20 @@ export async function containerSettings(
   };
 }
 
-/** Containers without a memory limit are assumed to share one machine, as those of compose.yaml do. */
+/**
+ * Returns how many nodes share the memory for which PostgreSQL is tuned. Containers without a memory limit are assumed
+ * to share one machine, as those of compose.yaml do.
+ */
 async function countNodesPerMachine(env: Environment): Promise<number> {
-  if (await readMemoryLimit() < Infinity) return 1;
+  const hasMemoryLimit = await readMemoryLimit() < Infinity;
+  if (hasMemoryLimit) return 1;
   return Math.max(1, splitHosts(env["PGRAFT_NODES"] ?? "").length);
 }
 
 /** Returns the settings for creating a database; none if the volume already has one. */
 async function bootstrapSettings(env: Environment, { database }: VolumeLayout): Promise<Record<string, string>> {
   if (database !== "none") return {};
-  // A witness has no database.
+  // A witness only votes in Raft, and has no database.
   if (env["PGRAFT_POSTGRESQL_MANAGED"] === "false") return {};
   const hasScripts = (await listNames(SCRIPTS_DIR)).length > 0;
   return { ...newDatabaseSettings(env), "postgresql.first_program": hasScripts ? SCRIPT_RUNNER : "" };

@@ -2,6 +2,12 @@
  * Locates the data in a container's volume. The official PostgreSQL image has used two layouts, and both are
  * recognized: up to version 17 the volume is the data directory, and from 18 on it contains `MAJOR/docker`.
  *
+ * ```text
+ * Mounted at /var/lib/postgresql        Mounted at /var/lib/postgresql/data
+ *   18/docker/  the data directory        pgdata/  the data directory, moved here from the top of the volume
+ *   pgraft/     the node's files          pgraft/  the node's files
+ * ```
+ *
  * @module
  */
 import { dirname, join, resolve } from "node:path";
@@ -61,9 +67,12 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
   await refuseUnwritableDirectory(officialDir);
 
   // pgraft replaces a data directory by renaming it, which is impossible for a mount point.
-  const dataDir = officialDir === volume ? join(volume, INNER_DATA_DIR) : officialDir;
+  const isMountPoint = officialDir === volume;
+  const dataDir = isMountPoint ? join(volume, INNER_DATA_DIR) : officialDir;
   const directories = { nodeDir: join(volume, NODE_DIR), dataDir };
-  const candidates = officialDir === volume ? [volume, join(volume, STAGING_DIR), dataDir] : [dataDir];
+
+  // On a mount point, these are the locations of PG_VERSION before, during and after the move into dataDir.
+  const candidates = isMountPoint ? [volume, join(volume, STAGING_DIR), dataDir] : [dataDir];
   for (const directory of candidates) {
     const version = (await readTextFileIfExists(join(directory, "PG_VERSION")))?.trim();
     if (version === undefined) continue;
@@ -72,8 +81,10 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
     return { ...directories, major: version, database: directory === dataDir ? "in_place" : "at_top" };
   }
 
-  // Skip the search on a volume that pgraft has used: an interrupted restore leaves a database beside the data directory.
-  if (!await hasStartedBefore(directories) && !await wasRestored(directories)) {
+  // No database was found. Before a new one is created, make sure that the real one is not merely misplaced. A volume
+  // that pgraft has used is exempt, because an interrupted restore leaves a database beside the data directory.
+  const isNewToPgraft = !await hasStartedBefore(directories) && !await wasRestored(directories);
+  if (isNewToPgraft) {
     await refuseOtherDatabase(volume);
     if (volume === home && !query.pgdata) await refuseAnonymousVolume(home);
   }
@@ -128,7 +139,7 @@ async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promis
   const otherVersions = (await listNames(home)).filter((name) => /^\d+$/.test(name)).map((name) =>
     join(home, name, "docker")
   );
-  // The last two are an older volume that is now mounted in the newer place.
+  // The first match wins. The last two cover a volume of the older layout that is now mounted at `home`.
   for (const directory of [current, ...otherVersions, older, home, join(home, INNER_DATA_DIR)]) {
     if (await mayHoldDatabase(directory)) return directory;
   }
@@ -138,7 +149,8 @@ async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promis
 async function mayHoldDatabase(directory: string): Promise<boolean> {
   const hasVersionFile = await pathExists(join(directory, "PG_VERSION")).catch(nullIfSystemError);
   // An inaccessible directory counts, so that its permissions are reported instead of a new database being created.
-  if (hasVersionFile === null || hasVersionFile) return true;
+  const isInaccessible = hasVersionFile === null;
+  if (isInaccessible || hasVersionFile) return true;
 
   // PG_VERSION is also absent after an interrupted move, and while a major upgrade swaps the directories.
   return await pathExists(join(directory, STAGING_DIR)) || await pathExists(`${directory}.pgraft-former`);

@@ -10,12 +10,12 @@ import { usageFailure } from "../framework/failure.ts";
 import { compact } from "../framework/text.ts";
 import { refuseContainer } from "./refuse.ts";
 
-/** The engine copies this file from the image into a new volume. */
+/** Marks a volume that was first used with this image: the container engine copies the file into every new volume. */
 const IMAGE_MARK = ".pgraft-image";
 /** How many levels of a volume are searched for a database. */
 const SEARCH_DEPTH = 3;
 
-/** Refuses a directory that the container's user cannot write to. */
+/** Refuses a directory that the container's user cannot write to. A missing one passes, and is created later. */
 export async function refuseUnwritableDirectory(directory: string): Promise<void> {
   if (canWriteDirectory(directory) || !await pathExists(directory)) return;
   const { uid, gid } = await Deno.stat(directory);

@@ -80,15 +80,30 @@ interface CallResult {
 
 /** Whether a request may have been applied although the attempt failed. */
 function mayHaveHappened(attempt: FailedAttempt): boolean {
-  if (attempt.kind !== "problem") return attempt.kind !== "unreachable";
+  // The request was never sent.
+  if (attempt.kind === "unreachable") return false;
+  // After a timeout or a broken connection, it may be only the response that was lost.
+  if (attempt.kind !== "problem") return true;
+
+  // A proxy's response has no error code. It may report a server error after it has forwarded the request.
   const { code, status } = attempt.problem;
   const isFromProxy = code === "";
   return isFromProxy ? status >= 500 : UNCERTAIN_CODES.has(code);
 }
 
+/** Whether another attempt is both safe and useful. */
 function mayRetry(attempt: FailedAttempt, { isIdempotent = false }: ApiRequest): boolean {
+  // This check must come first: the cases below assume that the attempt had no effect.
   if (mayHaveHappened(attempt)) return isIdempotent;
-  return attempt.kind !== "problem" || NO_EFFECT_CODES.has(attempt.problem.code);
+  // A temporary refusal may pass. Any other would only be repeated.
+  if (attempt.kind === "problem") return NO_EFFECT_CODES.has(attempt.problem.code);
+  // The node was unreachable, but another one may respond.
+  return true;
+}
+
+/** Whether a request should be answered quickly, and can safely be abandoned in order to try another node. */
+function isQuickAndRepeatable({ isIdempotent = false, isLong = false }: ApiRequest): boolean {
+  return isIdempotent && !isLong;
 }
 
 /** The part of a timeout that is reserved for the response. */
@@ -96,14 +111,14 @@ function responseMarginMs(limitMs: number): number {
   return Math.min(RESPONSE_MARGIN_MS, limitMs * RESPONSE_MARGIN_SHARE);
 }
 
-/** One request, with all its attempts. */
+/** One request, with all its attempts. The timeout starts at construction, so call `run` at once, and only once. */
 export class Call {
   readonly #request: SentRequest;
   readonly #timeoutMs: number;
   readonly #deadlineMs: number;
   /** The last failed attempt of each node, by name. */
   readonly #failures = new Map<string, FailedAttempt>();
-  /** Whether an attempt of a change may have been applied. */
+  /** Whether an attempt of a change may have been applied. Once set, it is never cleared. */
   #isUncertain = false;
 
   constructor(
@@ -113,7 +128,7 @@ export class Call {
   ) {
     const { timeoutMs, shortTimeoutMs } = options;
     this.#request = { ...request, idempotencyKey: crypto.randomUUID() };
-    this.#timeoutMs = request.isIdempotent && !request.isLong ? Math.min(timeoutMs, shortTimeoutMs) : timeoutMs;
+    this.#timeoutMs = isQuickAndRepeatable(request) ? Math.min(timeoutMs, shortTimeoutMs) : timeoutMs;
     this.#deadlineMs = performance.now() + this.#timeoutMs;
   }
 
@@ -144,7 +159,7 @@ export class Call {
   /** Runs one round. Returns null if no node has succeeded, and throws at a failure that must not be retried. */
   async #tryEachNode(): Promise<CallResult | null> {
     // A long or non-idempotent request gets all the remaining time. Others share it among the remaining nodes.
-    const sharesTimeout = this.#request.isIdempotent && !this.#request.isLong;
+    const sharesTimeout = isQuickAndRepeatable(this.#request);
     for (const [index, endpoint] of this.endpoints.entries()) {
       const remainingMs = this.#deadlineMs - performance.now();
       if (!this.#allowsAttempt(remainingMs)) break;
@@ -230,7 +245,7 @@ export class Call {
     });
   }
 
-  /** Validates a response. If that of a change is unreadable, the change must not be reported as refused. */
+  /** Validates a response. A change with a malformed response may have been applied, so its outcome is unknown. */
   #validate(schema: v.GenericSchema, body: unknown): unknown {
     const { method, path } = this.#request;
     try {

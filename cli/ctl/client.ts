@@ -45,6 +45,7 @@ export class CtlClient implements Disposable {
   constructor(private readonly options: ClientOptions) {
     const { addresses, timeoutMs } = options;
     const endpoints = addresses.map((address) => this.#connect(address));
+    // An address that is listed twice must not get two shares of the timeout.
     const byName = new Map(endpoints.map((endpoint) => [endpoint.name, endpoint]));
     this.#endpoints = [...byName.values()];
     this.nodeTimeoutMs = timeoutMs / byName.size;
@@ -60,7 +61,8 @@ export class CtlClient implements Disposable {
       const { path } = this.#resources.use(openShortPath(address.socket));
       return { name: address.socket, origin: "http://localhost", http: open({ proxy: { transport: "unix", path } }) };
     }
-    const scheme = address.scheme ?? (Object.keys(tls).length > 0 ? "https" : "http");
+    const defaultScheme = Object.keys(tls).length > 0 ? "https" : "http";
+    const scheme = address.scheme ?? defaultScheme;
     return { name: address.hostPort, origin: `${scheme}://${address.hostPort}`, http: open() };
   }
 
@@ -87,6 +89,7 @@ export class CtlClient implements Disposable {
     return body;
   }
 
+  /** Fetches the cluster's state as the contacted node sees it, which may be stale without a quorum. */
   cluster(): Promise<ClusterJson> {
     return this.call("GET /v1/cluster");
   }

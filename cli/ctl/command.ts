@@ -27,11 +27,13 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
     async run({ options, args }, { io }): Outcome {
       // The group `ctl` adds these to each command below it.
       const common = options as CtlOptions;
-      if (common.json && (common.output ?? "json") !== "json") {
+      const asksForOtherFormat = (common.output ?? "json") !== "json";
+      if (common.json && asksForOtherFormat) {
         throw usageFailure(`Give either --json or --output ${common.output}`);
       }
 
       using signal = listenForInterrupt(io);
+      // A command that waits for long work declares its own --timeout. Other commands need no separate lookup limit.
       const hasLongTimeout = definition.options?.["timeout"] !== undefined;
       const connection = await resolveConnection(io, common, hasLongTimeout ? LOOKUP_TIMEOUT_MS : Infinity);
       using session = new CtlSession(io, signal, common, connection);

@@ -35,7 +35,7 @@ export async function resolveConnection(
 
 /** Finds the API socket in the configuration of the node on this machine. */
 async function findLocalSocket(io: Io, configFile: string | null): Promise<string> {
-  // The loader reduces a read error to its message, so note its class on the way.
+  // findApiSocket keeps only the message of a read error. Record a permission error here, in order to suggest sudo.
   let isDenied = false;
   const read = (path: string): Promise<string | null> =>
     readCtlConfigFile(io, path).catch((error) => {

@@ -14,7 +14,7 @@ const IDLE_TIMEOUT_MS = 15_000;
 const RECONNECT_PAUSE_MS = 100;
 
 /**
- * Follows an event stream until Ctrl-C, or to its end if it is `once`. If it breaks, tries for up to --timeout to
+ * Follows an event stream until Ctrl-C, or to its end if `once` is set. If it breaks, tries for up to --timeout to
  * reconnect to any node, and resumes after the last event.
  */
 export async function followEventStream(
@@ -23,21 +23,12 @@ export async function followEventStream(
   onEvent: (event: StreamEvent) => Promise<void>,
   { once } = { once: false },
 ): Outcome {
-  const { client, signal, timeoutMs } = session;
-  // A failure of the first connection is reported at once.
-  let retryUntilMs = 0;
-  let headers = {};
+  const { signal, timeoutMs } = session;
+  let retryUntilMs: number | null = null;
+  let headers: Record<string, string> = {};
   while (!signal.aborted) {
-    let body: ReadableStream;
-    try {
-      body = await client.stream(path, headers);
-    } catch (error) {
-      if (signal.aborted) break;
-      const isRefused = error instanceof ApiFailure;
-      if (isRefused || performance.now() >= retryUntilMs) throw error;
-      await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
-      continue;
-    }
+    const body = await openStream(session, path, headers, retryUntilMs);
+    if (body === null) break;
 
     for await (const event of readUntilDisconnect(body, signal)) {
       await onEvent(event);
@@ -51,6 +42,30 @@ export async function followEventStream(
     await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
   }
   return EXIT.interrupted;
+}
+
+/**
+ * Opens the stream, and returns null after Ctrl-C. Connection failures are retried until `retryUntilMs`, which is null
+ * for the first connection, so that a wrong address is reported at once. A node's refusal is always final.
+ */
+async function openStream(
+  { client, signal }: CtlSession,
+  path: string,
+  headers: Record<string, string>,
+  retryUntilMs: number | null,
+): Promise<ReadableStream | null> {
+  while (!signal.aborted) {
+    try {
+      return await client.stream(path, headers);
+    } catch (error) {
+      if (signal.aborted) break;
+      const isRefused = error instanceof ApiFailure;
+      const hasTimeLeft = retryUntilMs !== null && performance.now() < retryUntilMs;
+      if (isRefused || !hasTimeLeft) throw error;
+      await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
+    }
+  }
+  return null;
 }
 
 /** Yields events until the stream ends, breaks or is idle for too long. */

@@ -25,6 +25,13 @@ interface ClusterOperation<T> {
   readonly poll: () => Promise<Progress<T>>;
 }
 
+/** Treats the lack of a Raft leader as a delay, because the operation survives an election. Rethrows other errors. */
+function waitIfLeaderless(error: unknown): Progress<never> {
+  const isLeaderless = error instanceof CommandFailure && error.exitCode === EXIT.noLeader;
+  if (!isLeaderless) throw error;
+  return { state: "running", text: "Waiting for a leader" };
+}
+
 /**
  * Waits for work in the cluster. Prints each change of its state, and at the end how long it took.
  *
@@ -37,10 +44,7 @@ export async function followOperation<T>(session: CtlSession, { name, hint, poll
 
   let lastText = "";
   async function pollAndPrint(): Promise<{ readonly result: T } | null> {
-    const progress = await poll().catch((error): Progress<T> => {
-      if (!(error instanceof CommandFailure) || error.exitCode !== EXIT.noLeader) throw error;
-      return { state: "running", text: "Waiting for a leader" };
-    });
+    const progress: Progress<T> = await poll().catch(waitIfLeaderless);
     const { text = "" } = progress;
     if (text !== lastText && text !== "") await session.note(text);
     lastText = text;

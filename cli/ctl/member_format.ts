@@ -16,6 +16,7 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["cloning", "yellow"],
   ["stopped", "red"],
   ["failed", "red"],
+  // The member has stopped accepting WAL from the old primary, as it does during a change of primary.
   ["sealed", "red"],
 ]);
 
@@ -32,9 +33,11 @@ export function stateCell(member: MemberJson): TableCell {
  * omits the remaining time, so that the text changes less often.
  */
 export function formatMemberState(
-  { state, copy: progress }: Pick<MemberJson, "state" | "copy">,
+  member: Pick<MemberJson, "state" | "copy">,
   stepPercent = 1,
 ): string {
+  const { state } = member;
+  const progress = member.copy;
   if (!progress || progress.total_bytes === 0) return state;
   const share = progress.done_bytes / progress.total_bytes;
   const percent = Math.min(100, Math.floor(share * 100 / stepPercent) * stepPercent);
@@ -52,6 +55,7 @@ function lagText(member: MemberJson): string {
 /** Formats a member's timeline, lag and sync state. */
 export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCell[] {
   if (member.timeline === undefined || isNodeUnreachable(member)) return ["-", "-", "-"];
+  // Timeline 0 means that the data directory has none.
   const timeline = formatCell(member.timeline || null);
   if (member.role === "primary") return [timeline, "-", "-"];
 
@@ -62,7 +66,8 @@ export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCe
 
 /** Lists a member's tags, maintenance mode and pending operator actions. */
 export function formatMemberNotes(member: MemberJson): string {
-  const { pending_restart: pending = [], fault = null } = member.config ?? {};
+  const pending = member.config?.pending_restart ?? [];
+  const fault = member.config?.fault ?? null;
   const notes: string[] = [];
   if (member.leaving) notes.push("being removed");
   if (member.maintenance) notes.push("maintenance");

@@ -29,7 +29,8 @@ export const MEMBER_OPTIONS = {
 /** Fetches the cluster's state, and throws without a quorum: the node might name a primary that was replaced. */
 export async function fetchCurrentCluster({ client }: CtlSession): Promise<ClusterJson> {
   const cluster = await client.cluster();
-  if (cluster.has_quorum && cluster.leader_id !== 0) return cluster;
+  const knowsLeader = cluster.leader_id !== 0;
+  if (cluster.has_quorum && knowsLeader) return cluster;
   throw new CommandFailure("The contacted node knows no leader, so its answer could be out of date", EXIT.noLeader, [
     "pgraft ctl status shows which members are there",
   ]);
@@ -37,10 +38,12 @@ export async function fetchCurrentCluster({ client }: CtlSession): Promise<Clust
 
 /** Whether clients that want `role` may connect to a member now. */
 export function servesAs(member: MemberJson, role: MemberRole): boolean {
+  // A promoted member counts only once it is open, which means that clients can log in.
   const isWritable = isPrimary(member) && member.open === true;
-  if (role === "primary") return isWritable;
   const isReadable = member.state === "streaming" && !member.maintenance && !member.tags.noloadbalance;
-  return isReadable || (role === "any" && isWritable);
+  if (role === "primary") return isWritable;
+  if (role === "standby") return isReadable;
+  return isReadable || isWritable;
 }
 
 /** Finds the address of the PostgreSQL server that {@linkcode MEMBER_OPTIONS} select. */
@@ -88,14 +91,15 @@ export async function fetchDatabaseNode(session: CtlSession, node: number): Prom
 
 /** Whether a member is a running primary or a streaming standby. */
 export function isMemberServing(member: MemberJson): boolean {
-  return member.state === "streaming" || member.state === "running" && isPrimary(member);
+  const isRunningPrimary = member.state === "running" && isPrimary(member);
+  return isRunningPrimary || member.state === "streaming";
 }
 
 export function isPrimary(member: MemberJson): boolean {
   return member.role === "primary";
 }
 
-/** The failure for an ID that belongs to a witness, or to no member. */
+/** The failure for an ID that belongs to a witness (a member without PostgreSQL), or to no member. */
 export function notADatabaseNode(node: number): CommandFailure {
   return commandFailure(
     `Node ${node} is not a member with PostgreSQL`,

@@ -2,6 +2,12 @@
  * Reads `~/.config/pgraft/ctl.conf`, in which a user gives names to clusters for `--cluster`. Each section has the
  * addresses and credentials of one cluster.
  *
+ * ```ini
+ * [shop]
+ * api = 10.0.0.1:8008, 10.0.0.2:8008
+ * token_file = ~/shop.token
+ * ```
+ *
  * @module
  */
 import { dirname, join, resolve } from "node:path";
@@ -20,13 +26,15 @@ const CLUSTER_KEYS = ["api", "name", "token_file", "ca_file", "cert_file", "key_
 type ClusterKey = typeof CLUSTER_KEYS[number];
 
 /**
- * Reads a cluster's section of the user's ctl.conf. The section replaces all five options: a variable that is left over
- * from another cluster must neither redirect the command nor send that cluster's token here.
+ * Reads a cluster's section of the user's ctl.conf. The result overrides the address and every credential, even one
+ * that the section omits: an environment variable that is left over from another cluster must neither redirect the
+ * command nor send that cluster's token here.
  */
 export async function readNamedCluster(io: Io, name: string): Promise<Partial<CtlOptions>> {
   const home = io.env["HOME"] || "/";
   const path = join(io.env["XDG_CONFIG_HOME"] || join(home, ".config"), "pgraft/ctl.conf");
-  const { entries, errors: [error] } = parseIni(await readCtlConfigFile(io, path) ?? "");
+  const { entries, errors } = parseIni(await readCtlConfigFile(io, path) ?? "");
+  const [error] = errors;
   if (error) throw usageFailure(`${path}:${error.line}: ${error.message}`);
 
   const settings = new Map(entries.filter(({ section }) => section === name).map((entry) => [entry.key, entry]));

@@ -35,7 +35,10 @@ export interface NodeName {
 }
 
 /** A command's values, with node names replaced by IDs. */
-export type Resolved<T> = { readonly [K in keyof T]: T[K] extends infer V ? V extends NodeName ? number : V : never };
+export type Resolved<T> = { readonly [K in keyof T]: ResolvedValue<T[K]> };
+
+/** Distributes over a union, so `NodeName | null` becomes `number | null`. */
+type ResolvedValue<V> = V extends NodeName ? number : V;
 
 /** Whether a parsed value is a name that still has to be resolved. */
 function isNodeName(value: unknown): value is NodeName {

@@ -89,7 +89,7 @@ export const CONFIRM_OPTIONS = {
 
 export type ConfirmFlags = Values<typeof CONFIRM_OPTIONS>;
 
-/** `--wait` of a command that always waits. */
+/** `--wait` of a command that always waits. The flag is accepted, and has no effect. */
 export const ALWAYS_WAIT_OPTION: OptionSpec<boolean> = flagOption("The default: return when it is done");
 
 /** Overrides the check that refuses to take away a standby which commits depend on. */

@@ -18,7 +18,7 @@ export async function formatData(format: DataFormat, body: unknown): Promise<str
   if (format === "json") return `${JSON.stringify(body, null, 2)}\n`;
   if (format === "csv") return `${csvLines(body).join("\n")}\n`;
   const { dump } = await import("js-yaml");
-  // Through JSON, so that both formats hold the same data, without anchors and without undefined.
+  // The round trip through JSON drops undefined values, and shared references that would become YAML anchors.
   return dump(JSON.parse(JSON.stringify(body)), { quoteStyle: "double", lineWidth: -1 });
 }
 
@@ -29,6 +29,7 @@ export async function formatStreamItem(format: DataFormat, item: unknown): Promi
   throw usageFailure("A stream can't be printed as CSV; give --output json or yaml");
 }
 
+/** Lists the defined fields of an object, or the items of an array. A scalar has none. */
 function childrenOf(value: unknown): [string, unknown][] {
   if (typeof value !== "object" || value === null) return [];
   return Object.entries(value).filter(([, child]) => child !== undefined);
@@ -50,10 +51,14 @@ function quoteCsv(cell: string): string {
   return /[",\r\n]/.test(cell) ? `"${cell.replaceAll('"', '""')}"` : cell;
 }
 
-/** A result that is just one list has a row for each item. Any other result is one row. */
+/**
+ * Formats a header and the rows. A result whose only field is a list, such as `{ users: [...] }`, has a row for each
+ * item. Any other result is one row.
+ */
 function csvLines(body: unknown): string[] {
   const [list, ...otherFields] = childrenOf(body).map(([, child]) => child);
-  const items: readonly unknown[] = Array.isArray(list) && otherFields.length === 0 ? list : [body];
+  const isSingleList = Array.isArray(list) && otherFields.length === 0;
+  const items: readonly unknown[] = isSingleList ? list : [body];
   const rows = items.map((item) => new Map(flatten(item)));
   const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))];
   const records = rows.map((row) => columns.map((name) => row.get(name) ?? ""));

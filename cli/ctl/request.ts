@@ -36,16 +36,19 @@ export function isChange({ method }: ApiRequest): boolean {
 export function requestTo<N extends RouteName>(name: N, request: RequestTo<N> | undefined): ApiRequest {
   const { body: json = {}, ...params }: Readonly<Record<string, unknown>> = request ?? {};
   const { method, path: pattern, pathKeys } = parseRouteName(name);
+  // Fill in placeholders such as `:id` and `:key*`.
   const path = pattern.replace(/:(\w+)\*?/g, (_, key) => encodeURIComponent(String(params[key])));
 
   const query = new URLSearchParams();
-  for (const [key, value = null] of Object.entries(params)) {
-    if (value !== null && value !== false && !pathKeys.includes(key)) query.set(key, String(value));
+  for (const [key, value] of Object.entries(params)) {
+    const isOmitted = value === undefined || value === null || value === false;
+    if (!isOmitted && !pathKeys.includes(key)) query.set(key, String(value));
   }
 
   const body = JSON.stringify(json);
   const contract: Contract = API[name];
   const result: ApiRequest = {
+    // This is only the default, so it must precede the contract.
     isIdempotent: method === "GET",
     ...contract,
     method,

@@ -54,6 +54,7 @@ export function classifyFetchError(error: unknown): FailedAttempt {
   const tlsReason = tlsCode && TLS_REASONS[tlsCode];
   if (tlsReason) return { kind: "unreachable", reason: tlsReason };
 
+  // For example: "client error (Connect): tcp connect error: Connection refused (os error 111)".
   const message = messageOf(cause);
   const connectError = /client error \(Connect\): (.*)$/.exec(message);
   const detail = connectError?.[1] ?? message.replace(/^.*client error \(\w+\): /, "");
@@ -61,12 +62,16 @@ export function classifyFetchError(error: unknown): FailedAttempt {
 
   // The Fetch standard forbids some ports, and such a request is never sent.
   const isBlockedPort = /are blocked$/.test(message);
-  return { kind: connectError !== null || isBlockedPort ? "unreachable" : "broken", reason };
+  // An unrecognized message counts as "broken". That is the safe side, since the request may then have been applied.
+  const wasNeverSent = connectError !== null || isBlockedPort;
+  return { kind: wasNeverSent ? "unreachable" : "broken", reason };
 }
 
 /** Whether to accept a schema violation. A newer node may send an unknown state, or a number outside our range. */
 function isTolerated({ kind, type, input }: v.BaseIssue<unknown>): boolean {
-  return kind === "validation" || type === "picklist" && typeof input === "string";
+  const violatesOnlyConstraint = kind === "validation";
+  const isUnknownEnumValue = type === "picklist" && typeof input === "string";
+  return violatesOnlyConstraint || isUnknownEnumValue;
 }
 
 /** Throws if a field is missing or has another type. The message omits the value, which may be a secret. */

@@ -48,6 +48,7 @@ export class CtlSession implements Disposable {
     return this.#names.get(id) ?? `node ${id}`;
   }
 
+  /** Joins the members' names with commas. */
   nameNodes(ids: readonly number[]): string {
     return ids.map((id) => this.nameOf(id)).join(", ");
   }
@@ -57,7 +58,10 @@ export class CtlSession implements Disposable {
     return nodeArgument(id, this.#names.get(id));
   }
 
-  /** Prints a command's result: `text` in table format, otherwise `body` in the requested format. */
+  /**
+   * Prints a command's result: `text` in table format, otherwise `body` in the requested format. `text` may contain
+   * styles and is printed unchanged, so the caller must escape any untrusted part of it.
+   */
   async print(body: unknown, text: Lines = ""): Promise<void> {
     if (this.output === "table") await this.io.out(`${[text].flat().join("\n")}\n`);
     else await this.io.out(await formatData(this.output, body));
@@ -75,6 +79,7 @@ export class CtlSession implements Disposable {
     else await io.out(await formatStreamItem(output, item));
   }
 
+  /** Like `print`, with a table as the text. Its cells are escaped. */
   printTable(body: unknown, header: readonly string[], rows: readonly TableCell[][]): Promise<void> {
     return this.print(body, tableLines(header, rows, this.paint));
   }
@@ -96,9 +101,12 @@ export class CtlSession implements Disposable {
 
   /** Calls `printDryRun` and returns false for a dry run. Otherwise calls `confirm`, and returns true. */
   async mayProceed(flags: ConfirmFlags, effects: readonly string[]): Promise<boolean> {
-    if (flags.dryRun) await this.printDryRun(effects);
-    else await this.confirm(flags, effects);
-    return !flags.dryRun;
+    if (flags.dryRun) {
+      await this.printDryRun(effects);
+      return false;
+    }
+    await this.confirm(flags, effects);
+    return true;
   }
 
   /**

@@ -37,13 +37,17 @@ function lengthOf(text: string): number {
   return [...text].length;
 }
 
-/** Formats a table with aligned columns. */
+/** Formats a table with aligned columns. No row may have more cells than the header. */
 export function tableLines(header: readonly string[], rows: readonly (readonly TableCell[])[], paint: Paint): string[] {
-  const widths = header.map((name, column) =>
-    rows.reduce((width, row) => Math.max(width, lengthOf(textOf(row[column] ?? ""))), lengthOf(textOf(name)))
-  );
+  const widths = header.map((_, column) => columnWidth([header, ...rows], column));
   const headerCells = header.map((text): TableCell => ({ text, style: "bold" }));
   return [headerCells, ...rows].map((row) => formatRow(row, widths, paint));
+}
+
+function columnWidth(rows: readonly (readonly TableCell[])[], column: number): number {
+  let width = 0;
+  for (const row of rows) width = Math.max(width, lengthOf(textOf(row[column] ?? "")));
+  return width;
 }
 
 function formatRow(row: readonly TableCell[], widths: readonly number[], paint: Paint): string {

@@ -15,6 +15,7 @@ const MIN_INTERVAL_MS = 50;
 const MAX_INTERVAL_MS = 3_600_000;
 const INTERVAL_TYPE = secondsType("SECONDS", MIN_INTERVAL_MS, MAX_INTERVAL_MS);
 
+/** Moves the cursor to the top left, and erases the screen and the scrollback. */
 const CLEAR_SCREEN = "\x1b[H\x1b[2J\x1b[3J";
 
 /** The output of one run of a command that supports `--watch`. */
@@ -49,7 +50,10 @@ function outputOfFailure(error: unknown): WatchOutput {
   return { body, text: error.text, exitCode: error.exitCode };
 }
 
-/** Prints a command's output once, or repeatedly with `--watch`. */
+/**
+ * Prints a command's output once if `intervalMs` is null. Otherwise repeats it until Ctrl-C, or until `count` frames
+ * are printed, in which case the last frame determines the exit code.
+ */
 export async function printOrWatch(
   session: CtlSession,
   intervalMs: number | null,

@@ -14,7 +14,7 @@ const ROWS_UNTIL_RECOVERED = 30;
 /** An action whose downtime is still being measured. */
 interface Measurement {
   readonly event: ScreenEvent;
-  /** The primary's epoch before the action, if there was a primary. */
+  /** The epoch before the action, if there was a primary. Each change of primary raises the epoch. */
   readonly previousEpoch: number | undefined;
 }
 
@@ -46,7 +46,8 @@ export class ActionHistory {
     if (this.#measurement === null) return null;
     const { event, previousEpoch } = this.#measurement;
     event.downtimeMs = this.client.downtimeMs;
-    if (!view?.primary || this.client.measuredRows < ROWS_UNTIL_RECOVERED) return null;
+    const haveWritesResumed = this.client.measuredRows >= ROWS_UNTIL_RECOVERED;
+    if (!view?.primary || !haveWritesResumed) return null;
 
     const { id, epoch } = view.primary;
     event.outcome = epoch === previousEpoch

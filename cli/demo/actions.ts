@@ -6,7 +6,7 @@
 import { readProblem } from "../ctl/api_failure.ts";
 import type { LocalNode } from "../lab/node.ts";
 
-/** A switchover answers within a minute. */
+/** The API responds to a switchover within a minute; the rest is a margin. */
 const SWITCHOVER_TIMEOUT_MS = 75_000;
 
 /** The user's actions and their keys. */
@@ -22,11 +22,16 @@ export const DEMO_ACTIONS = [
 export type DemoAction = typeof DEMO_ACTIONS[number]["word"];
 export type ClusterAction = Exclude<DemoAction, "quit">;
 
+/** Builds the `fetch` options for a request with a JSON body. */
 export function jsonRequest(method: string, body: object): RequestInit {
   return { method, headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
 }
 
-/** Performs an action and describes it, or throws the reason why it can't. */
+/**
+ * Performs an action, and returns its description. `primaryId` is absent while there is no primary.
+ *
+ * @throws {Error} With a message for the screen, if the action is not possible now.
+ */
 export async function performAction(
   action: ClusterAction,
   nodes: readonly LocalNode[],

@@ -10,12 +10,14 @@ import type { Io } from "../framework/io.ts";
 const OPEN_TIMEOUT_MS = 60_000;
 const CLOSE_TIMEOUT_MS = 1000;
 
-/** 127.0.0.1 as /proc/net/tcp writes it, and the index of a socket's owner among that file's fields. */
+/** 127.0.0.1 as /proc/net/tcp writes it. */
 const PROC_LOOPBACK = "0100007F";
+/** The index of the socket's owner among the fields of a line of /proc/net/tcp. */
 const PROC_UID_FIELD = 7;
 
 /** The program that opens a URL; null if there is no desktop, or the browser would run as root. */
 function openerOf({ env, outIsTerminal }: Io): string | null {
+  // An explicit BROWSER overrides the checks below. An empty one disables the browser.
   if (env["BROWSER"] !== undefined) return env["BROWSER"] || null;
   const hasDesktop = Boolean(env["DISPLAY"] || env["WAYLAND_DISPLAY"]);
   return hasDesktop && outIsTerminal && Deno.uid() !== 0 ? "xdg-open" : null;
@@ -41,6 +43,7 @@ function startOpener(opener: string, address: string): boolean {
 
 /** Whether this process's user owns the other end of a loopback connection. */
 async function isSameUser(clientPort: number, serverPort: number): Promise<boolean> {
+  // A line lists the local address before the remote one, so this order selects the client's socket.
   const endpoints = [clientPort, serverPort].map((port) => `${PROC_LOOPBACK}:${hex(port, 4)}`).join(" ");
   const sockets = (await Deno.readTextFile("/proc/net/tcp")).split("\n");
   const fields = sockets.find((line) => line.includes(endpoints))?.trim().split(/ +/);

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { pause, systemClock } from "../../base/mod.ts";
+import { pause, present, systemClock } from "../../base/mod.ts";
 import { compact } from "../framework/text.ts";
 import type { PrintLine } from "../lab/cluster.ts";
 import type { RowCheck } from "../lab/ledger.ts";
@@ -26,7 +26,9 @@ async function verifyStandby({ cluster, client }: Demo, node: LocalNode, onPrima
     const isLastAttempt = performance.now() >= deadlineMs;
     try {
       const rows = await client.verify(session);
-      if (rows.lost <= onPrimary.lost || isLastAttempt) return rows;
+      // Rows that the primary lacks too will never arrive.
+      const hasCaughtUp = rows.lost <= onPrimary.lost;
+      if (hasCaughtUp || isLastAttempt) return rows;
     } catch (cause) {
       // The restarted server may reject or drop connections for a while.
       if (isLastAttempt) throw new Error(`node${node.id} does not let clients in`, { cause });
@@ -50,28 +52,32 @@ export async function checkDemo(demo: Demo, startedMs: number, printLine: PrintL
   const nodesStartedMs = performance.now() - demo.writableMs;
 
   await printLine("Waiting until both standbys stream");
-  const { primary: oldPrimary } = await cluster.waitForView("two standbys stream", isDemoHealthy);
+  const initialView = await cluster.waitForView("two standbys stream", isDemoHealthy);
+  const oldPrimary = present(initialView.primary, "the primary of a healthy cluster");
   const healthyMs = elapsedSince(nodesStartedMs);
   client.startMeasurement();
   await client.waitForRows(ROWS_PER_PHASE);
 
-  const killed = cluster.node(oldPrimary?.id);
+  const killed = cluster.node(oldPrimary.id);
   await printLine(`Killing node${killed.id}, the primary: its agent and its PostgreSQL`);
   client.startMeasurement();
   await killed.kill();
   await client.waitForRows(ROWS_PER_PHASE);
   const { downtimeMs, writer } = client;
+  // Each change of primary raises the epoch.
   const failedOverView = await cluster.waitForView(
     "another node is the primary",
-    ({ primary }) => (primary?.epoch ?? 0) > (oldPrimary?.epoch ?? 0),
+    ({ primary }) => primary !== null && primary.epoch > oldPrimary.epoch,
   );
 
   await printLine(`node${failedOverView.primary?.id} has taken over; bringing node${killed.id} back`);
   const restartedMs = performance.now();
   killed.start();
   const finalView = await cluster.waitForView(`node${killed.id} streams again`, isDemoHealthy);
+  const newPrimary = present(finalView.primary, "the primary of a healthy cluster");
   const rejoinMs = elapsedSince(restartedMs);
 
+  // Stop writing first, so that both servers are compared with the same set of rows.
   await writer.stop();
   using session = await client.connectToPrimary(CONNECT_TIMEOUT_MS);
   const onPrimary = await client.verify(session);
@@ -90,8 +96,8 @@ export async function checkDemo(demo: Demo, startedMs: number, printLine: PrintL
     back_ms: rejoinMs,
     total_ms: elapsedSince(startedMs),
     killed: killed.id,
-    primary: finalView.primary?.id ?? 0,
-    epoch: finalView.primary?.epoch ?? 0,
+    primary: newPrimary.id,
+    epoch: newPrimary.epoch,
     rows_acknowledged: writer.acknowledged,
     rows_doubtful: writer.indeterminate.length,
     rows_lost: onPrimary.lost,

@@ -26,17 +26,22 @@ export interface DemoCheckReport {
   readonly back_ms: number;
   /** The total time, including the search for PostgreSQL. */
   readonly total_ms: number;
-  /** The IDs of the old and the new primary. */
+  /** The ID of the old primary. */
   readonly killed: number;
+  /** The ID of the new primary. */
   readonly primary: number;
+  /** The new primary's epoch, a number that grows with each change of primary. */
   readonly epoch: number;
   readonly rows_acknowledged: number;
   /** Inserts that failed or timed out, and may or may not have committed. */
   readonly rows_doubtful: number;
+  /** Acknowledged rows that the new primary lacks. */
   readonly rows_lost: number;
+  /** Duplicate rows on the new primary. */
   readonly rows_twice: number;
 }
 
+/** Formats a report as a table, followed by the verdict. */
 export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
   const rows = [
     ["start of three nodes until the first row", formatSeconds(report.writable_ms)],

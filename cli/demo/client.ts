@@ -32,6 +32,7 @@ export class DemoClient {
 
   async #insert(session: LabSession, number: number): Promise<void> {
     await session.run(`insert into ${DEMO_TABLE} (number) values ($1)`, WRITER.statementMs, [String(number)]);
+    // The order matters: `downtimeMs` includes the pause before this row only until `#lastRowMs` is updated.
     this.#measurement = { rows: this.measuredRows + 1, longestPauseMs: this.downtimeMs };
     this.#lastRowMs = performance.now();
   }
@@ -63,6 +64,7 @@ export class DemoClient {
     throw new Error(`Only ${this.measuredRows} of ${count} rows were acknowledged within ${WAIT_TIMEOUT_MS} ms`);
   }
 
+  /** Creates a session with a node's PostgreSQL, bypassing the router. The caller must dispose of it. */
   connect({ host, ports }: LocalNode): LabSession {
     return new LabSession({ host, port: ports.postgres, user: DEMO_ROLE, pass: this.password });
   }

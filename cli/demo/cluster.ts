@@ -24,7 +24,9 @@ const TOKEN_BYTES = 16;
 
 /** Checks that there is a primary, that all other nodes stream, and that commits are synchronous. */
 export function isDemoHealthy({ primary, members, sync }: ClusterJson): boolean {
-  if (primary === null || members.length !== NODE_COUNT || !sync?.required) return false;
+  const haveAllJoined = members.length === NODE_COUNT;
+  const areCommitsSynchronous = Boolean(sync?.required);
+  if (primary === null || !haveAllJoined || !areCommitsSynchronous) return false;
   const standbys = members.filter(({ id }) => id !== primary.id);
   return standbys.every(({ role, state }) => role === "standby" && state === "streaming");
 }
@@ -33,7 +35,11 @@ export function isDemoHealthy({ primary, members, sync }: ClusterJson): boolean 
 export class DemoCluster {
   readonly nodes: readonly LocalNode[];
 
-  /** @param signal Aborts all waits. */
+  /**
+   * @param root The temporary directory that holds all files of the cluster.
+   * @param signal Aborts all waits.
+   * @param portReservations Keeps the nodes' ports reserved. Dispose of it after the nodes have stopped.
+   */
   constructor(
     readonly root: string,
     readonly postgres: LabPostgres,
@@ -66,6 +72,7 @@ export class DemoCluster {
     await Promise.all(this.nodes.map((node) => node.stop()));
   }
 
+  /** Returns the node with this ID. Throws if the ID is absent or unknown. */
   node(id?: number): LocalNode {
     return present(this.nodes.find((node) => node.id === id), `node ${id}`);
   }

@@ -55,6 +55,7 @@ export async function startDemo(
 }
 
 function acceptsWrites({ primary, members }: ClusterJson): boolean {
+  // A new primary admits clients only once it is reported as `open`.
   return members.some(({ id, open }) => open && id === primary?.id);
 }
 
@@ -67,7 +68,9 @@ async function connectAsSuperuser(cluster: DemoCluster): Promise<LabSession> {
 
 /** Creates the client's role and table. It retries, because the primary may change meanwhile on a busy machine. */
 async function createRoleAndTable(cluster: DemoCluster, password: string): Promise<void> {
-  const statements = `drop table if exists ${DEMO_TABLE}; drop role if exists ${DEMO_ROLE};
+  // A failed attempt may still have committed, so drop first. The password is hexadecimal, and needs no escaping.
+  const statements = `drop table if exists ${DEMO_TABLE};
+    drop role if exists ${DEMO_ROLE};
     create role ${DEMO_ROLE} login createdb password '${password}';
     create table ${DEMO_TABLE} (number bigint, at timestamptz default now());
     alter table ${DEMO_TABLE} owner to ${DEMO_ROLE}`;

@@ -37,6 +37,7 @@ export class LiveDemo {
   /** Why the last action failed; empty if it did not. */
   #actionError = "";
   #isBrowserOpen = false;
+  /** The action in progress; null if there is none. Only `#startAction` writes it. */
   #runningAction: Promise<void> | null = null;
 
   constructor(private readonly demo: Demo, private readonly io: Io) {
@@ -59,6 +60,7 @@ export class LiveDemo {
       ]);
       await Promise.race([background, this.#handleInput()]);
     } finally {
+      // End the loops, and let a running action finish before the caller stops the nodes.
       this.#quitting.abort();
       await this.#runningAction;
       if (io.outIsTerminal) await leaveFullScreen(io);
@@ -108,6 +110,7 @@ export class LiveDemo {
   /** Verifies that the primary has every row that was acknowledged before the session began. */
   async #verifyRows(): Promise<void> {
     const { client } = this.demo;
+    // Take the counts before connecting: the writer continues, and this server may never see its later rows.
     const { last, indeterminate, acknowledged } = client.writer;
     try {
       using session = await client.connectToPrimary(CONNECT_TIMEOUT_MS);
@@ -147,7 +150,7 @@ export class LiveDemo {
     await untilInterrupted(this.#signal).catch(nullIf(CommandFailure));
   }
 
-  /** Starts an action in the background. */
+  /** Starts an action in the background. The caller must have checked that no other is running. */
   #startAction(action: ClusterAction): void {
     this.#runningAction = this.#runAction(action).finally(() => {
       this.#runningAction = null;

@@ -36,11 +36,13 @@ async function withDemo<T>(
   run: (demo: Demo) => Promise<T>,
 ): Promise<T> {
   const { printLine } = options;
+  // Cleanup runs in reverse order: stop the client and the nodes, remove the directory, and release the ports last.
   using portReservations = new DisposableStack();
   await using stack = new AsyncDisposableStack();
 
   const root = await createLabDirectory("pgraft-demo-", await shortTempDirectory());
   stack.defer(() => removeLabDirectory(root).catch((error) => printLine(messageOf(error))));
+  // A second Ctrl-C cuts the clean shutdown short.
   forceSignal.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
 
   for (const stale of await removeStaleDirectories(root)) {
@@ -68,6 +70,7 @@ export async function runDemo(
   try {
     if (check) {
       const report = await withDemo({ major, printLine }, stop, (demo) => checkDemo(demo, startedMs, printLine));
+      // An uncaught error in the background fails the run, even if the check has completed.
       if (stop.failure) throw stop.failure;
       return await printReport(report, { json }, io);
     }
@@ -77,6 +80,7 @@ export async function runDemo(
     if (stop.failure) throw stop.failure;
     return stop.signal.aborted ? EXIT.interrupted : EXIT.ok;
   } catch (error) {
+    // Ctrl-C makes the pending wait throw, which is not a failure.
     if (stop.isInterrupted) {
       await printLine(CLEANED_UP);
       return EXIT.interrupted;

@@ -18,7 +18,7 @@ interface ScreenNode {
   readonly ports: Pick<NodePorts, "postgres">;
 }
 
-/** An action on the cluster, and the downtime that it caused. */
+/** An action on the cluster, and the downtime that it caused. Only `ActionHistory` updates the mutable fields. */
 export interface ScreenEvent {
   /** Such as `node1 was killed`. */
   readonly what: string;
@@ -70,12 +70,16 @@ function connectionString(nodes: readonly Pick<ScreenNode, "ports">[], password:
 function nodeRow({ id, condition, ports }: ScreenNode, view: ClusterJson | null): TableCell[] {
   // What the cluster last heard from a node that is not running is stale.
   const member = condition === "running" ? view?.members.find((member) => member.id === id) : undefined;
-  const { role, state, raft, timeline, lag_bytes: lag } = member ?? {};
+  const role = member?.role;
+  const lag = member?.lag_bytes;
   return [
     String(id),
     { text: condition, style: CONDITION_STYLES[condition] },
     role === "primary" ? { text: role, style: "bold" } : formatCell(role),
-    ...[state, raft, timeline || null].map(formatCell),
+    formatCell(member?.state),
+    formatCell(member?.raft),
+    // Timelines start at 1, so 0 is shown as unknown.
+    formatCell(member?.timeline || null),
     role === "standby" && typeof lag === "number" ? formatRoundedBytes(lag) : "-",
     `127.0.0.1:${ports.postgres}`,
   ];
@@ -87,11 +91,9 @@ function formatLost(lost: number | null, paint: Paint): string {
 }
 
 function clientLine({ acknowledged, lost, sinceLastRowMs }: DemoScreen, paint: Paint): string {
-  const checked = formatLost(lost, paint);
-  const outage = sinceLastRowMs < MIN_OUTAGE_MS
-    ? ""
-    : paint("yellow", `, no answer for ${formatSeconds(sinceLastRowMs)}`);
-  return `A client writes: ${acknowledged} rows acknowledged, ${checked}${outage}`;
+  const line = `A client writes: ${acknowledged} rows acknowledged, ${formatLost(lost, paint)}`;
+  if (sinceLastRowMs < MIN_OUTAGE_MS) return line;
+  return line + paint("yellow", `, no answer for ${formatSeconds(sinceLastRowMs)}`);
 }
 
 /** Warns when too few nodes are running for a quorum. */
@@ -152,6 +154,7 @@ export function fitToTerminal(
   lines: readonly string[],
   size: { readonly columns: number; readonly rows: number },
 ): string[] {
+  // The cursor needs one row below the last line.
   let rowsLeft = size.rows - 1;
   const visibleLines: string[] = [];
   for (const line of lines) {

@@ -47,9 +47,12 @@ export async function* readActions(
   }
 
   for (let text = await readLine(); text !== null; text = await readLine()) {
-    const inputs = text.toLowerCase().split(inIsTerminal ? "" : "\n").map((input) => input.trim());
+    // One read may return several keys, or several lines from a pipe.
+    const separator = inIsTerminal ? "" : "\n";
+    const inputs = text.toLowerCase().split(separator).map((input) => input.trim());
     for (const input of inputs) {
       const action = DEMO_ACTIONS.find(({ key, word }) => key === input || word === input);
+      // A stray key is ignored, but a script's unknown command is reported.
       if (action) yield action.word;
       else if (input && !inIsTerminal) {
         await err(`pgraft: commands are ${DEMO_ACTIONS.map(({ word }) => word).join(", ")}\n`);

@@ -9,6 +9,7 @@ import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
 import type { LocalNode } from "../lab/node.ts";
 import { type ClusterAction, jsonRequest } from "./actions.ts";
 
+/** A stale read uses the node's local state, so it also works while there is no leader. */
 const REQUEST_PATH = "/v1/kv/demo/request?stale=true";
 const STATUS_PATH = "/v1/kv/demo/status";
 const REQUEST_TIMEOUT_MS = 500;
@@ -30,7 +31,8 @@ export async function fetchWebUiRequest(nodes: readonly LocalNode[]): Promise<We
   const response = v.safeParse(KV_GET_RESPONSE, await callRunningNode(nodes, REQUEST_PATH));
   if (!response.success) return null;
 
-  const { value: button, mod_revision: revision } = response.output;
+  const button = response.output.value;
+  const revision = response.output.mod_revision;
   switch (button) {
     case "kill":
     case "freeze":

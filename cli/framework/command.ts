@@ -59,7 +59,8 @@ export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   /** Hides a command that exists for compatibility with another tool, and names the preferred command line. */
   readonly instead?: string;
   /**
-   * Overrides the exit code of all failures, including usage errors, if the caller gives the usual codes a meaning.
+   * Overrides the exit code of all failures, including usage errors. This is for a command whose caller gives the usual
+   * codes another meaning, as PostgreSQL does for `restore_command`.
    */
   readonly failureCode?: number;
   run?(input: { readonly options: Values<O>; readonly args: Values<A> }, context: CliContext): Outcome;
@@ -84,9 +85,14 @@ export class CommandNode {
   readonly args: readonly ArgumentSpec<unknown>[];
 
   constructor(readonly definition: CliCommand, readonly parent: CommandNode | null = null) {
-    this.inherited = (parent?.definition.run ? parent.inherited : parent?.options) ?? {};
+    this.inherited = parent === null ? {} : parent.#optionsForSubcommands();
     this.options = { ...this.inherited, ...definition.options };
     this.args = Object.values(definition.args ?? {});
+  }
+
+  #optionsForSubcommands(): OptionTable {
+    const isGroup = this.definition.run === undefined;
+    return isGroup ? this.options : this.inherited;
   }
 
   /** Adds the definitions below this root. Each group must precede its subcommands. */
@@ -117,7 +123,8 @@ export class CommandNode {
   }
 
   /** Finds a command or group below this one, by its path or an alias. */
-  find(...[word, ...rest]: readonly string[]): CommandNode | undefined {
+  find(...words: readonly string[]): CommandNode | undefined {
+    const [word, ...rest] = words;
     if (word === undefined) return this;
     return (this.children.get(word) ?? this.aliases.get(word))?.find(...rest);
   }
@@ -132,7 +139,10 @@ export class CommandNode {
     return [...this.children].filter(([, { definition }]) => !definition.hidden && !definition.instead);
   }
 
-  /** The options that the group above does not have. */
+  /**
+   * The options that this command adds or overrides. Specs are compared by identity, so an option that repeats the very
+   * spec of its group counts as inherited.
+   */
   ownOptions(): [string, OptionSpec<unknown>][] {
     return Object.entries(this.options).filter(([key, spec]) => this.inherited[key] !== spec);
   }

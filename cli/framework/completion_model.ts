@@ -14,7 +14,7 @@ export interface CompletionModel {
   /** From a path plus one word to the resulting path. The two differ for an alias. */
   readonly transitions: readonly { readonly from: string; readonly to: string }[];
   readonly valueOptions: readonly ValueOption[];
-  /** The names of all options that take a value. The walk skips the word after them. */
+  /** The names of all options that take a value. The word after one is never a subcommand. */
   readonly valueFlags: readonly string[];
 }
 
@@ -37,9 +37,10 @@ function pathOf({ definition }: CommandNode): string {
 
 function candidatesOf(node: CommandNode): Candidate[] {
   const candidates = node.visibleChildren().map(([word, { definition }]) => ({ word, help: definition.summary }));
-  for (const { type: { offer = [] }, help } of node.args) {
+  for (const { type, help } of node.args) {
+    const { offer } = type;
     // An offer is either a list of words, or a keyword such as "files".
-    if (typeof offer === "string") continue;
+    if (offer === undefined || typeof offer === "string") continue;
     for (const word of offer) candidates.push({ word, help });
   }
   for (const [key, { help }] of Object.entries(node.options)) candidates.push({ word: longOptionName(key), help });
@@ -66,6 +67,7 @@ function transitionsOf(node: CommandNode): CompletionModel["transitions"] {
   return successors.map(([word, target]) => ({ from: `${pathOf(node)}/${word}`, to: pathOf(target) }));
 }
 
+/** Builds the model. `nodes` must list the whole command tree, including its root. */
 export function buildCompletionModel(nodes: readonly CommandNode[]): CompletionModel {
   const valueOptions = nodes.flatMap(valueOptionsOf);
   return {

@@ -21,12 +21,23 @@ function offeredWords(offer: ValueCompletion): string {
   return typeof offer === "string" ? "" : offer.join(" ");
 }
 
-/** The part that bash and zsh share: it finds the path, and completes the value of an option with `offerValue`. */
+/** What differs between bash and zsh in the shared part of their scripts. All values are shell code. */
+interface ShellDialect {
+  /** Expands to the words between the program's name and the word being completed. */
+  readonly earlierWords: string;
+  /** Expands to the word before the one being completed. */
+  readonly lastWord: string;
+  /** Returns the command that completes the value of an option. */
+  readonly offerValue: (offer: ValueCompletion) => string;
+}
+
+/**
+ * The part that bash and zsh share. It sets `$at` to the command path, skipping the values of options. If the previous
+ * word is an option that takes a value, it completes that value and returns from the shell function.
+ */
 function walkLines(
   { transitions, valueOptions, valueFlags }: CompletionModel,
-  earlierWords: string,
-  lastWord: string,
-  offerValue: (offer: ValueCompletion) => string,
+  { earlierWords, lastWord, offerValue }: ShellDialect,
 ): string[] {
   return [
     `  for word in ${earlierWords}; do`,
@@ -37,11 +48,11 @@ function walkLines(
     "    esac",
     "  done",
     `  case "$at/ ${lastWord}" in`,
+    // A pattern such as /ctl/*' --output' matches the option in the command that declares it, and in those below.
     ...valueOptions.map(({ path, names, offer }) =>
       `    ${names.map((name) => `${path}/*' ${name}'`).join("|")}) ${offerValue(offer)}; return ;;`
     ),
     "  esac",
-    '  case "$at" in',
   ];
 }
 
@@ -50,15 +61,15 @@ function bashScript(model: CompletionModel): string[] {
     "# bash completion for pgraft",
     "_pgraft() {",
     '  local cur="${COMP_WORDS[COMP_CWORD]}" at= skip= word candidates=',
-    ...walkLines(
-      model,
-      '"${COMP_WORDS[@]:1:COMP_CWORD-1}"',
-      "${COMP_WORDS[COMP_CWORD-1]}",
-      (offer) => {
+    ...walkLines(model, {
+      earlierWords: '"${COMP_WORDS[@]:1:COMP_CWORD-1}"',
+      lastWord: "${COMP_WORDS[COMP_CWORD-1]}",
+      offerValue: (offer) => {
         const source = offer === "files" ? "-f" : `-W ${quoteShellWord(offeredWords(offer))}`;
         return `mapfile -t COMPREPLY < <(compgen ${source} -- "$cur")`;
       },
-    ),
+    }),
+    '  case "$at" in',
     ...model.commands.map(({ path, candidates }) =>
       `    '${path}') candidates=${quoteShellWord(candidates.map(({ word }) => word).join(" "))} ;;`
     ),
@@ -75,12 +86,12 @@ function zshScript(model: CompletionModel): string[] {
     "_pgraft() {",
     "  local at= skip= word",
     "  local -a candidates",
-    ...walkLines(
-      model,
-      '"${(@)words[2,CURRENT-1]}"',
-      "${words[CURRENT-1]}",
-      (offer) => offer === "files" ? "_files" : `compadd -- ${offeredWords(offer)}`.trimEnd(),
-    ),
+    ...walkLines(model, {
+      earlierWords: '"${(@)words[2,CURRENT-1]}"',
+      lastWord: "${words[CURRENT-1]}",
+      offerValue: (offer) => offer === "files" ? "_files" : `compadd -- ${offeredWords(offer)}`.trimEnd(),
+    }),
+    '  case "$at" in',
     ...model.commands.flatMap(({ path, candidates }) => [
       `    '${path}') candidates=(`,
       ...candidates.map(({ word, help }) => `      ${quoteShellWord(`${word.replaceAll(":", "\\:")}:${help}`)}`),
@@ -93,6 +104,7 @@ function zshScript(model: CompletionModel): string[] {
   ];
 }
 
+/** Translates a word into arguments of fish's `complete`: a long option, a short option, or a plain word. */
 function fishWord(word: string): string {
   if (word.startsWith("--")) return `-l ${word.slice(2)}`;
   return word.startsWith("-") ? `-s ${word.slice(1)}` : `-a ${quoteFish(word)}`;

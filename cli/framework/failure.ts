@@ -22,7 +22,7 @@ export const EXIT = {
   brokenPipe: 141,
 } as const;
 
-/** Failures that ramctrl has exit codes for. */
+/** Failures that have their own exit codes in ramctrl, the command-line tool that pgraft can emulate. */
 export type FailureKind = "not_found" | "unreachable" | "denied";
 
 /** Thrown when a command fails. `main` prints the message and returns the exit code. */
@@ -58,6 +58,8 @@ export function usageFailure(message: string, ...hints: readonly string[]): Comm
 /**
  * Tells a user who may not read the node's configuration to use sudo; does nothing for root. The generic advice for
  * an unreadable file is to change its owner, which would lock the node's user out.
+ *
+ * @param alternative Further advice. It is appended verbatim, so it must begin with its own separator.
  */
 export function refuseWithoutSudo({ isRoot }: { readonly isRoot: boolean }, alternative = ""): void {
   if (isRoot) return;

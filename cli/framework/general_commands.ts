@@ -22,7 +22,9 @@ async function printHelp(words: readonly string[], { io, root }: CliContext): Ou
   if (topic === "all") return await io.out(fullHelp(ctl, io.color));
 
   // The word `ctl` may be omitted: `pgraft help status` works too.
-  const start = root.find(words[0] ?? "ctl") ? root : ctl;
+  const [firstWord] = words;
+  const omitsCtl = firstWord !== undefined && root.find(firstWord) === undefined;
+  const start = omitsCtl ? ctl : root;
   const parsed = parseCommandLine(start, [...words, "--help"], {});
   if (parsed.kind !== "usage_error") return await io.out(helpOf(parsed.node, io.color));
   await io.err(usageError(parsed.node, escapeLine(parsed.message)));

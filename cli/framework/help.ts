@@ -11,6 +11,7 @@ import { compact, createPaint, type Paint, wrapText } from "./text.ts";
 export const HELP_WIDTH = 100;
 /** The column at which descriptions start. */
 const TERM_WIDTH = 30;
+const MIN_COLUMN_GAP = 2;
 
 /** The help of ctl fits a small terminal. */
 const SCREEN_WIDTH = 80;
@@ -33,8 +34,11 @@ function wrapLines(text: string, width = HELP_WIDTH): string[] {
 /** Formats a term and its description in two columns. A term that is too long gets its own line. */
 export function termLines(term: string, help: string, column = TERM_WIDTH, width = HELP_WIDTH): string[] {
   const left = `  ${term}`;
-  const [first = "", ...others] = wrapLines(help.replaceAll(/^/gm, " ".repeat(column)), width);
-  return left.length + 2 > column ? [left, first, ...others] : [left.padEnd(column) + first.trimStart(), ...others];
+  const indentedHelp = help.replaceAll(/^/gm, " ".repeat(column));
+  const [first = "", ...others] = wrapLines(indentedHelp, width);
+  const needsOwnLine = left.length + MIN_COLUMN_GAP > column;
+  if (needsOwnLine) return [left, first, ...others];
+  return [left.padEnd(column) + first.trimStart(), ...others];
 }
 
 function section(title: string, lines: readonly string[], paint: Paint): string[] {
@@ -55,7 +59,8 @@ function usageSection({ definition, args }: CommandNode, paint: Paint): string[]
   const words = [fullName(definition)];
   if (!definition.run) words.push("COMMAND");
   words.push("[options]");
-  for (const { type: { placeholder }, count } of args) {
+  for (const { type, count } of args) {
+    const { placeholder } = type;
     const notations = { one: placeholder, optional: `[${placeholder}]`, many: `[${placeholder}...]` };
     words.push(notations[count]);
   }
@@ -82,9 +87,10 @@ function commandSections(node: CommandNode, paint: Paint, scope: "everyday" | "a
 export function fullHelp(node: CommandNode, color: boolean): string {
   const { definition, parent } = node;
   const paint = createPaint(color);
-  const examples = Object.entries(definition.examples).flatMap((
-    [line, effect],
-  ) => [...wrapLines(`  ${effect}`), `    $ ${line}`]);
+  const examples: string[] = [];
+  for (const [commandLine, effect] of Object.entries(definition.examples)) {
+    examples.push(...wrapLines(`  ${effect}`), `    $ ${commandLine}`);
+  }
 
   const paragraphs = [...definition.about ?? []];
   const otherNames = definition.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
@@ -93,6 +99,7 @@ export function fullHelp(node: CommandNode, color: boolean): string {
 
   const options = [...node.ownOptions().flatMap(optionLines), ...termLines("-h, --help", "Print this help")];
   if (parent === null) options.push(...termLines("-V, --version", "Print the version"));
+  // An option that the command overrides with another spec is already among its own options.
   const inherited = Object.entries(node.inherited).filter(([key, spec]) => node.options[key] === spec);
 
   const lines = [
@@ -126,11 +133,12 @@ function isCtl({ definition }: CommandNode): boolean {
   return definition.path === "ctl";
 }
 
-/** What `--help` prints. */
+/** What `--help` prints. `ctl` has too many commands for one screen, so it gets the short form. */
 export function helpOf(node: CommandNode, color: boolean): string {
   return isCtl(node) ? shortHelp(node, color) : fullHelp(node, color);
 }
 
+/** Formats a usage error with a pointer to the command's help. The caller must have escaped `message`. */
 export function usageError(node: CommandNode, message: string): string {
   return `pgraft: ${message}\n  Help: ${fullName(node.definition)} --help\n`;
 }

@@ -21,10 +21,14 @@ export interface Io {
   err(text: string): Promise<void>;
   /** Reads all of standard input. */
   readInput(): Promise<Uint8Array>;
+  /** Reads a whole file. Like `readInput`, it throws if there are more than {@linkcode MAX_INPUT_BYTES}. */
   readFile(path: string): Promise<Uint8Array>;
   readonly env: Environment;
   readonly inIsTerminal: boolean;
-  /** Reads a line of standard input; null at its end. */
+  /**
+   * Reads standard input once; null at its end. A terminal delivers one line with its line feed, or single keys in raw
+   * mode. A pipe delivers whatever is available, which may be several lines.
+   */
   readLine(): Promise<string | null>;
   readonly outIsTerminal: boolean;
   /** Whether the output may be coloured. */

@@ -64,9 +64,10 @@ export function flagOption(help: string, names?: OptionNames): OptionSpec<boolea
   return { ...names, help, type: null, read: (occurrences) => occurrences.length > 0 };
 }
 
-function onlyValue([text = null, ...repeats]: readonly (string | null)[], name: string): string | null {
-  if (repeats.length > 0) throw usageFailure(`${name} is given twice`);
-  return text;
+/** Returns the value of an option that may occur only once; null if it is absent or has no value. */
+function onlyValue(occurrences: readonly (string | null)[], name: string): string | null {
+  if (occurrences.length > 1) throw usageFailure(`${name} is given twice`);
+  return occurrences[0] ?? null;
 }
 
 /**
@@ -90,7 +91,7 @@ export function valueOption<T>(
 /** An option with a default, which is written as on the command line. Without one (null), it must be given. */
 export function optionWithDefault<T>(
   type: ValueType<T>,
-  text: string | null,
+  defaultText: string | null,
   help: string,
   names?: OptionNames,
 ): OptionSpec<T> {
@@ -98,8 +99,8 @@ export function optionWithDefault<T>(
     ...names,
     help,
     type,
-    fallback: text === null ? "required" : `default ${text}`,
-    read: (occurrences, name) => parseValue(type, onlyValue(occurrences, name) ?? text, name),
+    fallback: defaultText === null ? "required" : `default ${defaultText}`,
+    read: (occurrences, name) => parseValue(type, onlyValue(occurrences, name) ?? defaultText, name),
   };
 }
 
@@ -117,8 +118,10 @@ export function listOption<T>(
     ...names,
     help,
     type,
-    read: (occurrences, name) =>
-      occurrences.flatMap((text) => text?.split(",") ?? []).map((text) => parseValue(type, text.trim(), name)),
+    read: (occurrences, name) => {
+      const items = occurrences.filter((text) => text !== null).flatMap((text) => text.split(","));
+      return items.map((item) => parseValue(type, item.trim(), name));
+    },
   };
 }
 
@@ -126,6 +129,7 @@ export function requiredArgument<T>(type: ValueType<T>, help: string): ArgumentS
   return { type, help, count: "one", read: (words) => parseValue(type, words.shift(), type.placeholder) };
 }
 
+/** An argument that is null if no word is left for it. It must follow all required arguments. */
 export function optionalArgument<T>(type: ValueType<T>, help: string): ArgumentSpec<T | null> {
   const { read } = requiredArgument(type, help);
   return { type, help, count: "optional", read: (words) => words.length === 0 ? null : read(words) };

@@ -65,9 +65,15 @@ function parseOptions(scan: CommandScan, variables: Environment): Values<OptionT
   const values: Record<string, unknown> = {};
   for (const [key, { env, read }] of Object.entries(scan.node.options)) {
     const occurrences = scan.occurrences.get(key);
-    // An empty variable counts as unset, because a Compose file passes unset variables on as empty.
-    if (!occurrences && env && variables[env]) values[key] = read([variables[env]], env);
-    else values[key] = read(occurrences ?? [], longOptionName(key));
+    if (occurrences) {
+      values[key] = read(occurrences, longOptionName(key));
+    } else if (env && variables[env]) {
+      // An empty variable counts as unset, because a Compose file passes unset variables on as empty.
+      values[key] = read([variables[env]], env);
+    } else {
+      // The spec supplies its default, or throws if the option is required.
+      values[key] = read([], longOptionName(key));
+    }
   }
   return values;
 }

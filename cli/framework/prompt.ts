@@ -34,12 +34,15 @@ export async function confirmAction(
 /** Reads a line from the terminal without showing it. */
 export async function promptForPassword(io: Io, label: string): Promise<string> {
   if (!io.inIsTerminal) throw usageFailure("--password needs a terminal; --help shows the other ways");
+  // Raw mode turns off the echo, but also the terminal's line editing, which the loop below replaces.
   Deno.stdin.setRaw(true);
   try {
     await io.err(`${label}: `);
     const typed: string[] = [];
     while (typed.length <= MAX_PASSWORD_CHARS) {
-      for (const key of await io.readLine() ?? CTRL_D) {
+      // In raw mode, a read returns the keys pressed since the last one. The end of input counts as Ctrl-D.
+      const keys = await io.readLine() ?? CTRL_D;
+      for (const key of keys) {
         if (key === "\r" || key === "\n") return typed.join("");
         if (key === CTRL_C || key === CTRL_D) throw new CommandFailure("Interrupted", EXIT.interrupted);
         if (BACKSPACE_KEYS.includes(key)) typed.pop();

@@ -67,6 +67,7 @@ const RAMCTRL_COMMANDS = [
   "set lag-threshold",
 ];
 
+/** Formats the topic. The equivalents come from the command tree, so this throws if a listed command is missing. */
 export function ramctrlHelp(ctl: CommandNode): string {
   const lines = RAMCTRL_COMMANDS.flatMap((words) => {
     const { definition } = present(ctl.find(...words.split(" ")), words);

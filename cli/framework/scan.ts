@@ -1,6 +1,9 @@
 /**
  * The first pass over a command line. It finds the command, and collects the text of its options and arguments without
- * interpreting their values. It also accepts ramctrl's spelling of options.
+ * interpreting their values. It also accepts the options of ramctrl, a tool that pgraft can emulate.
+ *
+ * For example, `ctl --json kv get greeting` yields the node `ctl kv get`, one occurrence of the option `json`, and the
+ * word `greeting`.
  *
  * @module
  */
@@ -58,6 +61,8 @@ export class CommandScan {
     for (const token of splitArguments(args, (flag, next) => this.#takesValue(flag, next))) {
       if (token.flag === "-h" || token.flag === "--help") return "help";
 
+      // A command that accepts settings passes everything except its own options on to the configuration loader. This
+      // must precede the cases below, which would reject a setting's flag as unknown.
       const isKnownOption = token.flag !== null && this.#findOption(token.flag) !== null;
       if (settingFlags && !isKnownOption) {
         this.words.push(formatArgument(token));
@@ -80,6 +85,7 @@ export class CommandScan {
       const isSubcommand = this.words.length === 0 && this.node.find(token.word) !== undefined;
       if (!run || isSubcommand) {
         this.#descend(token.word);
+        // Split the rest again, because which flags take a value depends on the command.
         return this.read(token.rest);
       }
       this.words.push(token.word);
@@ -97,14 +103,17 @@ export class CommandScan {
 
     for (const flag of this.#earlyFlags) {
       const option = this.#findOption(flag);
-      if (!option || option.spec.type) throw unknownOption(this.node, flag);
+      // An early flag was read without a value, so it cannot stand for an option that needs one.
+      if (option === null || option.spec.type !== null) throw unknownOption(this.node, flag);
       this.occurrences.set(option.key, [null]);
     }
 
+    // Insert in ascending order, so that no insertion shifts an earlier one.
     const byPosition = [...this.#namedArguments].sort(([a], [b]) => a - b);
     for (const [position, text] of byPosition) this.words.splice(position, 0, text);
   }
 
+  /** Finds the current command's option by its long name, its short name or, failing those, its name in ramctrl. */
   #findOption(flag: string): { key: string; spec: OptionSpec<unknown> } | null {
     // Search backwards, so that a command's short option shadows that of its group.
     for (const [key, spec] of Object.entries(this.node.options).reverse()) {
@@ -133,7 +142,8 @@ export class CommandScan {
     const option = this.#findOption(flag);
     if (!option) return this.#addRamctrlFlag(flag, value);
 
-    const { key, spec: { type, isValueOptional } } = option;
+    const { key, spec } = option;
+    const { type, isValueOptional } = spec;
     if (!type && value !== null) throw usageFailure(`${flag} takes no value, got ${quoteInput(value)}`);
     if (type && value === null && !isValueOptional) throw usageFailure(`${flag} needs a value: ${type.placeholder}`);
     this.occurrences.set(key, [...this.occurrences.get(key) ?? [], value]);
@@ -141,10 +151,12 @@ export class CommandScan {
 
   /** Handles a flag that the current command does not declare, but that ramctrl accepts in this position. */
   #addRamctrlFlag(flag: string, value: string | null): void {
-    if (!this.node.definition.run && value === null && EARLY_FLAGS.includes(flag)) {
+    const precedesCommand = !this.node.definition.run;
+    if (precedesCommand && value === null && EARLY_FLAGS.includes(flag)) {
       this.#earlyFlags.push(flag);
       return;
     }
+    // Otherwise it must stand for a positional argument, as `--node 2` does for NODE.
     const position = this.node.args.findIndex(({ type }) => ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder));
     if (position < 0) throw unknownOption(this.node, flag);
     if (value === null || this.#namedArguments.has(position)) throw usageFailure(`${flag} needs exactly one value`);

@@ -77,9 +77,8 @@ const MIN_DISTINCTIVE_LENGTH = 8;
 
 /** The failure for an option that `node` does not have. */
 export function unknownOption({ options, definition }: CommandNode, flag: string): CommandFailure {
-  const removed = REMOVED_OPTIONS.find(({ flags, key }) =>
-    flags.includes(flag) && (options[key] ?? definition.args?.[key])
-  );
+  const accepts = (key: string): boolean => options[key] !== undefined || definition.args?.[key] !== undefined;
+  const removed = REMOVED_OPTIONS.find(({ flags, key }) => flags.includes(flag) && accepts(key));
   if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
 
   const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
@@ -100,6 +99,7 @@ export function unknownCommand(node: CommandNode, word: string): CommandFailure 
   return usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(node, word))}`);
 }
 
+/** Guesses what `word` means, from the most to the least certain: a forgotten `ctl`, another tool's command, a typo. */
 function suggestCommand(node: CommandNode, word: string): string | null {
   if (node.find("ctl", word)) return `pgraft ctl ${word}`;
 
@@ -112,13 +112,15 @@ function suggestCommand(node: CommandNode, word: string): string | null {
     .filter(([name, command]) => !isDestructive(command) || isMisspelling(word, name))
     .map(([name]) => name);
   const nearest = findNearestWord(word, candidates);
-  const aliasTarget = node.aliases.get(nearest ?? "");
+  if (nearest === null) return null;
+  const aliasTarget = node.aliases.get(nearest);
   return aliasTarget ? `pgraft ${aliasTarget.definition.path}` : nearest;
 }
 
 /** Whether a command interrupts service or destroys data. */
 function isDestructive({ definition, options }: CommandNode): boolean {
-  return "yes" in options || DESTRUCTIVE_VERBS.test(definition.path);
+  const asksForConfirmation = "yes" in options;
+  return asksForConfirmation || DESTRUCTIVE_VERBS.test(definition.path);
 }
 
 /** Whether `word` is an obvious typo of `name`. An added suffix, as in a plural, may mean something else. */

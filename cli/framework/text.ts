@@ -30,12 +30,12 @@ export function escapeLine(text: string): string {
   return text.replaceAll(CONTROLS, escapeCodeUnit);
 }
 
-/** Like {@linkcode escapeLine}, for multi-line text. */
+/** Like {@linkcode escapeLine}, but keeps line feeds and tabs. */
 export function escapeLines(text: string): string {
   return text.replaceAll(CONTROLS, (character) => /[\n\t]/.test(character) ? character : escapeCodeUnit(character));
 }
 
-/** Breaks text into lines at spaces. */
+/** Breaks one line at spaces, and repeats its indentation on each part. A word longer than `width` is not split. */
 export function wrapText(text: string, width: number): string[] {
   if (text.length <= width) return [text.trimEnd()];
   const indent = /^ */.exec(text)?.[0] ?? "";

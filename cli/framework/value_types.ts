@@ -13,7 +13,14 @@ import {
   type ValueType,
 } from "../../base/mod.ts";
 
-/** Defines a type from a function that returns null or undefined for invalid text. */
+/**
+ * Defines the type of a value.
+ *
+ * @param placeholder Stands for the value in help text, such as `FILE`.
+ * @param allowed Describes the valid values in an error message.
+ * @param parse Returns null or undefined for invalid text.
+ * @param offer What a shell offers as completions.
+ */
 export function valueType<T>(
   placeholder: string,
   allowed: string,
@@ -34,11 +41,12 @@ export const DAY_MS = 24 * HOUR_MS;
 export const FILE_TYPE: ValueType<string> = valueType("FILE", "the name of a file", (text) => text || null, "files");
 export const DIRECTORY_TYPE: ValueType<string> = { ...FILE_TYPE, placeholder: "DIRECTORY" };
 
+/** A decimal integer without a sign, from `min` to `max` inclusive. */
 export function wholeNumberType(placeholder: string, min: number, max = Number.MAX_SAFE_INTEGER): ValueType<number> {
-  const upTo = max === Number.MAX_SAFE_INTEGER ? " or more" : ` to ${max}`;
+  const range = max === Number.MAX_SAFE_INTEGER ? `${min} or more` : `${min} to ${max}`;
   return {
     placeholder,
-    allowed: `a whole number, ${min}${upTo}`,
+    allowed: `a whole number, ${range}`,
     parse: (text) => parsedInRange(/^\d{1,16}$/.test(text) ? Number(text) : null, { min, max }),
   };
 }

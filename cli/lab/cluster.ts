@@ -13,7 +13,7 @@ const USER = "postgres";
 /** This user exists on every machine, and is good enough for throwaway data. */
 const FALLBACK_USER = "nobody";
 const SECRET_BYTES = 32;
-/** Matches the settings that a witness must not have. */
+/** Matches the settings that a witness (a member that votes, but has no database) must not have. */
 const DATABASE_NODE_SETTING = /^(?:router\.|postgresql\.(?!managed|os_user))/;
 const LOG_LINES = 12;
 
@@ -30,6 +30,7 @@ export interface LabOptions {
 /** The PostgreSQL that the nodes run. */
 export interface LabPostgres {
   readonly binDir: string;
+  /** The OS user to which the nodes switch; null if this process is not root. */
   readonly account: OsAccount | null;
   /** Such as `PostgreSQL 18.4 from npm`. */
   readonly description: string;
@@ -79,7 +80,10 @@ function applicableSettings(settings: SettingTexts): SettingTexts {
   return Object.fromEntries(Object.entries(settings).filter(([name]) => !DATABASE_NODE_SETTING.test(name)));
 }
 
-/** Writes the secret and the configuration of a new cluster, and starts its nodes. `settingsOf` adds to the file. */
+/**
+ * Writes the secret and the configuration of a new cluster, and starts its nodes without waiting for them. `settingsOf`
+ * adds to a node's settings, or overrides them.
+ */
 export async function launchCluster(
   root: string,
   postgres: LabPostgres,

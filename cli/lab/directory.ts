@@ -32,9 +32,12 @@ async function isStale(root: string): Promise<boolean> {
     const { uid, isDirectory } = await Deno.lstat(root);
     if (!isDirectory || uid !== Deno.uid()) return false;
     const text = await Deno.readTextFile(join(root, OWNER_FILE));
-    const [pid, startTime] = text.trim().split(" ");
     // An empty file is still being written.
-    return text !== "" && processStartTime(Number(pid)) !== startTime;
+    if (text === "") return false;
+
+    // The start time tells the owner from a later process that has reused its PID.
+    const [pid, startTime] = text.trim().split(" ");
+    return processStartTime(Number(pid)) !== startTime;
   } catch (error) {
     // The directory is being created or removed.
     if (isOsError(error)) return false;
@@ -42,7 +45,12 @@ async function isStale(root: string): Promise<boolean> {
   }
 }
 
-/** Removes the directories and processes that killed runs have left beside a directory, and returns their paths. */
+/**
+ * Removes the directories and processes of killed runs, and returns the paths.
+ *
+ * @param sibling The directory of this run. Only those with the same parent and prefix are considered, and that prefix
+ * must end with a hyphen.
+ */
 export async function removeStaleDirectories(sibling: string, remove = removeLabDirectory): Promise<string[]> {
   // The random part of the name has no hyphen.
   const prefix = sibling.slice(0, sibling.lastIndexOf("-") + 1);

@@ -23,7 +23,10 @@ interface WriterOptions<Session> {
   readonly retryMs: number;
 }
 
-/** Inserts numbered rows one at a time, each number once, and records which were acknowledged. */
+/**
+ * Inserts numbered rows one at a time, from its construction until `stop()`, and records which were acknowledged. A
+ * failed insert is never repeated, because it may have committed. Callers must only read the public fields.
+ */
 export class LedgerWriter<Session extends Disposable = LabSession> {
   /** The number of the last insert that has ended. */
   last = 0;
@@ -58,6 +61,7 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   }
 
   async #write(): Promise<void> {
+    // Connect before taking a number: a failed connection leaves no row in doubt.
     this.#session ??= await this.#options.connect();
     const number = this.last + 1;
     try {

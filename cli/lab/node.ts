@@ -1,6 +1,9 @@
 /**
  * One node of a temporary cluster, as a child process that can be started, stopped, frozen and killed.
  *
+ * A node consists of the agent (`pgraft serve`), PostgreSQL, and the guard, a small process that stops PostgreSQL if
+ * the agent dies.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -35,7 +38,7 @@ export class LocalNode<Ports = NodePorts> {
   readonly ports: Ports;
   readonly directory: string;
   readonly configFile: string;
-  /** Follows the injected faults and the exit of the process. */
+  /** Maintained by the methods below. A caller that suspends or resumes the processes directly must update it. */
   condition: NodeCondition = "ended";
   /** The command line that precedes `serve` at the next start. */
   command: readonly string[] = ownCommand();
@@ -100,6 +103,7 @@ export class LocalNode<Ports = NodePorts> {
 
   /** Kills the agent, the guard and PostgreSQL at once, as a power failure does. */
   async kill(): Promise<void> {
+    // Set this first, so that the exit is not recorded as `ended`.
     this.condition = "killed";
     signalAll(() => compact([this.pid, ...processesUsing(this.directory)]), "SIGKILL");
     await this.#exited;
@@ -114,14 +118,16 @@ export class LocalNode<Ports = NodePorts> {
     this.signalPostgres("SIGSTOP");
   }
 
+  /** Undoes `freeze()`, in reverse order. It is harmless if the node is not frozen. */
   thaw(): void {
     this.signalPostgres("SIGCONT");
     this.signalAgent("SIGCONT");
     if (this.condition === "frozen") this.condition = "running";
   }
 
-  /** Shuts the node and PostgreSQL down cleanly. */
+  /** Shuts the node and PostgreSQL down cleanly, and kills them if that takes too long. */
   async stop(): Promise<void> {
+    // A suspended process cannot handle SIGTERM.
     this.thaw();
     this.signalAgent("SIGTERM");
     const exit = await withTimeout(this.#exited, { clock: systemClock(), timeoutMs: STOP_TIMEOUT_MS });
@@ -146,6 +152,7 @@ export class LocalNode<Ports = NodePorts> {
     }
   }
 
+  /** Reads the agent's log. An unreadable one counts as empty, so that it does not mask the failure being diagnosed. */
   async readLog(): Promise<string[]> {
     const text = await Deno.readTextFile(this.logFile).catch(nullIfSystemError) ?? "";
     return text.trimEnd().split("\n");

@@ -30,13 +30,16 @@ function isPostgres([program = "", ...args]: readonly string[]): boolean {
 }
 
 function isNodeOrGuard(words: readonly string[]): boolean {
-  return words.includes("pgraft-guard") ||
-    words.some((word, index) => word === "serve" && words[index + 1] === "--config");
+  const isNode = words.some((word, index) => word === "serve" && words[index + 1] === "--config");
+  // The guard is the helper process that stops PostgreSQL if its node dies.
+  const isGuard = words.includes("pgraft-guard");
+  return isNode || isGuard;
 }
 
 /** Whether `path` is `directory` or lies below it. */
 export function isWithin(path: string | null, directory: string): boolean {
-  return path === directory || (path?.startsWith(`${directory}/`) ?? false);
+  if (path === null) return false;
+  return path === directory || path.startsWith(`${directory}/`);
 }
 
 /** Returns a process's start time in ticks, which with the PID identifies it; null if it is gone or a zombie. */
@@ -58,6 +61,7 @@ export function processesUsing(directory: string): number[] {
   return listPids().filter((pid) => {
     const words = readCommandLine(pid);
     const hasPathArgument = words.some((word) => isWithin(word, directory));
+    // The postmaster's children have no path in their title, but they run in the data directory.
     if (isPostgres(words)) return hasPathArgument || isWithin(cwdOf(pid), directory);
     return hasPathArgument && isNodeOrGuard(words);
   });

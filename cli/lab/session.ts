@@ -18,7 +18,8 @@ export type Rows = readonly Readonly<Record<string, unknown>>[];
 /** A session with PostgreSQL, which connects on its first statement. */
 export class LabSession implements Disposable {
   readonly #sql: postgres.Sql;
-  #warning: string | null = null;
+  /** Set if the current statement has received {@linkcode SYNC_WAIT_CANCELLED}. */
+  #syncWaitWarning: string | null = null;
 
   /** @param login The address and, unless it is the superuser, the user and the password. */
   constructor(login: Pick<postgres.Options<never>, "host" | "port" | "path" | "user" | "pass">) {
@@ -34,22 +35,28 @@ export class LabSession implements Disposable {
       connect_timeout: CONNECT_TIMEOUT_S,
       backoff: () => 0,
       onnotice: ({ message = "" }) => {
-        if (SYNC_WAIT_CANCELLED.test(message)) this.#warning = message;
+        if (SYNC_WAIT_CANCELLED.test(message)) this.#syncWaitWarning = message;
       },
       connection: { application_name: "pgraft demo" },
     });
   }
 
-  /** Throws if the statement fails or times out, or its wait for the standbys was cancelled. Close the session then. */
+  /**
+   * Runs a statement. Calls must not overlap, because a warning is attributed to the current one.
+   *
+   * Throws if the statement fails or times out, or if its wait for the standbys was cancelled. The caller must then
+   * dispose of the session, because the statement may still be running.
+   */
   async run(text: string, timeoutMs: number, params: string[] = []): Promise<Rows> {
-    this.#warning = null;
+    this.#syncWaitWarning = null;
     const query = this.#sql.unsafe(text, params).then((rows) => [...rows]);
     const result = await withTimeout(query, { clock: systemClock(), timeoutMs });
     if (result === null) throw new Error(`No answer within ${timeoutMs} ms`);
-    if (this.#warning !== null) throw new Error(this.#warning);
+    if (this.#syncWaitWarning !== null) throw new Error(this.#syncWaitWarning);
     return result.value;
   }
 
+  /** Whether the server is in recovery. Only an explicit `false` from the server counts as a primary. */
   async isStandby(timeoutMs: number): Promise<boolean> {
     const [row] = await this.run("select pg_is_in_recovery() as standby", timeoutMs);
     return row?.["standby"] !== false;

@@ -28,7 +28,7 @@ export class StopListener implements Disposable {
       if (this.signal.aborted) this.#forcedStop.abort();
       else this.#shutdown.abort();
     };
-    const fail = (event: ErrorEvent | PromiseRejectionEvent): void => {
+    const onUncaughtError = (event: ErrorEvent | PromiseRejectionEvent): void => {
       event.preventDefault();
       const reason = "reason" in event ? event.reason : event.error;
       this.failure ??= reason instanceof Error ? reason : new Error(String(reason));
@@ -40,8 +40,8 @@ export class StopListener implements Disposable {
       this.#listeners.defer(() => Deno.removeSignalListener(name, onSignal));
     }
     for (const name of ["error", "unhandledrejection"] as const) {
-      addEventListener(name, fail);
-      this.#listeners.defer(() => removeEventListener(name, fail));
+      addEventListener(name, onUncaughtError);
+      this.#listeners.defer(() => removeEventListener(name, onUncaughtError));
     }
   }
 

@@ -26,6 +26,7 @@ export async function startRamdDaemon(config: NodeConfig, args: readonly string[
 
   const [program = "", ...runtimeWords] = ownCommand();
   const child = new Deno.Command(program, {
+    // The last flag wins, so --foreground keeps the child from daemonizing again.
     args: [...runtimeWords, "--program-name=ramd", ...args, "--foreground"],
     detached: true,
     stdin: "null",
@@ -49,6 +50,7 @@ async function waitForStart(
   const listening = pollUntil(async () => await isListening(config) ? true : null, limits);
   const exit = child.status.then(() => exited.abort());
 
+  // Only a successful probe yields true. A timeout and an exit are told apart by the signal.
   if (await Promise.race([listening, exit])) return "listening";
   return exited.signal.aborted ? "exited" : "starting";
 }
@@ -61,6 +63,8 @@ export async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
       throw new Error(`${messageOf(cause)}: give a --pid-file that the node's user may write`, { cause });
     }),
   );
+  // The exclusive lock shows that a node is running, so a file left by a crash is no obstacle. The file must not be
+  // truncated or removed before the lock is held.
   if (!await file.tryLock(true)) throw new Error(`A running node holds ${path}: stop it first`);
 
   // The node's user cannot remove a file from a directory of root's, so it empties the file instead.

@@ -32,6 +32,7 @@ export const EJECT_COMMAND: CliCommand = defineCommand({
 
     const { ejectLocalNode, STATE_PARTS } = await import("../../server/mod.ts");
     const ejected = await ejectLocalNode(config, STATE_PARTS, {
+      // Returning false ends a dry run before any change, and makes the result null. A declined prompt throws.
       confirm: async (lines) => {
         if (yes || dryRun) await io.err(formatLines(...lines));
         else await confirmAction(io, lines);
@@ -41,6 +42,7 @@ export const EJECT_COMMAND: CliCommand = defineCommand({
     });
     if (ejected === null) return await io.err("Dry run: nothing was changed.\n");
 
+    // `isRoot` tells how the command was started. Loading the configuration has since switched to the node's user.
     const sudo = io.isRoot ? `sudo -u ${quoteShellWord(currentUserAndGroup().user)} ` : "";
     await io.out(formatLines(...ejected.lines, `  ${sudo}${ejected.startCommand}`));
   },

@@ -1,6 +1,8 @@
 /**
  * The commands that stop the node on this machine, and that rejoin or wipe it after its removal.
  *
+ * The server is imported on demand, so that other commands start faster.
+ *
  * @module
  */
 import { YES_OPTION } from "../ctl/options.ts";
@@ -41,6 +43,7 @@ export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
       if (io.inIsTerminal) await io.err("The cluster's secret (empty for secret_file): ");
+      // Without input the secret is null, and the node uses its secret_file.
       const secret = (await io.readLine())?.trim() || null;
       const { rejoinLocalNode } = await import("../../server/mod.ts");
       await io.out(formatLines(...await rejoinLocalNode(config, { secret, ...options })));

@@ -13,7 +13,7 @@ import { CONFIG_FILE_VARIABLE, type Environment } from "../../server/platform/co
 import type { CliContext } from "../framework/command.ts";
 import { refuseWithoutSudo, usageFailure } from "../framework/failure.ts";
 
-/** Removes the environment variables of other commands, which a node would warn about as unknown. */
+/** Returns the environment without the variables of command-line options, which a node would warn about as unknown. */
 export function nodeEnvironment({ io, root }: CliContext): Environment {
   const options = root.list().flatMap((command) => Object.values(command.options));
   const optionVariables = new Set(options.map(({ env }) => env));
@@ -23,7 +23,7 @@ export function nodeEnvironment({ io, root }: CliContext): Environment {
   return Object.fromEntries(entries);
 }
 
-/** Creates a function that loads a node's configuration. */
+/** Creates a function that reads the node's configuration afresh on each call, as a reload requires. */
 export function createConfigLoader(context: CliContext, args: readonly string[]): () => Promise<LoadConfigResult> {
   return () => loadConfiguration({ args, env: nodeEnvironment(context), readFile: readConfigFileIfExists });
 }
@@ -53,6 +53,8 @@ export async function loadConfigAsNodeUser(
   const { checkHost } = await import("../../server/members/local/host_checks.ts");
   const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/state/data_directory.ts");
   if (isRoot) {
+    // Reject a data directory without a format marker before root changes anything. This check opens no file, so it is
+    // safe for root. The format itself is read below, as the node's user.
     await refuseUnmarkedDirectory(initial.config.node.dataDir);
     await dropRootPrivileges(initial, { runs: createsDirectories });
   }

@@ -53,12 +53,13 @@ export function readWrittenFlags(flags: readonly string[]): SettingTexts {
 /** Where a node's configuration and secrets go without `--dir`. */
 export const DEFAULT_CONFIG_DIRECTORY: string = dirname(DEFAULT_CONFIG_FILE);
 
-/** Returns a copy of `settings` in which a node with a `--dir` of its own keeps its data there by default. */
+/** Returns a copy of `settings`. With a custom `--dir`, `node.data_dir` defaults to `data` inside that directory. */
 export function withDataDirectory(directory: string, settings: SettingTexts): Record<string, string> {
   if (directory === DEFAULT_CONFIG_DIRECTORY) return { ...settings };
   return { "node.data_dir": join(directory, "data"), ...settings };
 }
 
+/** Shared by `pgraft init --replace` and `pgraft rejoin`, which both bring a former member back. */
 export const REWIND_OPTION = flagOption(
   "After recover --site: rewind the data, and keep only its WAL, instead of cloning",
 );

@@ -2,6 +2,8 @@
  * Runs a node when the program is started as `ramd`. It accepts ramd's flags, and translates ramd's configuration
  * file on every load.
  *
+ * ramd is the daemon that pgraft replaces and emulates.
+ *
  * @module
  */
 import { messageOf } from "../../base/mod.ts";
@@ -36,11 +38,12 @@ export async function runRamd(args: readonly string[], context: CliContext): Out
     }
   }
 
+  // This first load supplies `daemonize` and `pid_file`, which are not settings of the node. Flags override both.
   const file = await loadRamdConfig(path, settings, env);
   const isCheck = action === "check";
-  const daemonizes = !isCheck && (flags.daemonize ?? file.daemonize);
+  const shouldDaemonize = !isCheck && (flags.daemonize ?? file.daemonize);
   // An invalid configuration is reported below, in the foreground.
-  if (daemonizes && file.loaded.ok) return await startRamdDaemon(file.loaded.config, args);
+  if (shouldDaemonize && file.loaded.ok) return await startRamdDaemon(file.loaded.config, args);
 
   const loaded = await loadConfigAsNodeUser(load, {
     isRoot: io.isRoot,

@@ -20,7 +20,11 @@ interface RamdConfig {
   readonly daemonize: boolean;
 }
 
-/** Loads a node's configuration from a file with ramd's keys. As in ramd, an unknown key is only a warning. */
+/**
+ * Loads a node's configuration from a file with ramd's keys. As in ramd, an unknown key is only a warning.
+ *
+ * Invalid settings are reported in `loaded`. A missing file or an invalid `daemonize` throws.
+ */
 export async function loadRamdConfig(path: string, args: readonly string[], env: Environment): Promise<RamdConfig> {
   const text = await readConfigFileIfExists(path);
   if (text === null) throw new Error(`There is no ${path}: give --config FILE`);
@@ -47,13 +51,14 @@ export async function loadRamdConfig(path: string, args: readonly string[], env:
     })),
   ];
 
+  // The last occurrence of a key wins, and an empty value counts as unset.
   const pidFile = entries.findLast(({ key }) => key === "pid_file")?.value;
   const daemonize = entries.findLast(({ key }) => key === "daemonize")?.value;
-  const isDaemon = BOOLEAN_TYPE.parse(daemonize || "false");
-  if (!isDaemon.ok) throw new Error(`daemonize in ${path} must be true or false`);
+  const parsedDaemonize = BOOLEAN_TYPE.parse(daemonize || "false");
+  if (!parsedDaemonize.ok) throw new Error(`daemonize in ${path} must be true or false`);
   return {
     loaded: { ...loaded, warnings },
     pidFile: pidFile || null,
-    daemonize: isDaemon.value,
+    daemonize: parsedDaemonize.value,
   };
 }

@@ -53,7 +53,9 @@ function canonicalFlag(flag: string): string {
 
 /** Whether `flag` consumes the word `next`. Without `next`, whether a value may be attached, as in `-cFILE`. */
 function takesValue(flag: string, next?: string): boolean {
+  // Letters after -D are further short flags, as in `-Dc FILE`.
   if (next === undefined) return flag !== "-D";
+  // The value of a setting's flag is not consumed here. It is passed on as a separate word.
   return ["--config", "--pid-file"].includes(canonicalFlag(flag));
 }
 

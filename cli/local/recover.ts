@@ -28,6 +28,7 @@ interface RecoverFlags {
   readonly dryRun: boolean;
 }
 
+/** How a recovery has ended. `lost` lists the nodes that the operator should have named. */
 type RecoveryResult =
   | { readonly kind: "dry_run" }
   | { readonly kind: "no_nodes_named" | "wrong_nodes_named"; readonly lost: readonly string[] }
@@ -43,9 +44,10 @@ async function readLostNodes(io: Io, flags: RecoverFlags, expected: readonly str
 }
 
 function describeRecovery(site: string | null, { wasRunning }: { readonly wasRunning: boolean }): string {
-  const next = wasRunning ? "this node" : "start this node, and it";
+  const subject = wasRunning ? "this node" : "start this node, and it";
   const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
-  return `Done: ${next} ${outcome}. Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
+  return `Done: ${subject} ${outcome}. ` +
+    "Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n" +
     "A node that pgraft init did not set up runs pgraft rejoin, with the secret that pgraft ctl secret show prints here.\n" +
     `${CA_NOT_REPLACED}.\n`;
 }
@@ -66,6 +68,7 @@ async function confirmAndRecover(config: NodeConfig, flags: RecoverFlags, io: Io
   const { site, skipArchive } = flags;
   const archive = { ...RECOVERY_ARCHIVE, skipArchive, onProgress: (line: string) => io.err(formatLines(line)) };
   const siteRequest = site === null ? null : { name: site, lost: flags.lost };
+  // This suspends a running node until `recovery` is disposed of. The cluster is not changed before `commit()`.
   await using recovery = await openQuorumRecovery(config, STATE_PARTS, archive, siteRequest);
 
   await io.err(formatLines(...recovery.lines, SPLIT_BRAIN_WARNING));
@@ -73,7 +76,8 @@ async function confirmAndRecover(config: NodeConfig, flags: RecoverFlags, io: Io
 
   const declared = await readLostNodes(io, flags, recovery.lost);
   if (declared.length === 0) return { kind: "no_nodes_named", lost: recovery.lost };
-  if (!recovery.isLost(declared)) return { kind: "wrong_nodes_named", lost: recovery.lost };
+  const namesExactlyTheLostNodes = recovery.isLost(declared);
+  if (!namesExactlyTheLostNodes) return { kind: "wrong_nodes_named", lost: recovery.lost };
 
   await withDeletionsPrinted(io, () => recovery.commit());
   return { kind: "recovered", wasRunning: recovery.wasRunning };

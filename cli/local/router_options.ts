@@ -84,10 +84,14 @@ function parseApiUrl(api: string): string {
 
 export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
 
-/** Turns the options into the router's configuration, or throws a usage failure. */
+/**
+ * Turns the options into the router's configuration, or throws a usage failure. `options` must hold the values of all
+ * {@linkcode ROUTER_OPTIONS}; its type omits the generated ones, whose keys are known only at run time.
+ */
 export function parseRouterOptions(options: Values<typeof OPTIONS>): Omit<StandaloneRouterOptions, "signal" | "force"> {
-  const { api, tokenFile, caFile, tlsCert: cert, tlsKey: key, health } = options;
-  if ((cert === null) !== (key === null)) throw usageFailure("Give both --tls-cert and --tls-key, or neither");
+  const { api, tokenFile, caFile, tlsCert, tlsKey, health } = options;
+  const hasOnlyOneTlsFile = (tlsCert === null) !== (tlsKey === null);
+  if (hasOnlyOneTlsFile) throw usageFailure("Give both --tls-cert and --tls-key, or neither");
 
   // --health and --drain-timeout have no setting, and borrow the syntax of an address and a duration.
   return {
@@ -95,7 +99,7 @@ export function parseRouterOptions(options: Values<typeof OPTIONS>): Omit<Standa
     apis: api.split(",").map(parseApiUrl),
     tokenFile,
     caFile,
-    tls: cert === null || key === null ? null : { cert, key },
+    tls: tlsCert === null || tlsKey === null ? null : { cert: tlsCert, key: tlsKey },
     health: parseValue(ROUTER_SETTINGS.readWrite.type, health ?? "", "--health"),
     drainTimeoutMs: parseValue(
       ROUTER_SETTINGS.stallTimeoutMs.type,

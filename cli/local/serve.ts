@@ -30,7 +30,9 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
   },
   args: { settings: restArguments("SETTING", "The settings below, as flags") },
   settingFlags: NODE_FLAGS,
-  run: async ({ options: { check, adopt }, args: { settings } }, context) => {
+  run: async ({ options, args }, context) => {
+    const { check, adopt } = options;
+    const { settings } = args;
     const { io } = context;
     const load = createConfigLoader(context, adopt ? [...settings, "--cluster-adopt=true"] : settings);
     // Import before dropping root: when run from source, the npm packages are in root's cache.

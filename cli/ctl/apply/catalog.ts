@@ -1,6 +1,8 @@
 /**
  * Plans the changes of users, databases and extensions. Objects that the manifest omits are never dropped.
  *
+ * In the description of a change, `+` marks a new object and `~` an altered one.
+ *
  * @module
  */
 import { present } from "../../../base/mod.ts";
@@ -22,13 +24,14 @@ export async function planUsers(
   const { users } = await client.call("GET /v1/users");
   return Object.entries(manifest.users).map(([name, { superuser, createdb }]) => {
     const user = users.find((candidate) => candidate.name === name);
-    // Reuse the salt, so that an unchanged password keeps its verifier. A new one would prevent session moves.
+    // Reuse the salt, so that an unchanged password keeps its verifier. With a new verifier, the routers could not
+    // move the user's open sessions to another server.
     const verifier = createScramVerifier(
       present(passwords.get(name), "a password"),
       user?.salt ? Uint8Array.fromBase64(user.salt) : undefined,
     );
     const body = { name, verifier, superuser, createdb, alter: user !== undefined };
-    const differs = user?.superuser !== superuser || user.createdb !== createdb;
+    const differs = user === undefined || user.superuser !== superuser || user.createdb !== createdb;
     const description = compact([name, superuser && "superuser", createdb && "createdb"]).join(", ");
     const line = `${user ? "~" : "+"} user ${description}`;
     return {
@@ -66,9 +69,13 @@ export async function planExtensions(session: CtlSession, manifest: Manifest): P
     if (extensions.length === 0) continue;
     const current = await session.client.call("GET /v1/extensions", { database });
     for (const name of extensions) {
-      if (current.extensions.some((extension) => extension.name === name && extension.installed !== null)) continue;
+      const isInstalled = current.extensions.some((extension) =>
+        extension.name === name && extension.installed !== null
+      );
+      if (isInstalled) continue;
       changes.push({
         lines: [`+ extension ${name} in ${database}`],
+        // The user has confirmed the whole manifest, so a restart needs no further prompt.
         run: () => addExtension(session, { name, database, preload: false }, { yes: true, dryRun: false }),
       });
     }

@@ -18,6 +18,7 @@ import { listSettings } from "../config/format.ts";
  */
 export const APPLIED_NAMES = "pgraft_apply.parameters";
 
+/** Settings by name. YAML parses `100` and `true` as a number and a boolean, but the API takes text. */
 const TEXTS = v.record(
   v.string(),
   v.pipe(v.union([v.string(), v.number(), v.boolean()]), v.transform(String)),
@@ -73,11 +74,14 @@ export function settingsToSend(
   if (parameters) {
     // Reset what the last manifest has set, unless this one sets it again below.
     for (const name of current.get(APPLIED_NAMES)?.split(" ") ?? []) {
-      if (!alwaysHasValue(name) && !protectsBackups(name)) assignments.set(name, null);
+      // Some settings cannot be unset, and a deleted line must never move the archive or let backups expire.
+      const mayReset = !alwaysHasValue(name) && !protectsBackups(name);
+      if (mayReset) assignments.set(name, null);
     }
     const listed = Object.entries(parameters).map(([name, value]) => [name.toLowerCase(), value] as const);
     for (const [name, value] of listed) assignments.set(name, value);
-    assignments.set(APPLIED_NAMES, listed.map(([name]) => name).toSorted().join(" ") || null);
+    const appliedNames = listed.map(([name]) => name).toSorted().join(" ");
+    assignments.set(APPLIED_NAMES, appliedNames === "" ? null : appliedNames);
   }
 
   if (hba) {
@@ -88,5 +92,6 @@ export function settingsToSend(
     assignments.set(HBA_ORDER, names.join(","));
   }
 
+  // A setting that is not set needs no reset.
   return [...assignments].filter(([name, value]) => value !== null || current.has(name));
 }

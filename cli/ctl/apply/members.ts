@@ -35,6 +35,7 @@ async function reasonToWait(session: CtlSession, names: readonly string[]): Prom
   try {
     cluster = await session.client.cluster();
   } catch (error) {
+    // The nodes may still be starting. Waiting does not help with a client error, such as a wrong token.
     const isRefused = error instanceof ApiFailure && error.problem.status < 500;
     if (isRefused || session.signal.aborted) throw error;
     return `Waiting for a node that answers. ${messageOf(error)}`;
@@ -42,6 +43,7 @@ async function reasonToWait(session: CtlSession, names: readonly string[]): Prom
 
   const { service, members } = cluster;
   if (!service?.writable) return `Waiting for a primary: ${service?.text ?? "there is no database yet"}`;
+  // A witness only votes, so it has no PostgreSQL to wait for.
   const serving = members.filter((member) => member.kind === "witness" || isMemberServing(member));
   const pending = names.filter((name) => !serving.some((member) => member.name === name));
   return pending.length > 0 ? `Waiting for ${pending.join(", ")}` : null;
@@ -75,7 +77,10 @@ export async function planRemovals(session: CtlSession, manifest: Manifest): Pro
   return changes;
 }
 
-/** Switches over to `target`. Another standby takes over if it is slow (R32), which is fine if that one stays. */
+/**
+ * Moves the primary to one of the `staying` members, preferably `target`. If the target is not ready in time, the
+ * cluster promotes another member that has all WAL, possibly the old primary (R32 in docs/internals/rules.md).
+ */
 async function movePrimary(session: CtlSession, target: number, staying: readonly string[]): Promise<void> {
   const { client } = session;
   for (let tries = 1;; tries++) {
@@ -84,8 +89,12 @@ async function movePrimary(session: CtlSession, target: number, staying: readonl
       return;
     } catch (error) {
       const { members, primary } = await client.cluster();
-      if (members.some(({ id, name }) => id === primary?.id && staying.includes(name))) return;
-      if (tries === SWITCHOVER.tries || !(error instanceof ApiFailure)) throw error;
+      // The request has failed, but any primary that is not about to be removed will do.
+      const primaryStays = members.some(({ id, name }) => id === primary?.id && staying.includes(name));
+      if (primaryStays) return;
+
+      const mayRetry = error instanceof ApiFailure && tries < SWITCHOVER.tries;
+      if (!mayRetry) throw error;
       await pause(systemClock(), SWITCHOVER.retryMs, session.signal);
     }
   }

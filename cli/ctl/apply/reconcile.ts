@@ -67,6 +67,7 @@ async function reconcile(
 
   await waitUntilServing(session, manifest.members ?? []);
   await apply(planRemovals(session, manifest));
+  // pg_hba rules may name the users and databases created above. One restart covers the settings and the tuning.
   await apply(planSettings(session, manifest));
   if (tune) await apply(planTuning(session));
   if (parameters || tune) await apply(planRestart(session));
@@ -94,10 +95,12 @@ export async function applyFile(session: CtlSession, path: string, flags: Confir
   const manifest = parseManifest(await readExactText(session.io, path));
   const passwords = await readPasswords(session, manifest);
 
-  if (flags.dryRun || !flags.yes) {
+  const showsPreview = flags.dryRun || !flags.yes;
+  if (showsPreview) {
     const unlistedEffects =
       "Users get the passwords of their files, missing extensions are added, and servers restart if they must.";
-    if (!await session.mayProceed(flags, [...await preview(session, manifest, passwords), unlistedEffects])) return;
+    const differences = await preview(session, manifest, passwords);
+    if (!await session.mayProceed(flags, [...differences, unlistedEffects])) return;
   }
 
   const changed = await reconcile(session, manifest, passwords);

@@ -21,10 +21,8 @@ export async function planSettings(
 ): Promise<PlannedChange[]> {
   const { parameters, hba } = manifest;
   if (!parameters && !hba) return [];
-  const assignments = settingsToSend(
-    await fetchConfig(session, null),
-    manifest,
-  );
+  const current = await fetchConfig(session, null);
+  const assignments = settingsToSend(current, manifest);
   return await planConfigChange(session, configChangeBody(assignments), "ctl apply");
 }
 
@@ -45,23 +43,29 @@ async function planConfigChange(
   comment: string,
 ): Promise<PlannedChange[]> {
   const { changes, version } = await session.client.call("POST /v1/config", { body: { ...body, dry_run: true } });
+  if (changes.length === 0) return [];
+
   const run = async (): Promise<void> => {
     const { members } = await session.client.call("POST /v1/config", {
       body: { ...body, author: currentAuthor(session), comment, expected_version: version },
     });
+    // A fault concerns this change only if the member has already received the new version.
     const refusing = members.find((member) => member.version > version && member.fault !== null);
     if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} refuses the settings: ${refusing.fault}`);
   };
+  // APPLIED_NAMES is the bookkeeping of `ctl apply`, and is not shown.
   const lines = changes.filter(({ name }) => name !== APPLIED_NAMES).map(formatConfigChange);
-  return changes.length === 0 ? [] : [{ lines, run }];
+  return [{ lines, run }];
 }
 
 /** Plans a rolling restart if any parameter is waiting for one. */
 export async function planRestart(session: CtlSession): Promise<PlannedChange[]> {
   const { members } = await fetchConfig(session, null);
   const names = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
-  const job = { kind: "restart", pending: true, in_place: members.length === 1 } as const;
   if (names.size === 0) return [];
+
+  // A single node has no standby to switch over to, so it restarts in place.
+  const job = { kind: "restart", pending: true, in_place: members.length === 1 } as const;
   return [{
     lines: [`The servers restart in turn for ${[...names].join(", ")}`],
     run: () => runJobAsStep(session, job),

@@ -18,6 +18,7 @@ export async function planUpgrade(session: CtlSession, manifest: Manifest): Prom
   if (to === undefined) return [];
   const { members, primary } = await session.client.cluster();
   const primaryVersion = members.find(({ id }) => id === primary?.id)?.postgresql_version ?? "";
+  // This is NaN while the primary's version is unknown. The upgrade is then planned, since it may have to be resumed.
   const from = parseInt(primaryVersion, 10);
   if (from >= to) return [];
 

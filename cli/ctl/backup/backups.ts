@@ -16,6 +16,7 @@ import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
 import { archiveSummaryLines, backupLines, backupTableLines, formerArchiveLines } from "./format.ts";
 
+/** The command that hints recommend for checking on backups and their jobs. */
 export const BACKUP_LIST_LINE = "pgraft ctl backup list";
 
 const BACKUP_TYPE = textType("BACKUP");
@@ -30,13 +31,15 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
     hint: `${BACKUP_LIST_LINE} shows it; pgraft ctl backup cancel ends it`,
     poll: async () => {
       const { jobs } = await session.client.call("GET /v1/backups");
+      // The contacted node may not have applied the new job yet.
       const job = jobs.find(({ id }) => id === started.id) ?? started;
       if (job.state === "done" || job.state === "failed") return { state: "done", result: job };
       return { state: "running", text: job.text && `${session.nameOf(job.member_id)}: ${job.text}` };
     },
   });
 
-  const where = ended.member_id === 0 ? "" : ` on ${session.nameOf(ended.member_id)}`;
+  const wasAssigned = ended.member_id !== 0;
+  const where = wasAssigned ? ` on ${session.nameOf(ended.member_id)}` : "";
   if (ended.state === "failed") throw commandFailure(`${name} has failed${where}. ${ended.text}`);
   await session.printSuccess(ended, escapeLine(ended.text));
 }
@@ -134,6 +137,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     options: CONFIRM_OPTIONS,
     args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
     run: async ({ options, args }, session) => {
+      // The dry run resolves a name to an ID, so that exactly the confirmed backup is deleted.
       const { id } = await session.client.call("DELETE /v1/backups/:backup", { backup: args.backup, dry_run: true });
       const warning = [
         `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,

@@ -44,12 +44,16 @@ export function* archiveSummaryLines(
 }
 
 /** Describes the archives from before a major upgrade. The lines are not escaped. */
-export function* formerArchiveLines({ former_archives: former }: BackupsJson): Generator<string> {
-  for (const { id, major, archived_at_ms: untilMs, backups } of former) {
+export function* formerArchiveLines(response: BackupsJson): Generator<string> {
+  for (const archive of response.former_archives) {
+    const { id, major, backups } = archive;
+    const until = formatUtc(archive.archived_at_ms);
     yield "";
-    yield `The former archive ${id} has PostgreSQL ${major} up to ${formatUtc(untilMs)}, and needs its programs`;
+    yield `The former archive ${id} has PostgreSQL ${major} up to ${until}, and needs its programs`;
     yield `  Look into it with pgraft ctl rescue --archive ${id} --time WHEN; pgraft restore takes --archive too`;
-    for (const backup of backups.filter((backup, index) => index === 0 || backup.is_kept)) {
+    // The oldest backup shows how far back the archive reaches. Kept backups, which never expire, show why it remains.
+    const notable = backups.filter((backup, index) => index === 0 || backup.is_kept);
+    for (const backup of notable) {
       const opening = backup.is_kept ? "It stays for the kept" : "It begins with the";
       yield `  ${opening} backup ${backup.name ?? backup.id} of ${formatUtc(backup.ended_at_ms)}`;
     }

@@ -26,7 +26,9 @@ export const BACKUP_KEY_COMMANDS: readonly CliCommand[] = [
     about: ["Only the IDs of its keys are sent."],
     examples: { [CONFIRM_LINE]: "End the warning of an encrypted archive" },
     args: { file: requiredArgument(textType("FILE"), "Your copy of backup_keys, or - for standard input") },
-    run: async ({ args: { file } }, session) => {
+    run: async ({ args }, session) => {
+      const { file } = args;
+      // Imported lazily, so that other commands start faster.
       const { parseBackupKeys } = await import("../../../server/backup/key_files.ts");
       const text = await readExactText(session.io, file);
       const key = await session.client.call("PUT /v1/backup-key/copy", {

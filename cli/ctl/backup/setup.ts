@@ -1,6 +1,9 @@
 /**
  * The commands that enable, configure and disable backups for the whole cluster.
  *
+ * The repository, which the API calls `target`, is the directory or bucket that stores the archive: the WAL and the
+ * base backups. Changing the repository ends the current archive, and an empty one turns backups off.
+ *
  * @module
  */
 import type { ResponseFrom } from "../../../server/api/mod.ts";
@@ -46,7 +49,8 @@ async function changeBackupSettings(
   const { archive } = await session.client.call("GET /v1/backups");
   const newRepository = body.settings["target"];
   const endsArchive = archive !== null && newRepository !== undefined && newRepository !== archive.target;
-  if (flags.dryRun || (endsArchive && !flags.yes)) {
+  const needsPrompt = endsArchive && !flags.yes;
+  if (flags.dryRun || needsPrompt) {
     // Have the members validate the settings, so that the user does not confirm a change that would be refused.
     await send({ dryRun: true });
     const effect = endsArchive ? describeArchiveEnd(archive.target) : "The settings are changed on all nodes.";
@@ -115,6 +119,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
       }
 
       const body: DraftBody<"PATCH /v1/backup-settings"> = { settings };
+      // Null removes the stored credentials, whereas an absent field keeps them.
       if (source === "none") body.s3_credentials = null;
       else if (source !== null) body.s3_credentials = await readS3Credentials(session.io, source);
       return await changeBackupSettings(session, options, body);

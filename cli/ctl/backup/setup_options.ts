@@ -22,6 +22,11 @@ function asText({ placeholder, allowed, parse }: ValueType<unknown>): ValueType<
 
 /** The repository is left out, because it is the argument of the command. */
 const SETTINGS = SHARED_BACKUP_SETTINGS.map(({ definition }) => definition).filter(({ key }) => key !== "target");
+
+/**
+ * One option for each setting, such as `--keep-for` for `keep_for`. The keys are not known statically, so read the
+ * values with {@linkcode settingsOfOptions}. A boolean option without a value means true.
+ */
 export const BACKUP_SETTING_OPTIONS: object = Object.fromEntries(SETTINGS.map(({ key, type, help }) => [
   optionKeyOf(key),
   valueOption(asText(type), help, type === BOOLEAN_TYPE ? { alone: "true" } : {}),

@@ -18,12 +18,17 @@ import type { CtlSession } from "../session.ts";
 const TIMEOUTS = { failover: "75s", switchover: "5min" };
 const HISTORY_LINE = "pgraft ctl history";
 
+/** `--timeout` of a command that waits for a new primary. */
 export function newPrimaryTimeoutOption(kind: keyof typeof TIMEOUTS): OptionSpec<number> {
   const type = secondsType("TIME", 1, HOUR_MS);
   return optionWithDefault(type, TIMEOUTS[kind], "How long to wait for the new primary", { short: "t" });
 }
 
-/** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
+/**
+ * Explains why a refused failover could lose commits. It lists the nodes that are not sealed, meaning that they have
+ * not confirmed that they accept no more WAL from the old primary. It also lists the sync rules (sets of synchronous
+ * standbys) whose acknowledged commits may be on none of the reachable nodes.
+ */
 function lossHints(session: CtlSession, refusal: ApiFailure): string[] {
   const { missing = [], rules = [] } = refusal.problem.body;
   return compact([
@@ -32,7 +37,7 @@ function lossHints(session: CtlSession, refusal: ApiFailure): string[] {
   ]);
 }
 
-/** Describes the change of primary from its history record. */
+/** Describes the change of primary from its history record. An epoch is one primary's numbered tenure. */
 function changeLines(session: CtlSession, response: NewPrimaryJson): string[] {
   const { record } = response;
   const phases = formatPhases(record);

@@ -2,6 +2,10 @@
  * `ctl failover`: promotes a standby without the old primary's cooperation. The cluster refuses if acknowledged
  * commits could be lost, unless the operator accepts that.
  *
+ * Before a promotion, members are sealed: they stop accepting WAL from the old primary, and report how much they have.
+ * A sync rule says which standbys had to confirm a commit. If too few of its members can be sealed, a commit may exist
+ * only on the others, and `--allow-data-loss` is required.
+ *
  * @module
  */
 import type { ExplainJson } from "../../../server/ha/schemas.ts";
@@ -75,7 +79,9 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     if (skipArchive) body.skip_archive = true;
 
     const lines = failoverWarnings(explanation, options);
-    if (dryRun || (allowDataLoss && !yes)) {
+    const promptsForDataLoss = allowDataLoss && !yes;
+    if (dryRun || promptsForDataLoss) {
+      // The WAL archive may hold commits that the reachable nodes lack, which the operator should know before deciding.
       const { archive } = await session.client.call("POST /v1/dry-run", { body: { kind: "failover", ...body } });
       if (archive) lines.push(`${archive}.`);
     }

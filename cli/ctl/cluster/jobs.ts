@@ -70,6 +70,7 @@ async function followJob(session: CtlSession, job: JobJson): Promise<JobJson> {
     name,
     hint: jobHint(job),
     poll: async () => {
+      // The contacted node may not have applied the new job yet.
       const current = (await fetchJobs(session)).find(({ id }) => id === job.id) ?? job;
       return hasEnded(current) ? { state: "done", result: current } : { state: "running", text: current.text };
     },
@@ -89,8 +90,9 @@ function jobNote({ id, author, text }: JobJson): string {
   return escapeLine(text === "" ? origin : `${origin}: ${text}`);
 }
 
-function jobRow({ id, at_ms: atMs, what, state }: JobJson): string[] {
-  return [String(id), atMs === null ? "at once" : formatUtc(atMs), state, what];
+function jobRow(job: JobJson): string[] {
+  const start = job.at_ms === null ? "at once" : formatUtc(job.at_ms);
+  return [String(job.id), start, job.state, job.what];
 }
 
 /** Resolves a job's number, or a kind of job, to the IDs to cancel. */
@@ -133,9 +135,12 @@ export const JOB_COMMANDS: readonly CliCommand[] = [
     },
     options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: it does not ask") },
     args: { what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed) },
-    run: async ({ options: { dryRun }, args: { what } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { what } = args;
       const ids = await selectJobs(session, what);
-      if (dryRun) return await session.printDryRun(ids.map((id) => `Job ${id} is cancelled unless it has ended.`));
+      if (options.dryRun) {
+        return await session.printDryRun(ids.map((id) => `Job ${id} is cancelled unless it has ended.`));
+      }
 
       const jobs: JobJson[] = [];
       for (const id of ids) jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));

@@ -32,6 +32,7 @@ async function enterMaintenance(session: CtlSession, flags: ConfirmFlags, node: 
   await session.printSuccess(response, `${session.nameOf(node)} is in maintenance`);
 }
 
+/** Ends maintenance mode, which also starts a stopped PostgreSQL, and waits until the node is back in service. */
 async function leaveMaintenance(session: CtlSession, { dryRun }: ConfirmFlags, node: number): Outcome {
   // This throws for an unknown node, which a dry run must report too.
   await fetchDatabaseNode(session, node);
@@ -41,6 +42,23 @@ async function leaveMaintenance(session: CtlSession, { dryRun }: ConfirmFlags, n
   const response = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body });
   await followMember(session, node, isMemberServing);
   await session.printSuccess(response, `${session.nameOf(node)} serves again`);
+}
+
+/** Stops PostgreSQL on a node, which stays in maintenance until {@linkcode leaveMaintenance}. */
+async function stopPostgres(session: CtlSession, flags: ConfirmFlags, node: number): Outcome {
+  await session.checkAction({ kind: "stop", node });
+  const { role } = await fetchDatabaseNode(session, node);
+  const lines = [`PostgreSQL stops on ${session.nameOf(node)}, so the cluster survives one failure less.`];
+  if (role === "primary") lines.push(SWITCHES_OVER);
+  if (!await session.mayProceed(flags, lines)) return;
+
+  const response = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
+  // An unreachable member is listed as stopped too, so wait until pgraft on that node confirms the stop.
+  await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
+  await session.printSuccess(
+    response,
+    `PostgreSQL is stopped on ${session.nameOf(node)} until pgraft ctl nodes start ${session.argumentFor(node)}`,
+  );
 }
 
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
@@ -83,21 +101,7 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl nodes stop 2": "Before work on node 2's data disk" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
-    run: async ({ options, args: { node } }, session) => {
-      await session.checkAction({ kind: "stop", node });
-      const { role } = await fetchDatabaseNode(session, node);
-      const lines = [`PostgreSQL stops on ${session.nameOf(node)}, so the cluster survives one failure less.`];
-      if (role === "primary") lines.push(SWITCHES_OVER);
-      if (!await session.mayProceed(options, lines)) return;
-
-      const response = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
-      // An unreachable member is listed as stopped too, so wait until its agent confirms the stop.
-      await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
-      await session.printSuccess(
-        response,
-        `PostgreSQL is stopped on ${session.nameOf(node)} until pgraft ctl nodes start ${session.argumentFor(node)}`,
-      );
-    },
+    run: ({ options, args }, session) => stopPostgres(session, options, args.node),
   }),
   ctlCommand({
     path: "ctl nodes start",

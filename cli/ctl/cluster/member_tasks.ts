@@ -76,9 +76,12 @@ function requireSettingsApplied(session: CtlSession, member: MemberJson): void {
 /** Derives a task's state from its member, which reports only its latest order. */
 function taskState(member: MemberJson, orderNumber: number): "running" | "done" | "refused" | "superseded" {
   const { order } = member;
+  // The member has not reported on this order yet.
   if (!order || order.number < orderNumber) return "running";
+  // A later order has replaced this one, whose result is no longer available.
   if (order.number > orderNumber) return "superseded";
   if (order.state === "refused") return "refused";
+  // Also wait until the member is back in service, so that the caller can safely continue with the next node.
   return order.state === "done" && isMemberServing(member) ? "done" : "running";
 }
 
@@ -98,6 +101,7 @@ export async function runTaskOnNodes(
   await session.printSuccess({ nodes }, lines);
 }
 
+/** Resolves NODE or `--all`, of which exactly one must be given, to IDs. The primary comes last. */
 async function selectNodes(
   session: CtlSession,
   { node, all }: { node: number | null; all: boolean },
@@ -118,7 +122,9 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       timeout: waitTimeoutOption(1),
     },
     args: { node: OPTIONAL_NODE_ARGUMENT },
-    run: async ({ options: { all }, args: { node } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { all } = options;
+      const { node } = args;
       const nodes = await selectNodes(session, { node, all: all || node === null });
       return await runTaskOnNodes(session, nodes, "reload");
     },
@@ -134,7 +140,9 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl replication password --all": "Every node, one after the other" },
     options: { all: flagOption("Every node with PostgreSQL") },
     args: { node: OPTIONAL_NODE_ARGUMENT },
-    run: async ({ options: { all }, args: { node } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { all } = options;
+      const { node } = args;
       const nodes = await selectNodes(session, { node, all });
       return await runTaskOnNodes(session, nodes, "password");
     },
@@ -160,7 +168,8 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       timeout: waitTimeoutOption(360),
     },
     args: { node: NODE_ARGUMENT },
-    run: async ({ options, args: { node } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { node } = args;
       const { discard, allowDowntime } = options;
       const body: TaskBody = {};
       if (discard) body.discard = true;

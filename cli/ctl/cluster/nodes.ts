@@ -12,7 +12,7 @@ import { escapeLine } from "../../framework/text.ts";
 import { choiceType, textType, wholeNumberType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { NODE_ARGUMENT, NODE_ID_TYPE, NODE_TYPE } from "../node_names.ts";
-import { CONFIRM_OPTIONS, WIDE_OPTION } from "../options.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, WIDE_OPTION } from "../options.ts";
 import type { DraftBody } from "../request.ts";
 import { CA_NOT_REPLACED, describePreviousSecret } from "../secret_notes.ts";
 import type { CtlSession } from "../session.ts";
@@ -51,6 +51,7 @@ export async function fetchNodeTable(
     ], "not_found");
   }
 
+  // PostgreSQL's state appears only in the machine-readable output.
   const cluster = await client.cluster();
   const members = cluster.members.filter(isSelected);
   const text = tableLinesWithout(wide ? [] : ["MATCH", "LAST CONTACT"], COLUMNS, nodes.map(raftCells), paint);
@@ -67,6 +68,31 @@ function raftAddress(address: string, port: number | null): string {
     if (host !== null) return formatHostPort({ host, port });
   }
   throw usageFailure(`"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`);
+}
+
+/** Removes a member after a confirmation, and lists the credentials that its machine may still hold. */
+async function removeNode(
+  session: CtlSession,
+  options: ConfirmFlags & { readonly force: boolean },
+  id: number,
+): Promise<void> {
+  const { force, dryRun } = options;
+  if (dryRun) await session.checkAction({ kind: "remove", node: id, force });
+  const lines = [
+    `${session.nameOf(id)} leaves for good: ` +
+    "its PostgreSQL stops, and it can come back with an empty directory only.",
+  ];
+  if (!await session.mayProceed(options, lines)) return;
+
+  const response = await session.client.call("DELETE /v1/nodes/:id", { id, force });
+  const address = escapeLine(response.api ?? "its address");
+  await session.printSuccess(response, [
+    `${session.nameOf(id)} is no longer a member`,
+    `${describePreviousSecret(response.secret_invalidated)}.`,
+    `Drop ${address} from --api of every standalone router and script.`,
+    "Its machine may still have the data, passwords, API tokens, backup credentials and the webhook's secret.",
+    `${CA_NOT_REPLACED}.`,
+  ]);
 }
 
 export const NODES_COMMANDS: readonly CliCommand[] = [
@@ -143,25 +169,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       ...CONFIRM_OPTIONS,
     },
     args: { id: NODE_ARGUMENT },
-    run: async ({ options, args }, session) => {
-      const { force, dryRun } = options;
-      if (dryRun) await session.checkAction({ kind: "remove", node: args.id, force });
-      const lines = [
-        `${session.nameOf(args.id)} leaves for good: ` +
-        "its PostgreSQL stops, and it can come back with an empty directory only.",
-      ];
-      if (!await session.mayProceed(options, lines)) return;
-
-      const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force });
-      const address = escapeLine(body.api ?? "its address");
-      await session.printSuccess(body, [
-        `${session.nameOf(args.id)} is no longer a member`,
-        `${describePreviousSecret(body.secret_invalidated)}.`,
-        `Drop ${address} from --api of every standalone router and script.`,
-        "Its machine may still have the data, passwords, API tokens, backup credentials and the webhook's secret.",
-        `${CA_NOT_REPLACED}.`,
-      ]);
-    },
+    run: ({ options, args }, session) => removeNode(session, options, args.id),
   }),
   ctlCommand({
     path: "ctl nodes promote",

@@ -85,8 +85,26 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
   lines.push(...startTimeLines(atMs));
   if (!await session.mayProceed(options, lines)) return;
 
+  // With --yes there was no prompt to say what happens to the primary.
   if (options.yes && mayRestartPrimary) await session.note(primaryLine(options));
   return await submitJob(session, job, options);
+}
+
+/** Rejects contradictory options, and chooses between a check, an immediate restart of one node, and a job. */
+function runRestart(session: CtlSession, options: RestartOptions, node: number | null): Outcome {
+  const { all, pending, role, at, inPlace, check, allowDowntime } = options;
+  // Only a job can select nodes by their state, or start later.
+  const hasJobOption = all || pending || role !== null || at !== null;
+  const isOneNodeNow = node !== null && !hasJobOption;
+  const narrowsSelection = node !== null || pending;
+
+  if (check && (hasJobOption || inPlace)) throw usageFailure("--check goes with NODE alone");
+  if (allowDowntime && !isOneNodeNow) throw usageFailure("--allow-downtime goes with NODE alone");
+  if (all && narrowsSelection) throw usageFailure("--all cannot be combined with NODE or --pending");
+
+  if (check) return checkRestart(session, node);
+  if (isOneNodeNow) return restartOne(session, options, node);
+  return restartByJob(session, options, node);
 }
 
 export const RESTART_COMMAND: CliCommand = ctlCommand({
@@ -108,17 +126,5 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
   },
   options: OPTIONS,
   args: { node: OPTIONAL_NODE_ARGUMENT },
-  run: ({ options, args: { node } }, session) => {
-    const { all, pending, role, at, inPlace, check } = options;
-    const needsJob = all || pending || role !== null || at !== null;
-    if (check && (needsJob || inPlace)) throw usageFailure("--check goes with NODE alone");
-    if (options.allowDowntime && (node === null || needsJob)) {
-      throw usageFailure("--allow-downtime goes with NODE alone");
-    }
-    if (check) return checkRestart(session, node);
-    if (all && (node !== null || pending)) {
-      throw usageFailure("--all cannot be combined with NODE or --pending");
-    }
-    return node === null || needsJob ? restartByJob(session, options, node) : restartOne(session, options, node);
-  },
+  run: ({ options, args }, session) => runRestart(session, options, args.node),
 });

@@ -27,7 +27,8 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
   options: {
     expires: valueOption(TOKEN_LIFETIME_TYPE, "How long the token is valid; else an hour"),
   },
-  run: async ({ options: { expires } }, session) => {
+  run: async ({ options }, session) => {
+    const { expires } = options;
     const body = await session.client.call("POST /v1/join-tokens", {
       body: expires === null ? {} : { expires_in_ms: expires },
     });

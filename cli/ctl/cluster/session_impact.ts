@@ -1,6 +1,9 @@
 /**
  * Describes what a change of primary would do to client sessions and unlogged tables, for confirmation prompts.
  *
+ * A router, pgraft's connection proxy, moves a session by recreating its state on the new primary while the client
+ * stays connected. A session whose state cannot be recreated is terminated.
+ *
  * @module
  */
 import { formatRoundedBytes, messageOf } from "../../../base/mod.ts";
@@ -54,6 +57,7 @@ export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: Con
   }
 }
 
+/** Fetches all pages of the report. The empty cursor selects the first page. */
 async function fetchRisks(client: CtlClient): Promise<RiskPage[]> {
   const pages: RiskPage[] = [];
   let from: string | null = "";

@@ -1,6 +1,9 @@
 /**
  * `ctl site switch`: a planned move of the primary and the Raft voters to another site, which runs as a job.
  *
+ * A site is a group of members in one location, such as a data center. The Raft leader runs the job, so it continues if
+ * `ctl` exits.
+ *
  * @module
  */
 import type { CliCommand } from "../../framework/command.ts";
@@ -32,7 +35,8 @@ export const SITE_COMMANDS: readonly CliCommand[] = [
     },
     options: { ...SCHEDULE_OPTIONS, timeout: waitTimeoutOption(5) },
     args: { site: requiredArgument(textType("SITE"), "The site, as pgraft ctl status names it") },
-    run: async ({ options, args: { site } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { site } = args;
       const body = { kind: "site", site, at_ms: options.at?.(new Date()) ?? null } as const;
       await session.checkAction(body);
       const lines = [

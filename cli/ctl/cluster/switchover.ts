@@ -27,6 +27,7 @@ function describeTakeover(session: CtlSession, target: number | null, primaryId:
   return `${successor} takes over from ${session.nameOf(primaryId)}.`;
 }
 
+/** Describes the effects and asks for confirmation, then switches over now or schedules a job. */
 async function switchOver(
   session: CtlSession,
   options: Values<typeof SCHEDULE_OPTIONS>,

@@ -25,7 +25,9 @@ function expiryCell(token: TokenJson): TableCell {
   const expiry = isoTime(token.expires_at_ms);
   if (expiry === null) return "never";
   // A browser's token stays in the table after its revocation, so that its link can't be used again.
-  if (token.expires_at_ms === token.created_at_ms) return { text: "revoked", style: "red" };
+  // It is marked by a lifetime of zero.
+  const isRevoked = token.expires_at_ms === token.created_at_ms;
+  if (isRevoked) return { text: "revoked", style: "red" };
   const hasExpired = Date.parse(expiry) <= Date.now();
   return hasExpired ? { text: `${expiry} (expired)`, style: "red" } : expiry;
 }
@@ -75,7 +77,9 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
       ),
     },
     args: { name: TOKEN_NAME },
-    run: async ({ options: { right, prefix, expires }, args: { name } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { right, prefix, expires } = options;
+      const { name } = args;
       const body: DraftBody<"POST /v1/tokens"> = { name, right };
       if (prefix !== null) body.prefix = prefix;
       if (expires !== null) body.expires_in_ms = expires;
@@ -85,7 +89,8 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
 
       const expiry = isoTime(response.expires_at_ms);
       const until = expiry === null ? "until it is revoked" : `until ${expiry}`;
-      await session.note(`${name} may ${right === "keys" ? "use keys" : right} ${until}; the token is not shown again`);
+      const permission = right === "keys" ? "use keys" : right;
+      await session.note(`${name} may ${permission} ${until}; the token is not shown again`);
     },
   }),
   ctlCommand({
@@ -102,7 +107,8 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     summary: "Revoke a token on all nodes",
     examples: { "pgraft ctl token revoke deploy": "Revoke the token named deploy" },
     args: { name: TOKEN_NAME },
-    run: async ({ args: { name } }, session) => {
+    run: async ({ args }, session) => {
+      const { name } = args;
       const body = await session.client.call("DELETE /v1/tokens/:name", { name });
       await session.printSuccess(body, `The token ${name} is revoked`);
     },

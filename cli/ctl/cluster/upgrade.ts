@@ -17,7 +17,7 @@ import {
 import { escapeLine } from "../../framework/text.ts";
 import { DAY_MS, secondsType, textType, valueType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
-import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
 import { formatElapsed, formatUtc } from "../table.ts";
 import { sessionImpactLines } from "./session_impact.ts";
@@ -39,7 +39,7 @@ const OPTIONS = {
   ),
   set: {
     ...listOption(SETTING, "A parameter that only the new version knows; can be repeated", { fallback: "none" }),
-    // A value may have commas.
+    // Unlike other lists, this one is not split at commas, because a value may contain them.
     read: (texts: readonly (string | null)[], name: string) => texts.map((text) => parseValue(SETTING, text, name)),
   },
   check: flagOption("Instead, show each node's versions, and whether the next may be restarted"),
@@ -47,7 +47,10 @@ const OPTIONS = {
   timeout: waitTimeoutOption(120),
 };
 
-/** Upgrades to another major version. A rehearsal first provides the figures for the prompt or the dry run. */
+/**
+ * Upgrades to another major version. A rehearsal, which runs pg_upgrade on a copy of the schema, first provides the
+ * figures for the prompt or the dry run.
+ */
 async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
   const body = {
     to,
@@ -57,12 +60,13 @@ async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>
   };
   if (options.dryRun || !options.yes) {
     const rehearsal = await runUpgrade(session, { ...body, dry_run: true });
-    const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = rehearsal;
+    const duration = formatElapsed(rehearsal.rehearsal_ms);
+    const expectedPause = formatElapsed(rehearsal.expected_pause_ms);
     const lines = [
-      `PostgreSQL ${from} becomes ${major}. ` +
-      `pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${formatElapsed(pauseMs)}.`,
+      `PostgreSQL ${rehearsal.from} becomes ${rehearsal.to}. ` +
+      `pg_upgrade took ${duration}, so expect clients to wait about ${expectedPause}.`,
       ...await sessionImpactLines(session, { keepsUnlogged: true }),
-      ...notes,
+      ...rehearsal.notes,
     ];
     if (!options.keepOld) {
       lines.push("Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.");
@@ -72,6 +76,59 @@ async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>
 
   const done = await runUpgrade(session, body);
   await session.printSuccess(done, upgradeSummaryLines(session, done).map(escapeLine));
+}
+
+/** Raises the feature level, which enables the features that every member's version of pgraft now supports. */
+async function raiseFeatureLevel(session: CtlSession, options: ConfirmFlags): Outcome {
+  const planned = await session.client.call("POST /v1/upgrade/level", { body: { dry_run: true } });
+  const { from, to } = planned;
+  if (from === to) {
+    return await session.printSuccess(planned, `Feature level ${from} is the newest that the members have`);
+  }
+
+  const warning = [
+    `The feature level rises from ${from} to ${to}. The old version of pgraft can't be put back then.`,
+  ];
+  if (!await session.mayProceed(options, warning)) return;
+  const response = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
+  await session.printSuccess(response, `The cluster is at feature level ${response.to}`);
+}
+
+/** Removes the old version's files, after which no rollback is possible. */
+async function finishUpgrade(session: CtlSession, options: ConfirmFlags): Outcome {
+  const warning = ["All members go over to the new version, and remove the old one's files."];
+  if (!await session.mayProceed(options, warning)) return;
+  const response = await session.client.call("POST /v1/upgrade/finish", {}, UPGRADE_STATUS_LINE);
+  const isDone = response.upgrade?.stage === "finished";
+  await session.printSuccess(
+    response,
+    isDone
+      ? "The upgrade is finished"
+      : "No member keeps the old version any more. Run this again when the primary is open",
+  );
+}
+
+/** Returns to the standby that was kept on the old version. All commits since the upgrade are lost. */
+async function rollBackUpgrade(session: CtlSession, options: ConfirmFlags): Outcome {
+  const { since_ms: sinceMs, commits } = await session.client.call("POST /v1/upgrade/rollback", {
+    body: { dry_run: true },
+  });
+  const count = commits === null ? "" : `: ${commits} so far`;
+  const lines = [
+    sinceMs === null
+      ? "The new version has taken no commit yet."
+      : `ALL COMMITS SINCE ${formatUtc(sinceMs)} ARE DISCARDED${count}.`,
+    "All sessions end. The other members set their data aside and clone, and writes wait for the first clone.",
+  ];
+  if (!await session.mayProceed(options, lines)) return;
+
+  const response = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, UPGRADE_STATUS_LINE);
+  // With --yes there was no prompt to show what is discarded.
+  const unseenWarnings = options.yes ? lines : [];
+  await session.printSuccess(response, [
+    ...unseenWarnings,
+    "The cluster goes back; pgraft ctl health --wait says when it is whole",
+  ]);
 }
 
 export const UPGRADE_COMMANDS: readonly CliCommand[] = [
@@ -103,20 +160,7 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     about: ["It raises the cluster's feature level. Every member must answer, and run the new version."],
     examples: { "pgraft ctl upgrade level": "When you trust the new version of pgraft" },
     options: CONFIRM_OPTIONS,
-    run: async ({ options }, session) => {
-      const planned = await session.client.call("POST /v1/upgrade/level", { body: { dry_run: true } });
-      const { from, to } = planned;
-      if (from === to) {
-        return await session.printSuccess(planned, `Feature level ${from} is the newest that the members have`);
-      }
-
-      const warning = [
-        `The feature level rises from ${from} to ${to}. The old version of pgraft can't be put back then.`,
-      ];
-      if (!await session.mayProceed(options, warning)) return;
-      const response = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
-      await session.printSuccess(response, `The cluster is at feature level ${response.to}`);
-    },
+    run: ({ options }, session) => raiseFeatureLevel(session, options),
   }),
   ctlCommand({
     path: "ctl upgrade status",
@@ -136,44 +180,13 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     summary: "Remove the old version's files, and give up the way back",
     examples: { "pgraft ctl upgrade finish": "When you trust the new version" },
     options: CONFIRM_OPTIONS,
-    run: async ({ options }, session) => {
-      const warning = ["All members go over to the new version, and remove the old one's files."];
-      if (!await session.mayProceed(options, warning)) return;
-      const response = await session.client.call("POST /v1/upgrade/finish", {}, UPGRADE_STATUS_LINE);
-      const isDone = response.upgrade?.stage === "finished";
-      await session.printSuccess(
-        response,
-        isDone
-          ? "The upgrade is finished"
-          : "No member keeps the old version any more. Run this again when the primary is open",
-      );
-    },
+    run: ({ options }, session) => finishUpgrade(session, options),
   }),
   ctlCommand({
     path: "ctl upgrade rollback",
     summary: "Return to the standby that --keep-old has kept, and discard all commits since the upgrade",
     examples: { "pgraft ctl upgrade rollback --dry-run": "See what would be discarded" },
     options: CONFIRM_OPTIONS,
-    run: async ({ options }, session) => {
-      const { since_ms: sinceMs, commits } = await session.client.call("POST /v1/upgrade/rollback", {
-        body: { dry_run: true },
-      });
-      const count = commits === null ? "" : `: ${commits} so far`;
-      const lines = [
-        sinceMs === null
-          ? "The new version has taken no commit yet."
-          : `ALL COMMITS SINCE ${formatUtc(sinceMs)} ARE DISCARDED${count}.`,
-        "All sessions end. The other members set their data aside and clone, and writes wait for the first clone.",
-      ];
-      if (!await session.mayProceed(options, lines)) return;
-
-      const response = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, UPGRADE_STATUS_LINE);
-      // With --yes there was no prompt to show what is discarded.
-      const unseenWarnings = options.yes ? lines : [];
-      await session.printSuccess(response, [
-        ...unseenWarnings,
-        "The cluster goes back; pgraft ctl health --wait says when it is whole",
-      ]);
-    },
+    run: ({ options }, session) => rollBackUpgrade(session, options),
   }),
 ];

@@ -2,6 +2,9 @@
  * `ctl upgrade --check`, which guides a rolling upgrade of pgraft or of PostgreSQL's minor version. The operator
  * installs the packages; this command says which node is next, and whether it may be restarted now.
  *
+ * The cluster's feature level determines which features of pgraft are enabled. The operator raises it once all nodes
+ * support a higher one.
+ *
  * @module
  */
 import type { Outcome } from "../../framework/command.ts";
@@ -12,11 +15,22 @@ import type { CtlSession } from "../session.ts";
 import { fetchNodeVersions, type NodeVersions, versionLines } from "./versions.ts";
 
 const HTTP_CONFLICT = 409;
+
 /** Compares two versions. A pre-release such as `1.0.0-rc.1` is older than its release. */
 function isOlder(version: string | null, other: string | null): boolean {
   if (version === null || other === null) return false;
   if (version.startsWith(`${other}-`)) return true;
-  return !other.startsWith(`${version}-`) && version.localeCompare(other, "en", { numeric: true }) < 0;
+  if (other.startsWith(`${version}-`)) return false;
+  return version.localeCompare(other, "en", { numeric: true }) < 0;
+}
+
+/** The highest feature level that a node supports. One that has not reported it ranks below all others. */
+function supportedLevel(node: NodeVersions): number {
+  return node.max_level ?? 0;
+}
+
+function hasOlderPgraft(node: NodeVersions, other: NodeVersions): boolean {
+  return isOlder(node.pgraft, other.pgraft) || supportedLevel(node) < supportedLevel(other);
 }
 
 /**
@@ -24,9 +38,7 @@ function isOlder(version: string | null, other: string | null): boolean {
  * counts only once all nodes run the same pgraft.
  */
 function findBehind(nodes: readonly NodeVersions[]): NodeVersions[] {
-  const behind = nodes.filter((node) =>
-    nodes.some((other) => isOlder(node.pgraft, other.pgraft) || (node.max_level ?? 0) < (other.max_level ?? 0))
-  );
+  const behind = nodes.filter((node) => nodes.some((other) => hasOlderPgraft(node, other)));
   if (behind.length > 0) return behind;
   return nodes.filter((node) => nodes.some((other) => isOlder(node.postgresql, other.postgresql)));
 }
@@ -55,12 +67,14 @@ export async function checkUpgrade(session: CtlSession): Outcome {
   if (next === undefined) throw commandFailure("The cluster has no members yet");
 
   const { level } = await session.client.call("GET /v1/nodes");
-  const canRaiseLevel = nodes.every(({ max_level }) => (max_level ?? 0) > level);
+  const canRaiseLevel = nodes.every((node) => supportedLevel(node) > level);
   const lines = [...versionLines(nodes, session), "", `The cluster is at feature level ${level}`];
   if (canRaiseLevel) lines.push("When you trust this version, run pgraft ctl upgrade level");
   if (behind.length === 0) {
     lines.push(`All nodes run the same versions. An upgrade begins with ${session.nameOf(next)}`);
-  } else lines.push(`Still to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`);
+  } else {
+    lines.push(`Still to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`);
+  }
 
   const allowed = blocker === null;
   lines.push(allowed ? "The cluster may go on" : `Wait: ${escapeLine(blocker)}`);

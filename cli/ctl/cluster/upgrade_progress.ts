@@ -1,6 +1,13 @@
 /**
  * Starts a major upgrade, and reports its steps and its outcome. The cluster runs it, so `ctl` only polls.
  *
+ * ```text
+ * preparing -> holding -> paused -> committed -> open -> finished or rolled_back
+ * ```
+ *
+ * The stages up to `open`, in which the new version accepts clients, are automatic; the operator takes the last step.
+ * An upgrade that is abandoned before `committed` ends as `failed`. A rehearsal (a dry run) ends as `rehearsed`.
+ *
  * @module
  */
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
@@ -50,16 +57,18 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
       for (const line of lines) await session.note(line);
       printedCount += lines.length;
 
+      // Also wait while the new primary gathers the planner's statistics.
       const isDone = !upgrade.analyzing && !isUpgradeRunning(upgrade);
       return isDone ? { state: "done", result: upgrade } : { state: "running" };
     },
   });
   if (ended.stage !== "failed") return ended;
 
-  const why = ended.steps.slice(-1).flatMap(({ text }) => text.split("\n"));
+  const why = ended.steps.at(-1)?.text.split("\n") ?? [];
   throw commandFailure("The upgrade did not happen", ...why, ...upgradeSummaryLines(session, ended));
 }
 
+/** Prints the steps and the outcome of the latest upgrade or rehearsal. */
 export async function printUpgradeStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
   const { upgrade } = body;
   if (!upgrade) return await session.print(body, "There was no major upgrade");
@@ -72,19 +81,27 @@ export async function printUpgradeStatus(session: CtlSession, body: ResponseFrom
 /** Formats each step with the time since the first. */
 function stepLines({ steps }: UpgradeJson): string[] {
   const startMs = steps[0]?.at_ms ?? 0;
-  return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
+  return steps.map((step) => {
+    const seconds = ((step.at_ms - startMs) / 1000).toFixed(1);
+    return `${seconds.padStart(6)} s  ${step.text}`;
+  });
 }
 
 /** Describes the outcome of an upgrade, and what the operator can do next. */
 export function upgradeSummaryLines(
   session: CtlSession,
-  { stage, from, to, kept: rollbackStandby, pause_ms: pauseMs, notes }: UpgradeJson,
+  upgrade: UpgradeJson,
 ): string[] {
+  const { stage, from, to, notes } = upgrade;
   if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
   if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
+
+  // The pause is known only once the new version accepts clients. Until then there is no outcome to report.
+  const pauseMs = upgrade.pause_ms;
   if (pauseMs === null) return [...notes];
 
   const lines = [`The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`, ...notes];
+  const rollbackStandby = upgrade.kept;
   if (rollbackStandby !== null) {
     lines.push(
       `${session.nameOf(rollbackStandby)} keeps PostgreSQL ${from}, and confirms no commits: ` +

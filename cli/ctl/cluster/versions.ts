@@ -17,11 +17,14 @@ export interface NodeVersions {
   readonly id: number;
   readonly name: string;
   readonly role: string;
+  /** Empty if it is not known. */
   readonly pgraft: string;
+  /** The highest feature level (set of cluster-wide features) that its pgraft supports; null until it is reported. */
   readonly max_level: number | null;
   readonly postgresql: string | null;
 }
 
+/** Combines PostgreSQL's versions from the cluster's state with pgraft's versions from the Raft membership. */
 export async function fetchNodeVersions({ client }: CtlSession): Promise<NodeVersions[]> {
   const { members } = await client.cluster();
   const { nodes } = await client.call("GET /v1/nodes");
@@ -38,6 +41,7 @@ export async function fetchNodeVersions({ client }: CtlSession): Promise<NodeVer
   });
 }
 
+/** Formats the versions as a table. */
 export function versionLines(nodes: readonly NodeVersions[], { paint }: CtlSession): string[] {
   const rows = nodes.map(({ id, name, role, pgraft, max_level, postgresql }) =>
     [id, name, role, pgraft, max_level, postgresql].map(formatCell)
@@ -51,6 +55,7 @@ export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   summary: "Print the versions of this program and, if a node answers, of all members",
   examples: { "pgraft ctl version": "See which pgraft and PostgreSQL run where" },
   run: async (_call, session) => {
+    // The program's own version is printed even if no node responds.
     const nodes = await fetchNodeVersions(session).catch(async (error) => {
       if (session.signal.aborted) throw error;
       await session.note(`The members' versions are not known: ${messageOf(error)}`);

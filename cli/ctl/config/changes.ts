@@ -56,6 +56,17 @@ export async function submitConfigChange(
   return await printConfigOutcome(session, response);
 }
 
+/** Sums up a change. A pending restart takes precedence over members that have missed or rejected the version. */
+function outcomeHeadline(
+  version: number,
+  outcome: { readonly hasChanges: boolean; readonly needsRestart: boolean; readonly hasExceptions: boolean },
+): string {
+  if (!outcome.hasChanges) return "Nothing differs from what is in force";
+  if (outcome.needsRestart) return `Version ${version} is stored`;
+  if (outcome.hasExceptions) return `Version ${version} is in force on the other members`;
+  return `Version ${version} is in force`;
+}
+
 /** Prints where a new version was applied. Returns a failure code if a member has rejected it. */
 export async function printConfigOutcome(session: CtlSession, response: ResponseFrom<"POST /v1/config">): Outcome {
   const { version, changes, missing = [] } = response;
@@ -68,24 +79,28 @@ export async function printConfigOutcome(session: CtlSession, response: Response
   const needRestart = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
   const exceptions = [...missing.map(({ member, why }) => `${member} gets it later. ${why}`), ...refusals];
 
-  let headline = `Version ${version} is in force`;
-  if (changes.length === 0) headline = "Nothing differs from what is in force";
-  else if (needRestart.length > 0) headline = `Version ${version} is stored`;
-  else if (exceptions.length > 0) headline += " on the other members";
-
+  const headline = outcomeHeadline(version, {
+    hasChanges: changes.length > 0,
+    needsRestart: needRestart.length > 0,
+    hasExceptions: exceptions.length > 0,
+  });
   const lines = [headline, ...changes.map(formatConfigChange), ...exceptions.map(escapeLine)];
   if (needRestart.length > 0) {
     lines.push(`A restart is needed for ${needRestart.join(", ")}: run pgraft ctl restart --pending`);
   }
   await session.printSuccess(response, lines);
 
-  if (changes.some(({ name, to }) => name === CLUSTER_SETTINGS.synchronousMode.key && to === "off")) {
-    await session.note(ASYNCHRONOUS_DETAIL);
-  }
-  return refusals.length > 0 && changes.length > 0 ? EXIT.failure : EXIT.ok;
+  const becomesAsynchronous = changes.some(({ name, to }) =>
+    name === CLUSTER_SETTINGS.synchronousMode.key && to === "off"
+  );
+  if (becomesAsynchronous) await session.note(ASYNCHRONOUS_DETAIL);
+
+  // If nothing has changed, a refusal concerns an earlier change, and is not this command's failure.
+  const wasRejected = refusals.length > 0 && changes.length > 0;
+  return wasRejected ? EXIT.failure : EXIT.ok;
 }
 
-/** Sorts assignments into the fields of `POST /v1/config`. */
+/** Sorts assignments into the fields of `POST /v1/config`. A null value resets a setting, or removes a rule. */
 export function configChangeBody(assignments: readonly [string, string | null][]): BodyFor<"POST /v1/config"> {
   const body: {
     parameters: Record<string, string | null>;

@@ -40,6 +40,7 @@ const CHANGE_OPTIONS = {
   timeout: waitTimeoutOption(1),
 };
 
+/** Splits `NAME=VALUE` at the first equals sign, since the value may contain more. */
 function readAssignment(text: string): [string, string] {
   const separator = text.indexOf("=");
   if (separator > 0) return [text.slice(0, separator).trim(), text.slice(separator + 1).trim()];
@@ -68,7 +69,8 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl config show 3": "Show version 3",
     },
     args: { version: optionalArgument(VERSION_TYPE, "An earlier version") },
-    run: async ({ args: { version } }, session) => {
+    run: async ({ args }, session) => {
+      const { version } = args;
       const config = await fetchConfig(session, version);
       const lines = listSettings(config).map(formatSetting);
       if (lines.length === 0) lines.push("Nothing is set");
@@ -81,7 +83,9 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     summary: "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
     examples: { "pgraft ctl config get work_mem": "Print the value of work_mem" },
     args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
-    run: async ({ args: { name } }, session) => {
+    run: async ({ args }, session) => {
+      const { name } = args;
+      // The names of pg_hba rules are case-sensitive, unlike those of parameters.
       const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
       const config = await fetchConfig(session, null);
       const value = new Map(listSettings(config)).get(key);
@@ -123,6 +127,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       ];
       if (assignments.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
 
+      // Only a change that would end the current WAL archive needs a confirmation.
       if (!options.dryRun) {
         const warnings = await archiveWarnings(session, new Map(assignments).get(BACKUP_REPOSITORY_SETTING));
         if (warnings.length > 0) await session.confirm(options, warnings);
@@ -163,7 +168,8 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       from: requiredArgument(VERSION_TYPE, "The earlier version"),
       to: optionalArgument(VERSION_TYPE, "The later version; by default the current one"),
     },
-    run: async ({ args: { from, to } }, session) => {
+    run: async ({ args }, session) => {
+      const { from, to } = args;
       const before = new Map(listSettings(await fetchConfig(session, from)));
       const after = new Map(listSettings(await fetchConfig(session, to)));
       const changes = diffSettings(before, after);

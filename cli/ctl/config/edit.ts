@@ -31,13 +31,16 @@ interface EditOptions {
 
 async function runEditor({ env }: Io, path: string): Promise<void> {
   const editor = env["VISUAL"] || env["EDITOR"] || "vi";
-  // The variable may hold arguments too.
+  // A shell is needed because the variable may include arguments. The path is passed as $1, so it needs no escaping.
   const { code } = await new Deno.Command("sh", { args: ["-c", `${editor} "$1"`, "sh", path] }).spawn().status;
   if (code === 0) return;
   throw commandFailure(`The editor ${editor} exited with ${code}, and nothing was changed`, "EDITOR names another one");
 }
 
-/** Whether a setting is reset if its line is missing. Any other setting keeps its value. */
+/**
+ * Whether a setting is reset if its line is missing. Some settings cannot be unset, and a forgotten line must never
+ * move the archive or let backups expire. The order of the pg_hba rules has no line of its own.
+ */
 function isRemovable(name: string): boolean {
   return !alwaysHasValue(name) && !protectsBackups(name) && name !== HBA_ORDER;
 }

@@ -15,7 +15,7 @@ import { submitConfigChange } from "./changes.ts";
 
 const MODES = ["quorum", "strict", "off", "sync", "async"] as const;
 
-/** Translates ramctrl's names for the modes. */
+/** Translates `sync` and `async`, which are accepted for compatibility with the ramctrl tool. */
 function canonicalMode(name: typeof MODES[number]): "quorum" | "strict" | "off" {
   if (name === "sync") return "quorum";
   if (name === "async") return "off";
@@ -75,9 +75,9 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl replication mode strict": "Block commits while no standby is available",
     },
     args: { mode: optionalArgument(choiceType("MODE", MODES), "quorum (or sync), strict, or off (or async)") },
-    run: async ({ args: { mode: word } }, session) => {
-      if (word === null) return await showMode(session);
-      const mode = canonicalMode(word);
+    run: async ({ args }, session) => {
+      if (args.mode === null) return await showMode(session);
+      const mode = canonicalMode(args.mode);
       const response = await session.client.call("PUT /v1/synchronous-mode", {
         body: { mode, author: currentAuthor(session) },
       });

@@ -35,14 +35,17 @@ export function diffSettings(
   }));
 }
 
-/** Formats one line of a diff. */
+/** Formats one line of a diff: `+` for an added setting, `-` for a removed one, and `~` for a changed one. */
 export function formatConfigChange({ name, from = null, to = null }: ConfigChangeJson): string {
-  if (from === null && to === null) return escapeLine(`~ ${name} ${HIDDEN_VALUE}`);
+  // The API withholds both values of a setting that the caller may not see.
+  const isHidden = from === null && to === null;
+  if (isHidden) return escapeLine(`~ ${name} ${HIDDEN_VALUE}`);
   if (to === null) return escapeLine(`- ${name} = ${from}`);
   if (from === null) return escapeLine(`+ ${name} = ${to}`);
   return escapeLine(`~ ${name} = ${to} (was ${from})`);
 }
 
+/** Formats a version's number, time, author and comment as one line. */
 export function formatVersionHeader(config: ConfigHeadJson): string {
   const { at_ms: atMs, comment } = config;
   const note = comment === "" ? "" : `: ${comment}`;
@@ -54,7 +57,11 @@ export function formatVersionHeader(config: ConfigHeadJson): string {
 /** Describes the members that have not fully applied the current version. */
 export function pendingMemberLines(session: CtlSession, config: ConfigJson): string[] {
   const lines: string[] = [];
-  for (const { id, fault, version, pending_restart: needRestart, pending_primary: needPrimary } of config.members) {
+  for (const member of config.members) {
+    const { id, fault, version } = member;
+    const needRestart = member.pending_restart;
+    // PostgreSQL requires limits such as max_connections to be at least as high on a standby as on the primary.
+    const needPrimary = member.pending_primary;
     const name = session.nameOf(id);
     if (version !== config.version) lines.push(`${name} has version ${version} so far`);
     if (needRestart.length > 0) lines.push(`${name} waits for a restart: ${needRestart.join(", ")}`);

@@ -31,6 +31,7 @@ function positionOf(rules: ConfigJson["hba"], name: string): number {
 function findShadowingRule(earlier: ConfigJson["hba"], text: string): ConfigJson["hba"][number] | undefined {
   const [added] = parseHba(text);
   if (!added) return undefined;
+  // A rule whose text is hidden from this caller is skipped, which at worst omits a warning.
   return earlier.find(({ rule }) => parseHba(rule ?? "").some((parsed) => hidesRule(parsed, added)));
 }
 
@@ -57,7 +58,9 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'": "Add a rule at the end" },
     options: { before: valueOption(textType("NAME"), "Put it before this rule") },
     args: { name: NAME_ARGUMENT, rule: requiredArgument(textType("RULE"), "A line of pg_hba.conf, in quotes") },
-    run: async ({ options: { before }, args: { name, rule } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { before } = options;
+      const { name, rule } = args;
       const config = await fetchConfig(session, null);
       const rules = config.hba;
       if (rules.some((other) => other.name === name)) {
@@ -65,14 +68,15 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       }
 
       const earlier = before === null ? rules : rules.slice(0, positionOf(rules, before));
+      // hba_order moves the named rules to the top, and the others follow in their existing order.
       const body = { hba: { [name]: rule }, hba_order: [...earlier.map((other) => other.name), name] };
       const outcome = await submitConfigChange(session, "POST /v1/config", body, { expect: config.version });
 
-      const first = findShadowingRule(earlier, rule);
-      if (first) {
+      const shadowing = findShadowingRule(earlier, rule);
+      if (shadowing) {
         await session.note(
-          `The rule ${name} never applies, because ${first.name} comes first and matches all its clients. ` +
-            `Narrow ${first.name}, or remove ${name} and add it again with --before ${first.name}`,
+          `The rule ${name} never applies, because ${shadowing.name} comes first and matches all its clients. ` +
+            `Narrow ${shadowing.name}, or remove ${name} and add it again with --before ${shadowing.name}`,
         );
       }
       return outcome;
@@ -84,7 +88,8 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl hba remove office": "Show the rule, ask, and remove it" },
     options: CONFIRM_OPTIONS,
     args: { name: NAME_ARGUMENT },
-    run: async ({ options, args: { name } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { name } = args;
       const config = await fetchConfig(session, null);
       const rules = config.hba;
       const removed = rules[positionOf(rules, name)];

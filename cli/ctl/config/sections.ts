@@ -4,7 +4,7 @@
  * @module
  */
 import type { ConfigJson } from "../../../server/ha/schemas.ts";
-import { parseIni, quoteIniValue } from "../../../server/platform/config/ini.ts";
+import { type IniEntry, parseIni, quoteIniValue } from "../../../server/platform/config/ini.ts";
 import { hbaAsSettings } from "../../../server/platform/config/sections/hba.ts";
 import { keyOfSetting } from "../../../server/platform/config/setting_names.ts";
 import { isClusterSetting, SHARED_SETTINGS } from "../../../server/platform/config/shared_settings.ts";
@@ -14,17 +14,18 @@ const CLUSTER = "cluster";
 const PARAMETERS = "postgresql.parameters";
 const HBA = "postgresql.hba";
 
-/** Formats one section. A null value is one that the API hides from this caller, and an export must not omit it. */
+/** Formats one section. Throws for a null value, which the API hides from this caller: an export must be complete. */
 function formatSection(name: string, entries: readonly (readonly [string, string | null])[]): string[] {
-  return [
-    `[${name}]`,
-    ...entries.map(([key, value]) => {
-      if (value !== null) return `${key} = ${quoteIniValue(value)}`;
+  const lines = [`[${name}]`];
+  for (const [key, value] of entries) {
+    if (value === null) {
       throw commandFailure(
         "Only an administrator can export the configuration: use the node's socket or another token",
       );
-    }),
-  ];
+    }
+    lines.push(`${key} = ${quoteIniValue(value)}`);
+  }
+  return lines;
 }
 
 /** Formats the cluster's configuration as sections of pgraft.conf. */
@@ -42,6 +43,16 @@ export function formatConfigSections(config: ConfigJson): string {
   return lines.join("\n");
 }
 
+/** Returns the API's name for an entry, such as `work_mem` or `backup.target`. */
+function nameOf({ section, key }: IniEntry): string {
+  const isUnqualified = section === CLUSTER || section === PARAMETERS;
+  return (isUnqualified ? key : `${section}.${key}`).toLowerCase();
+}
+
+function isClusterWide(entry: IniEntry): boolean {
+  return entry.section === PARAMETERS || entry.section === HBA || isClusterSetting(nameOf(entry));
+}
+
 /**
  * Parses the format of {@linkcode formatConfigSections} into settings by name.
  *
@@ -49,12 +60,9 @@ export function formatConfigSections(config: ConfigJson): string {
  */
 export function parseConfigSections(text: string): Map<string, string> {
   const { entries, errors } = parseIni(text);
-  const nameOf = ({ section, key }: typeof entries[number]): string =>
-    (section === CLUSTER || section === PARAMETERS ? key : `${section}.${key}`).toLowerCase();
-
   const problems = errors.map(({ line, message }) => `Line ${line}: ${message}`);
   for (const entry of entries) {
-    if (entry.section === PARAMETERS || entry.section === HBA || isClusterSetting(nameOf(entry))) continue;
+    if (isClusterWide(entry)) continue;
     problems.push(`Line ${entry.line}: ${entry.key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file`);
   }
   // An empty file is more likely an accident than the wish to remove every rule.

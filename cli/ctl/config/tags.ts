@@ -58,6 +58,7 @@ async function showTags(session: CtlSession, node: number): Outcome {
   const cluster = await session.client.cluster();
   const member = cluster.members.find((candidate) => candidate.id === node);
   const tags = member?.tags ?? {};
+  // A member with PostgreSQL reports every tag, including those with default values.
   if (Object.keys(tags).length === 0) throw notADatabaseNode(node);
   await session.print({ id: node, tags }, tagsText(session, node, tags));
 }
@@ -84,7 +85,8 @@ export const TAGS_COMMAND: CliCommand = ctlCommand({
   },
   options: { allowDowntime: ALLOW_DOWNTIME_OPTION },
   args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },
-  run: async ({ options, args: { node, tags } }, session) => {
+  run: async ({ options, args }, session) => {
+    const { node, tags } = args;
     if (tags.length === 0) return await showTags(session, node);
 
     const body = await resolveNodeNames(session.client, Object.fromEntries(tags.map(parseTag)));

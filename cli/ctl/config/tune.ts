@@ -36,13 +36,14 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
   run: async ({ options }, session) => {
     const response = await session.client.call("GET /v1/tuning");
     const differing = response.parameters.filter(({ value, current }) => value !== current);
-    const changes = differing.filter((proposal) => options.all || !proposal.by_operator);
-    const skipped = differing.filter((proposal) => !changes.includes(proposal));
+    const isSkipped = (proposal: Proposal): boolean => proposal.by_operator && !options.all;
+    const changes = differing.filter((proposal) => !isSkipped(proposal));
+    const skipped = differing.filter(isSkipped);
 
     const heading = escapeLine(`The smallest member has ${response.machine}.`);
     const lines = [heading];
     for (const proposal of differing) {
-      lines.push(skipped.includes(proposal) ? `  ${describeSkipped(proposal)}` : describeChanged(proposal));
+      lines.push(isSkipped(proposal) ? `  ${describeSkipped(proposal)}` : describeChanged(proposal));
     }
     if (changes.length === 0) return await session.print(response, [...lines, "There is nothing to change."]);
     if (!await session.mayProceed(options, lines)) return;

@@ -32,7 +32,9 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
       ...WAIT_OPTIONS,
     },
     args: { url: requiredArgument(textType("URL"), "Where messages are posted; - reads it from standard input") },
-    run: async ({ options: { secretFile }, args: { url } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { secretFile } = options;
+      const { url } = args;
       const read = async (path: string): Promise<string> => (await readExactText(session.io, path)).trim();
       const body: DraftBody<"PUT /v1/webhook"> = { url: url === "-" ? await read(url) : url };
       if (secretFile) body.secret = await read(secretFile);

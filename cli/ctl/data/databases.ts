@@ -20,7 +20,9 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
     timeout: waitTimeoutOption(1),
   },
   args: { name: OBJECT_NAME_ARGUMENT },
-  run: async ({ options: { owner }, args: { name } }, session) => {
+  run: async ({ options, args }, session) => {
+    const { owner } = options;
+    const { name } = args;
     const response = await session.client.call(
       "POST /v1/databases",
       { body: owner === null ? { name } : { name, owner } },

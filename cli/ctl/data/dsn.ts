@@ -1,9 +1,11 @@
 /**
  * `ctl dsn`: prints a connection string that lists all routers, and therefore stays valid after a failover.
  *
+ * A router is pgraft's connection proxy, which forwards each session to the current primary or to a standby.
+ *
  * @module
  */
-import { didYouMean, findNearestWord, nullIf } from "../../../base/mod.ts";
+import { didYouMean, findNearestWord, type HostPort, nullIf } from "../../../base/mod.ts";
 import { DSN_FORMATS, formatConnection } from "../../../server/router/dsn.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { CommandFailure, commandFailure, usageFailure } from "../../framework/failure.ts";
@@ -80,10 +82,11 @@ async function printConnectionString(session: CtlSession, options: Values<typeof
     fetchUsers(client).catch(nullIf(CommandFailure)),
     fetchDatabases(client).catch(nullIf(CommandFailure)),
   ]);
-  const routers = routing.routers.flatMap(({ host, ...ports }) => {
-    const port = readOnly ? ports.read_only : ports.read_write;
-    return port === null ? [] : { host, port };
-  });
+  const routers: HostPort[] = [];
+  for (const router of routing.routers) {
+    const port = readOnly ? router.read_only : router.read_write;
+    if (port !== null) routers.push({ host: router.host, port });
+  }
   if (routers.length === 0) {
     throw commandFailure("No member has such a port in [router]", "pgraft ctl dsn --role primary names the primary");
   }

@@ -52,6 +52,7 @@ async function confirmAndPreload(
 
   const comment = `For the extension ${plan.name}`;
   const stored = await client.call("POST /v1/config", { body: { ...body, comment } }, "pgraft ctl config history");
+  // A member that has missed or rejected the new value would restart without the libraries.
   const problem = stored.missing?.[0]?.why ?? stored.members.find(({ fault }) => fault !== null)?.fault;
   if (problem) {
     throw commandFailure(`Not all members have taken ${LIBRARIES}: ${problem}`, "Mend that, and run this again");
@@ -73,8 +74,11 @@ export async function addExtension(
     ? `The database ${database} has ${name} already.`
     : `The database ${database} gets ${plan.created.join(", ")}.`;
 
-  if (plan.restart.length > 0) await confirmAndPreload(session, options, plan, effect);
+  // The plan lists the members that have not loaded the extension's libraries. Only their restart needs a prompt.
+  const needsRestart = plan.restart.length > 0;
+  if (needsRestart) await confirmAndPreload(session, options, plan, effect);
   else if (dryRun) await session.printDryRun([effect]);
+  // Either branch has printed the effects of a dry run. A declined prompt has thrown.
   if (dryRun) return;
 
   const response = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
@@ -114,7 +118,8 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       all: flagOption("Also those that are not installed"),
       timeout: waitTimeoutOption(1),
     },
-    run: async ({ options: { database, all } }, session) => {
+    run: async ({ options }, session) => {
+      const { database, all } = options;
       const response = await session.client.call("GET /v1/extensions", { database });
       const extensions = response.extensions.filter(({ installed }) => all || installed !== null);
       const rows = extensions.map(({ name, installed, version, lacking, comment }) =>

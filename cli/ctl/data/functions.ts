@@ -84,7 +84,8 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
       'pgraft ctl functions files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
     },
     args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
-    run: async ({ args: { directory } }, { io }) => {
+    run: async ({ args }, { io }) => {
+      const { directory } = args;
       await refuseUntrustedDirectory(directory);
       // Imported lazily, so that other commands start faster.
       const { writeExtensionFiles } = await import("../../../server/sql/extension_files.ts");

@@ -10,6 +10,9 @@ import type { CtlSession } from "../session.ts";
 /** The permission bits of a file's group and of other users. */
 const GROUP_AND_OTHER_BITS = 0o077;
 
+/** A path that cannot exist. An empty PGPASSFILE would make psql fall back to `~/.pgpass`. */
+const NO_PASSWORD_FILE = "/dev/null/pgpass";
+
 /** The fields that select a line of the file, in their order. The password follows them. */
 type PgpassKey = readonly [host: string, port: string, database: string, user: string];
 
@@ -17,8 +20,9 @@ type PgpassKey = readonly [host: string, port: string, database: string, user: s
  * Returns the path of the password file. Root gets none when it uses the local node: the service's user controls the
  * address that the node reports, and could otherwise collect root's passwords.
  */
-export function pgpassPathOf({ client, io: { env } }: CtlSession): string {
-  if (client.isLocal && Deno.uid() === 0) return "/dev/null/pgpass";
+export function pgpassPathOf({ client, io }: CtlSession): string {
+  const { env } = io;
+  if (client.isLocal && Deno.uid() === 0) return NO_PASSWORD_FILE;
   return env["PGPASSFILE"] || join(env["HOME"] ?? "/", ".pgpass");
 }
 
@@ -27,7 +31,8 @@ export async function readPgpass(session: CtlSession): Promise<string> {
   const path = pgpassPathOf(session);
   const info = await Deno.stat(path).catch(nullIfSystemError);
   if (!info?.isFile) return "";
-  const isPrivate = ((info.mode ?? 0) & GROUP_AND_OTHER_BITS) === 0;
+  // The mode is null on a platform without Unix permissions.
+  const isPrivate = info.mode === null || (info.mode & GROUP_AND_OTHER_BITS) === 0;
   return isPrivate ? await Deno.readTextFile(path) : "";
 }
 

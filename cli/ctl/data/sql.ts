@@ -61,7 +61,9 @@ async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
 
   let text = "";
   while (true) {
-    await io.err(escapeLine(`${login.database}${text === "" ? "=" : "-"}> `));
+    // As in psql, the prompt shows whether a statement is being continued.
+    const prompt = text === "" ? "=>" : "->";
+    await io.err(escapeLine(`${login.database}${prompt} `));
     const line = await Promise.race([io.readLine(), untilInterrupted(signal)]);
     if (line === null || line.trim() === "\\q") return;
 
@@ -89,7 +91,8 @@ const SQL: CliCommand = ctlCommand({
   },
   options: OPTIONS,
   args: { rest: restArguments("ARGUMENT", "Arguments for psql, after --") },
-  run: async ({ options, args: { rest } }, session) => {
+  run: async ({ options, args }, session) => {
+    const { rest } = args;
     const login = await resolveSqlLogin(session, options);
     const code = await nullIfMissing(runPsql(session, login, rest));
     if (code !== null) return code;
@@ -121,7 +124,8 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
       ...OPTIONS,
     },
     args: { sql: optionalArgument(textType("SQL"), "The statements") },
-    run: async ({ options, args: { sql } }, session) => {
+    run: async ({ options, args }, session) => {
+      const { sql } = args;
       const { command, file } = options;
       const [source, ...otherSources] = [sql, command, file].filter((value) => value !== null);
       if (source === undefined || otherSources.length > 0) throw usageFailure("Give one of SQL, --command and --file");

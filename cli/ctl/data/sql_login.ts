@@ -37,10 +37,11 @@ export async function resolveSqlLogin(session: CtlSession, options: Values<typeo
   const user = options.username ?? local?.superuser ?? "postgres";
   const socket = local?.superuser === user ? local.socket : null;
 
-  let login = { ...member, user, database: options.dbname ?? "postgres" };
   const usesSocket = socket && await canAccessSocket(socket.directory, socket.port);
-  if (usesSocket) login = { ...login, host: socket.directory, port: socket.port };
+  const address = usesSocket ? { host: socket.directory, port: socket.port } : member;
+  const login = { id: member.id, host: address.host, port: address.port, user, database: options.dbname ?? "postgres" };
 
+  // --password always prompts. Otherwise TCP takes PGPASSWORD, and then the password file, in libpq's order.
   if (options.password) return { ...login, password: await promptForPassword(io, `Password of ${user}`) };
   if (usesSocket) return { ...login, password: "" };
   const password = io.env["PGPASSWORD"] ||

@@ -48,6 +48,7 @@ export class SqlSession implements AsyncDisposable {
   private constructor(ctl: CtlSession, { host, port, user, database, password }: SqlLogin, ssl: TlsMode) {
     let hasConnected = false;
     const options = {
+      // The driver asks for another socket whenever it wants to reconnect, so only the first call succeeds.
       socket: () => {
         if (hasConnected) throw new Error("The connection was lost");
         hasConnected = true;
@@ -62,7 +63,8 @@ export class SqlSession implements AsyncDisposable {
       max_lifetime: null,
       onnotice: (notice: postgres.Notice) => this.#notices.push(notice),
       // The check makes PostgreSQL abort a statement whose client has disconnected. Sending a cancel request instead
-      // could make an unreplicated commit report success (R26).
+      // could make an unreplicated commit report success, because PostgreSQL only warns if the wait for standbys is
+      // cancelled (R26 in docs/internals/rules.md).
       connection: { application_name: "pgraft ctl", client_connection_check_interval: CLIENT_CHECK_INTERVAL_MS },
     };
     this.#ctl = ctl;
@@ -83,6 +85,7 @@ export class SqlSession implements AsyncDisposable {
     return session;
   }
 
+  /** Sends statements. A timeout or Ctrl-C throws, but they keep running until the connection is closed. */
   async #send(text: string, timeoutMs: number): Promise<unknown> {
     const response = Promise.race([this.#sql.unsafe(text).raw(), untilInterrupted(this.#ctl.signal)]);
     const result = await withTimeout(response, { clock: systemClock(), timeoutMs });
@@ -104,6 +107,7 @@ export class SqlSession implements AsyncDisposable {
     const notices = this.#notices.splice(0);
     for (const { severity, message } of notices) await ctl.io.err(formatLines(`${severity}: ${message}`));
 
+    // This check comes first: such a commit is reported as successful, although a failover could still lose it.
     if (notices.some(({ routine }) => routine === SYNC_WAIT_ROUTINE)) {
       throw unknownOutcome(ctl, "No standby has confirmed the commit");
     }

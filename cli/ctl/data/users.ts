@@ -39,13 +39,15 @@ async function readPassword(
   if (passwordFile !== null) return (await readExactText(io, passwordFile)).replace(/\r?\n$/, "");
   if (!password) return null;
   const typed = await promptForPassword(io, "New password");
-  if (typed === await promptForPassword(io, "Again")) return typed;
-  throw commandFailure("The two passwords differ; nothing was changed");
+  const repeated = await promptForPassword(io, "Again");
+  if (typed !== repeated) throw commandFailure("The two passwords differ; nothing was changed");
+  return typed;
 }
 
 /** Rejects a password that clients would normalize before hashing, because it would not match its verifier. */
 export function requireUsablePassword(password: string, user: string): void {
-  if (password !== "" && !SASLPREP_UNSAFE.test(password) && password === password.normalize("NFKC")) return;
+  const survivesNormalization = !SASLPREP_UNSAFE.test(password) && password === password.normalize("NFKC");
+  if (password !== "" && survivesNormalization) return;
   throw usageFailure(
     `The password of ${user} is empty, or has characters that clients treat differently; choose another`,
   );
@@ -66,11 +68,9 @@ async function sendWithPassword(
 
   // Imported lazily, so that other commands start faster.
   const { createScramVerifier } = await import("../../../pg/protocol/scram.ts");
-  const response = await session.client.call(
-    route,
-    { body: { ...fields, verifier: createScramVerifier(password) } },
-    "pgraft ctl user list, and set the password again",
-  );
+  const body = { ...fields, verifier: createScramVerifier(password) };
+  const adviceIfOutcomeUnknown = "pgraft ctl user list, and set the password again";
+  const response = await session.client.call(route, { body }, adviceIfOutcomeUnknown);
 
   if (supplied !== null) {
     return await session.printSuccess(response, escapeLine(`The user ${response.name} has that password`));

@@ -1,6 +1,8 @@
 /**
  * `ctl kv`: reads and writes the replicated key-value store.
  *
+ * Each change increments the store's revision. As in etcd, a key's `mod_revision` is the revision of its last change.
+ *
  * @module
  */
 import type { BodyFor } from "../../../server/api/mod.ts";
@@ -43,7 +45,7 @@ async function put(session: CtlSession, key: string, body: BodyFor<"PUT /v1/kv/:
   await session.printSuccess(response, `${what} at revision ${response.revision}`);
 }
 
-/** Escapes a key only if the output is a terminal. */
+/** Formats a key for `--keys`. It is escaped only for a terminal, because a script needs the exact key. */
 function keyLine(kv: KvRecordJson, { io }: CtlSession): string {
   const key = kv.key ?? "";
   return io.outIsTerminal ? escapeLine(key) : key;
@@ -148,7 +150,9 @@ export const KV_COMMANDS: readonly CliCommand[] = [
       const header = ["KEY", "MOD_REVISION", "VALUE"];
       const rows = kvs.map((kv) => [kv.key ?? "", formatCell(kv.mod_revision), formatPayload(kv, "value", options)]);
       const lines = keys ? kvs.map((kv) => keyLine(kv, session)) : tableLines(header, rows, session.paint);
-      if (session.output !== "table" || lines.length > 0) await session.print(response, lines);
+      // An empty list must not print a blank line, which a script would read as a key.
+      const isEmptyText = session.output === "table" && lines.length === 0;
+      if (!isEmptyText) await session.print(response, lines);
       if (response.more) await session.note(`There are more than ${limit}; raise --limit`);
     },
   }),

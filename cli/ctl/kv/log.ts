@@ -32,7 +32,7 @@ const PAGE_SIZE = 100;
 /** The retry delay for an entry that was reported as applied but cannot be read yet. */
 const UNREAD_PAUSE_MS = 50;
 /** The length of one long poll. It is short, so that a dead node is noticed. */
-const WAIT_ROUND_MS = 1000;
+const LONG_POLL_MS = 1000;
 
 async function printEntries(
   session: CtlSession,
@@ -52,18 +52,22 @@ async function printFrom(session: CtlSession, from: number, format: PayloadForma
     const page = await session.client.call("GET /v1/log", { from: next, limit: PAGE_SIZE });
     const { entries } = page;
     await printEntries(session, entries, format);
-    const last = entries.at(-1)?.index;
-    if (last === undefined || last < next) return next;
-    next = last + 1;
-    if (last >= page.last_index) return next;
+
+    const lastEntry = entries.at(-1);
+    // Without a new entry, the next request would be the same as this one.
+    if (lastEntry === undefined || lastEntry.index < next) return next;
+    next = lastEntry.index + 1;
+    const isAtEndOfLog = lastEntry.index >= page.last_index;
+    if (isAtEndOfLog) return next;
   }
 }
 
 /** Waits for a log entry with one long poll. Returns null if it is not applied yet. */
-function pollForEntry(client: CtlClient, index: number, longestMs: number): Promise<object | null> {
+function pollForEntry(client: CtlClient, index: number, maxWaitMs: number): Promise<object | null> {
   // The node must respond well before the client's timeout, or it would look unreachable.
-  const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
+  const roundMs = Math.min(LONG_POLL_MS, maxWaitMs, client.nodeTimeoutMs / 2);
   return client.call("GET /v1/log/wait", { index, timeout_ms: Math.max(1, Math.floor(roundMs)) }).catch((error) => {
+    // This is how the API reports that the poll has timed out.
     if (error instanceof ApiFailure && error.problem.code === "outcome_unknown") return null;
     throw error;
   });
@@ -157,6 +161,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     run: async ({ options }, session) => {
       const { lines, follow } = options;
       const bounds = await session.client.call("GET /v1/log", { limit: 1 });
+      // Start `lines` entries before the end, but not before the oldest retained entry. Indexes start at 1.
       let next = Math.max(1, bounds.first_index, bounds.last_index - lines + 1);
       if (next <= bounds.last_index) next = await printFrom(session, next, options);
       if (!follow) return EXIT.ok;

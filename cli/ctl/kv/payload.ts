@@ -39,6 +39,7 @@ export interface PayloadFormat {
 /** The part of a response that holds a payload. */
 type PayloadFields = { readonly [K in PayloadName | `${PayloadName}_base64`]?: string | undefined };
 
+/** Reads from exactly one source: the argument `text`, or `file`. `name` is the argument's name in error messages. */
 async function payloadBytes(io: Io, name: string, text: string | null, file: string | null): Promise<Uint8Array> {
   if (text !== null && file !== null) throw usageFailure(`Both ${name} and --file are given`);
   if (file !== null) return await readNamedFile(io, file);
@@ -89,9 +90,11 @@ export async function printPayload(
   format: PayloadFormat,
 ): Promise<void> {
   const { io, output } = session;
-  if (output === "table" && !format.base64) {
+  const wantsRawData = output === "table" && !format.base64;
+  if (wantsRawData) {
     if (!io.outIsTerminal) return await io.out(decodePayload(fields, name));
-    if (typeof fields[name] !== "string") await session.note("The data is not valid UTF-8, so it is printed as base64");
+    const isBinary = typeof fields[name] !== "string";
+    if (isBinary) await session.note("The data is not valid UTF-8, so it is printed as base64");
   }
   await session.print(fields, escapeLines(formatPayload(fields, name, format)));
 }

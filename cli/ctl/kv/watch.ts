@@ -33,6 +33,7 @@ function compactedFailure(detail: string): CommandFailure {
   );
 }
 
+/** The options of {@linkcode watchKeys}, which `ctl watch` accepts too. */
 export const KEY_WATCH_OPTIONS = {
   exact: flagOption("Watch exactly this key instead of a prefix"),
   from: valueOption(wholeNumberType("N", 1), "The first revision; by default the next one"),
@@ -40,7 +41,7 @@ export const KEY_WATCH_OPTIONS = {
   base64: BASE64_OUTPUT_OPTION,
 };
 
-/** Prints the changes of keys until Ctrl-C. */
+/** Prints the changes of keys until Ctrl-C. With `exact`, `prefix` is a whole key. */
 export async function watchKeys(
   session: CtlSession,
   { exact, from, previous, base64 }: Values<typeof KEY_WATCH_OPTIONS>,
@@ -55,9 +56,9 @@ export async function watchKeys(
       await session.printItem(data, data.changes.map((change) => `${formatChange(change, { base64 })}\n`).join(""));
     });
   } catch (error) {
-    if (!(error instanceof ApiFailure)) throw error;
-    if (error.problem.code !== "compacted") throw error;
-    throw compactedFailure(error.problem.detail);
+    // Compaction is reported as an event on an open stream (above), but as an HTTP error when the stream is opened.
+    if (error instanceof ApiFailure && error.problem.code === "compacted") throw compactedFailure(error.problem.detail);
+    throw error;
   }
 }
 

@@ -12,6 +12,7 @@ import { FILE_TYPE } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { formatData } from "../output.ts";
 
+/** Never overwrites a file. Only the owner may read it, because a report still contains addresses and names. */
 async function writeNewFile(file: string, text: string): Promise<void> {
   try {
     await Deno.writeTextFile(file, text, { createNew: true, mode: 0o600 });
@@ -46,6 +47,7 @@ export const BUG_REPORT_COMMAND: CliCommand = ctlCommand({
       return;
     }
 
+    // For example, 20270131T140530Z.
     const time = io.now().toISOString().replaceAll(/[-:]|\.\d+/g, "");
     const file = args.file ?? `pgraft-report-${time}.json`;
     await writeNewFile(file, await formatData("json", report));

@@ -1,6 +1,8 @@
 /**
  * `ctl doctor`, which prints the result of the cluster's checks.
  *
+ * A check reports findings. Each describes one thing that is wrong, and may name a command that fixes it.
+ *
  * @module
  */
 import { present } from "../../../base/mod.ts";
@@ -49,7 +51,9 @@ export const DOCTOR_COMMAND: CliCommand = ctlCommand({
       ...groupedLines(findings, session.io),
     ]);
     await session.print({ checks }, lines);
-    const fails = checks.some(({ status }) => options.strict ? status !== "ok" : status === "problem");
-    return fails ? EXIT.failure : EXIT.ok;
+
+    const statuses = checks.map(({ status }) => status);
+    if (options.strict) return statuses.every((status) => status === "ok") ? EXIT.ok : EXIT.failure;
+    return statuses.includes("problem") ? EXIT.failure : EXIT.ok;
   },
 });

@@ -18,6 +18,8 @@ import { requestTo } from "../request.ts";
 import { parseEventData } from "../response.ts";
 import type { CtlSession } from "../session.ts";
 
+/** The node ID with which the API says that there is no leader or no primary. */
+const NO_NODE = 0;
 /** The length of the longest event kind. */
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 
@@ -28,12 +30,16 @@ function formatEvent(session: CtlSession, event: StreamEvent): string {
   return escapeLine(`${new Date(atMs).toISOString()}  ${session.nameOf(node)}  ${kind}  ${text}`);
 }
 
-/** Formats a control message of the stream. Returns null for an ordinary event. */
+/**
+ * Formats a control message of the stream. Returns null for an ordinary event.
+ *
+ * `lost` reports missed events, `end` says why the stream closes, and `now` describes the node's current state.
+ */
 function formatNotice(session: CtlSession, event: StreamEvent): string | null {
   if (event.event === "lost" || event.event === "end") return parseEventData(NOTICE_EVENT, event).detail;
   if (event.event !== "now") return null;
   const now = parseEventData(NOW_EVENT, event);
-  const nameOrNone = (id: number): string => id === 0 ? "none" : session.nameOf(id);
+  const nameOrNone = (id: number): string => id === NO_NODE ? "none" : session.nameOf(id);
   const leader = nameOrNone(now.leader_id);
   const primary = nameOrNone(now.primary);
   return `Following ${session.nameOf(now.node)}, which is ${now.stage}: ` +

@@ -12,7 +12,13 @@ import { OPTIONAL_NODE_ARGUMENT } from "../node_names.ts";
 import type { CtlSession } from "../session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
-/** What the phases mean. */
+/**
+ * The phases of an epoch, which is the tenure of one primary. A failover passes through the last three:
+ *
+ * - `sealing`: each member stops streaming from the old primary, and reports where its WAL ends.
+ * - `granted`: the chosen member promotes, and makes one synchronous commit (the barrier) before it admits clients.
+ * - `open`: clients can connect.
+ */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["unformed", "there is no database yet"],
   ["bootstrapping", "a member creates the database"],
@@ -21,7 +27,7 @@ const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["open", "a primary was chosen and opened"],
 ]);
 
-/** Describes whether clients can write now. */
+/** Describes whether clients can write now. Returns no line for a cluster without PostgreSQL. */
 export function serviceLines(answer: ClusterJson | ExplainJson, paint: Paint): string[] {
   if (!answer.service) return [];
   const { text, code, writable } = answer.service;
@@ -63,6 +69,7 @@ function formatExplanation(response: ExplainJson, session: CtlSession): string {
   ].join("\n");
 }
 
+/** Explains the whole cluster, or only the member with the ID `node`. */
 async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
   const body = await session.client.call("GET /v1/explain");
   // Without a leader the members' reports are stale, so conclusions from them would mislead.

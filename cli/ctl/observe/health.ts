@@ -15,6 +15,7 @@ import { waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
 import { findingLines } from "./findings.ts";
 
+/** Lists the findings (the cluster's own diagnoses) that make it unhealthy. Warnings and notices do not. */
 function healthProblems({ findings }: ClusterJson): string[] {
   return findings.filter(({ severity }) => severity === "problem").map(({ title, text }) => `${title}. ${text}`);
 }
@@ -30,7 +31,9 @@ async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
         const [problem] = healthProblems(cluster);
         return problem === undefined ? { state: "done", result: cluster } : { state: "running", text: problem };
       } catch (error) {
-        if (!(error instanceof CommandFailure) || error.kind === "denied") throw error;
+        if (!(error instanceof CommandFailure)) throw error;
+        // Waiting does not help against rejected credentials.
+        if (error.kind === "denied") throw error;
         // The node may still be starting.
         return { state: "running", text: error.message };
       }
@@ -63,6 +66,7 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
       const lines = [healthy ? "Healthy" : "Not healthy", ...details.map((line) => `  ${line}`)];
       await session.print({ healthy, problems, findings: cluster.findings }, lines);
 
+      // This takes precedence, because without a quorum the node's findings may be out of date.
       if (!cluster.has_quorum) return EXIT.noLeader;
       return healthy ? EXIT.ok : EXIT.failure;
     },

@@ -1,6 +1,8 @@
 /**
  * `ctl history`: past failovers and switchovers, with their downtime and the WAL that they discarded.
  *
+ * Each change of primary begins a new epoch, whose number identifies the record.
+ *
  * @module
  */
 import { formatRoundedBytes } from "../../../base/mod.ts";
@@ -32,15 +34,21 @@ function describeDiscardedWal(
 
 /** Describes what a change of primary discarded: first what may have been acknowledged, then the rest. */
 function discardedLines(session: CtlSession, record: HistoryRecordJson): string[] {
-  const { gave_up: waivedSyncRules, given_up: discardedWal } = record;
+  // A sync rule says which standbys must confirm a commit. If a forced failover has waived one, the new primary may
+  // lack commits that were acknowledged under it.
+  const waivedSyncRules = record.gave_up;
+  // The WAL that each member discarded in order to follow the new primary.
+  const discardedWal = record.given_up;
+
   const possiblyLost = waivedSyncRules.map((rule) => `rule: ${rule}`);
   if (record.possible_loss) possiblyLost.unshift(`commits, because ${record.possible_loss}`);
   const unacknowledged: string[] = [];
   for (const wal of discardedWal) {
     // Skip WAL without commits, such as that of a server's shutdown.
     if (wal.commits === 0) continue;
-    const list = wal.may_be_acknowledged ? possiblyLost : unacknowledged;
-    list.push(describeDiscardedWal(session, wal));
+    const description = describeDiscardedWal(session, wal);
+    if (wal.may_be_acknowledged) possiblyLost.push(description);
+    else unacknowledged.push(description);
   }
 
   const format = (title: string, items: readonly string[]): string =>
@@ -74,7 +82,8 @@ async function fetchHistory(
   const history = response.history.slice(0, limit);
 
   const rows = history.map((record) => recordRow(record, session));
-  const lines = tableLinesWithout(wide ? [] : PHASE_COLUMNS, COLUMNS, rows, paint);
+  const hiddenColumns = wide ? [] : PHASE_COLUMNS;
+  const lines = tableLinesWithout(hiddenColumns, COLUMNS, rows, paint);
   for (const record of history) lines.push(...discardedLines(session, record));
   for (const { epoch, why } of history) {
     if (wide && why) lines.push(escapeLine(`Epoch ${epoch}: ${why}`));

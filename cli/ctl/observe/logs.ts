@@ -84,6 +84,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
   run: async ({ options, args }, session) => {
     const { client, output } = session;
     const id = args.node ?? (await client.call("GET /v1/status")).id;
+    // Without a cursor, this reads the last --lines lines. With one, it reads as many later lines as a page holds.
     const read = (after: string | null): Promise<LogPageJson> =>
       client.call("GET /v1/nodes/:id/logs", {
         id,
@@ -94,7 +95,8 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
 
     const { lines, cursor, gap } = await read(null);
     if (gap) await session.note("Older lines can be read only on the node's machine");
-    if (options.follow || output === "table") await printLines(session, lines);
+    const printsLineByLine = options.follow || output === "table";
+    if (printsLineByLine) await printLines(session, lines);
     else await session.print({ lines });
     return options.follow ? await followLog(session, cursor, read) : EXIT.ok;
   },
@@ -114,6 +116,7 @@ export const LOG_LEVEL_COMMAND: CliCommand = ctlCommand({
   },
   args: { level: optionalArgument(LEVEL_TYPE, "The level; else it is shown") },
   run: async ({ args: { level } }, session) => {
+    // To the API, a null level removes the override. A null argument means that the level is only shown.
     const body = { level: level === "configured" ? null : level };
     const response = level === null
       ? await session.client.call("GET /v1/log-level")

@@ -11,6 +11,14 @@ import type { CtlSession } from "../session.ts";
 /** A line of Prometheus's text format: `name{labels} value`. */
 const SAMPLE_LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/gm;
 
+/** Extracts the samples, and skips comment lines. The labels of a sample stay one unparsed string. */
+function parseSamples(text: string): { name: string | undefined; labels: string; value: number }[] {
+  return Array.from(text.matchAll(SAMPLE_LINE), (match) => {
+    const [, name, labels = "", value] = match;
+    return { name, labels, value: Number(value) };
+  });
+}
+
 async function fetchMetrics(session: CtlSession): Promise<string> {
   const stream = await session.client.stream("/metrics");
   // The client's timeout ends with the headers of a stream, so the body needs its own.
@@ -26,11 +34,7 @@ export const METRICS_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl metrics --json": "Print them as a list of samples" },
     run: async (_call, session) => {
       const text = await fetchMetrics(session);
-      const samples = [...text.matchAll(SAMPLE_LINE)].map(([, name, labels = "", value]) => ({
-        name,
-        labels,
-        value: Number(value),
-      }));
+      const samples = parseSamples(text);
       await session.print({ samples }, escapeLines(text.trimEnd()));
     },
   }),

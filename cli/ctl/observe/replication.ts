@@ -25,7 +25,15 @@ function lagCell({ role }: MemberJson, bytes: number | null | undefined): string
   return role === "standby" && typeof bytes === "number" ? formatRoundedBytes(bytes) : "-";
 }
 
-/** Lists the database nodes depth-first, each standby below its upstream. */
+/**
+ * Lists the database nodes depth-first, each standby below its upstream:
+ *
+ * ```text
+ * node1        the primary
+ * + node2      streams from node1
+ *   + node3    streams from node2
+ * ```
+ */
 function replicationRows(cluster: ClusterJson): TableCell[][] {
   const members = cluster.members.filter(({ kind }) => kind === "data").sort((a, b) => rootRank(a) - rootRank(b));
   const rows: TableCell[][] = [];
@@ -51,6 +59,7 @@ function replicationRows(cluster: ClusterJson): TableCell[][] {
     }
   }
 
+  // Try every member as a root, so that one with an unknown upstream is listed too. The sort has put real roots first.
   for (const member of members) visit(member, 0);
   return rows;
 }

@@ -16,9 +16,8 @@ const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
 
 /** Formats counts by reason, omitting zeros. */
 function reasonsText(counts: Readonly<Record<string, number>>): string {
-  const parts = Object.entries(counts).filter(([, count]) => count !== 0).map(([reason, count]) =>
-    `${count} ${reason}`
-  );
+  const occurred = Object.entries(counts).filter(([, count]) => count !== 0);
+  const parts = occurred.map(([reason, count]) => `${count} ${reason}`);
   return parts.length === 0 ? "none" : parts.join(", ");
 }
 
@@ -29,12 +28,14 @@ function stateText(router: RouterJson): string {
 }
 
 function routerText(router: RouterJson, paint: Paint): string {
+  // An epoch is the tenure of one primary. The API sends 0 for none, which is shown as an empty cell.
   const rows = router.sessions.map(({ port, node, role, epoch, count }) =>
     [port, node, role, epoch || null, count].map(formatCell)
   );
   const lines = [
     stateText(router),
-    `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
+    `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; ` +
+    `opening: ${router.opening}; cancel requests: ${router.cancels}`,
     `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ` +
     `ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
     `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +

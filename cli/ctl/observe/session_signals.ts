@@ -27,27 +27,28 @@ const NOT_ROLLED_BACK: readonly string[] = [
   "Its client sees a broken connection, and no success.",
 ];
 
-function consequences({ kind, target }: SessionRequest): readonly string[] {
-  if (kind === "terminate") {
-    return target.waits_for_standbys
-      ? NOT_ROLLED_BACK
-      : ["Its client is disconnected, and what it has not committed is rolled back."];
-  }
+function terminateConsequences(target: SessionJson): readonly string[] {
+  // A session that waits for synchronous replication has already committed locally.
+  if (target.waits_for_standbys) return NOT_ROLLED_BACK;
+  return ["Its client is disconnected, and what it has not committed is rolled back."];
+}
+
+/** Predicts the node's response. The node, not this command, enforces the refusals. */
+function cancelConsequences(target: SessionJson): readonly string[] {
+  // If this wait were cancelled, PostgreSQL would report success for a commit that no standby has confirmed.
   if (target.waits_for_standbys) return ["This is refused while it waits for its standbys."];
-  return [
-    target.state === "active"
-      ? "Its client gets an error, and stays connected."
-      : "This is refused, because it runs no statement.",
-  ];
+  if (target.state !== "active") return ["This is refused, because it runs no statement."];
+  return ["Its client gets an error, and stays connected."];
 }
 
 /** Describes the request's effect, in lines that are safe to print. */
-function describeSessionRequest(request: SessionRequest): string[] {
-  const { kind, target: { pid, member, user, statement } } = request;
+function describeSessionRequest({ kind, target }: SessionRequest): string[] {
+  const { pid, member, user, statement } = target;
   const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
   const lines = [`${verb} session ${pid} of ${user ?? "autovacuum"} on ${member}`];
   if (statement) lines.push(`  ${statement.replaceAll(/\s+/g, " ")}`);
-  lines.push(...consequences(request));
+  const consequences = kind === "cancel" ? cancelConsequences(target) : terminateConsequences(target);
+  lines.push(...consequences);
   return lines.map((line) => fitColumns(line, PLAIN_COLUMNS));
 }
 
@@ -72,8 +73,10 @@ async function sendSessionRequest(
 }
 
 async function findSession(session: CtlSession, node: number, pid: number): Promise<SessionJson> {
-  const { sessions: [backend], missing } = await session.client.call("GET /v1/sessions", { node, pid });
+  const { sessions, missing } = await session.client.call("GET /v1/sessions", { node, pid });
+  const [backend] = sessions;
   if (backend) return backend;
+  // `missing` has an entry if the node could not be queried, in which case the session may well exist.
   throw commandFailure(
     missing[0]?.why ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
     "Nothing was done; pgraft ctl session list --view all shows the sessions",

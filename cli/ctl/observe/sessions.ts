@@ -1,6 +1,8 @@
 /**
  * `ctl session`: lists the client sessions of all members, like `pg_stat_activity` across the cluster.
  *
+ * Here a `backend` is a PostgreSQL session, and `session` is this command's connection to the API.
+ *
  * @module
  */
 import type { SessionJson } from "../../../server/health/schemas.ts";
@@ -38,6 +40,7 @@ function formatAge(ms: number | null): string {
   return `${Math.floor(ms / HOUR_MS)}h`;
 }
 
+/** Summarizes a backend's state. Waits are checked first, because PostgreSQL reports a waiting backend as `active`. */
 function sessionStateOf(backend: SessionJson): string {
   if (backend.waits_for_standbys) return "wait standbys";
   // PostgreSQL reports a blocking prepared transaction as PID 0.
@@ -80,8 +83,10 @@ const LIST_COMMAND: CliCommand = ctlCommand({
     const { sessions: listed, totals, missing } = await session.client.call("GET /v1/sessions", { node });
     const sessions = listed.filter(IS_IN_VIEW[view]);
     await session.print({ sessions }, sessionLines(sessions, session.paint));
+    // Each member lists a limited number of sessions, but counts all of them in `totals`.
     const unlisted = totals.reduce((sum, total) => sum + total.sessions, 0) - listed.length;
     if (unlisted > 0) await session.note(`${unlisted} more sessions are not listed`);
+    // `missing` names the members that could not be queried.
     if (missing.length === 0) return;
     throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
   },

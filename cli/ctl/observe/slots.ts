@@ -17,6 +17,7 @@ import { fitColumns, tableLines } from "../table.ts";
 const NAME_COLUMNS = 34;
 const MEMBER_COLUMNS = 14;
 
+/** A slot whose WAL is gone (`lost`) or about to be removed (`unreserved`) shows that instead of its activity. */
 function slotStateOf({ wal_status: status, active }: SlotJson): string {
   if (status === "lost" || status === "unreserved") return status;
   return active ? "active" : "inactive";
@@ -34,6 +35,7 @@ function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
       slot.type,
       slotStateOf(slot),
       formatRoundedBytes(slot.retained_bytes),
+      // PostgreSQL's safe_wal_size is negative once a slot has exceeded its limit.
       slot.safe_bytes === null ? "-" : formatRoundedBytes(Math.max(0, slot.safe_bytes)),
     ]),
     paint,
@@ -52,6 +54,7 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
   run: async ({ args: { node } }, session) => {
     const { slots, missing } = await session.client.call("GET /v1/slots", { node });
     await session.print({ slots }, slotLines(slots, session.paint));
+    // `missing` names the members that could not be queried.
     if (missing.length === 0) return;
     throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
   },

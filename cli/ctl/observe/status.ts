@@ -1,6 +1,8 @@
 /**
  * `ctl status`: a verdict on the cluster's health, the findings, and a table of the members.
  *
+ * A finding is a diagnosis by the cluster: a problem, a warning or a notice.
+ *
  * @module
  */
 import { describeQuorum, formatHostPort } from "../../../base/mod.ts";
@@ -45,6 +47,7 @@ function roleCell({ kind, role }: MemberJson): string {
   return role === "none" ? "-" : role;
 }
 
+/** Returns the cells in the order of {@linkcode COLUMNS}. `postgresCells` supplies TIMELINE, LAG and SYNC. */
 function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
   const { host, port } = member;
   return [
@@ -66,12 +69,20 @@ function isWritable({ service, has_quorum: hasQuorum }: ClusterJson): boolean {
   return service?.writable ?? hasQuorum;
 }
 
-/** Sums up the findings, and whether commits are replicated. */
+/** Judges the cluster by its findings or, if none matters, by whether it could survive the loss of a node. */
 function assessHealth({ service, findings }: ClusterJson): keyof typeof VERDICTS {
   const important = findings.filter(({ severity }) => severity !== "notice");
-  if (important.length > 0) return important.every(({ is_work }) => is_work) ? "in_progress" : "degraded";
+  if (important.length > 0) {
+    // `is_work` marks an expected effect of a bootstrap, join or switchover that is on schedule.
+    const areAllExpected = important.every((finding) => finding.is_work);
+    return areAllExpected ? "in_progress" : "degraded";
+  }
+
+  // Clients can write, but the loss of one node could stop them.
   if (service?.code === "unprotected") return "degraded";
-  return service?.code === "protection_unknown" ? "unknown" : "healthy";
+  // The members' reports do not show whether a failover would succeed, so make no claim.
+  if (service?.code === "protection_unknown") return "unknown";
+  return "healthy";
 }
 
 function describeService(cluster: ClusterJson): string {

@@ -50,7 +50,8 @@ export const WATCH_COMMAND: CliCommand = ctlCommand({
     const { exact, from, previous, base64, interval, count } = options;
     const view = VIEWS.get(what ?? "cluster");
     const hasKeyOption = exact || previous || base64 || from !== null;
+    // A word that names no view is a key prefix. With an option for keys, even a word such as `status` is one.
     if (!view || hasKeyOption) return watchKeys(session, options, what);
-    return printOrWatch(session, interval, () => view(session), count ?? Infinity);
+    return printOrWatch(session, interval, () => view(session), count ?? undefined);
   },
 });

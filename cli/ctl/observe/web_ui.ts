@@ -11,7 +11,7 @@ import { optionWithDefault, valueOption } from "../../framework/options.ts";
 import { choiceType, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 
-/** Derives a name for the browser's token from the user's login. */
+/** Names the browser's token after the first alphanumeric part of the user's login: `ann` for `ann.lee`. */
 function defaultLinkName({ env }: Io): string {
   const login = env["SUDO_USER"] ?? env["USER"];
   return login?.match(/[a-z\d]{1,40}/i)?.[0] ?? "operator";

@@ -15,7 +15,7 @@ import { resolveSecretFlags, withRepositoryFlag } from "./repository_flags.ts";
 
 /**
  * Loads the settings of the repository. On a node's machine, root then switches to the node's user: that user can
- * change the settings, the key and rclone's file, so root must not act on them.
+ * change the settings, the key and rclone's configuration, and could otherwise make root act on its behalf.
  */
 export async function loadArchiveSource(
   context: CliContext,
@@ -23,7 +23,8 @@ export async function loadArchiveSource(
   target: string | null,
   signal = new AbortController().signal,
 ): Promise<ArchiveSource> {
-  const args = withRepositoryFlag(resolveSecretFlags(settings).settings, target);
+  const withAbsolutePaths = resolveSecretFlags(settings).settings;
+  const args = withRepositoryFlag(withAbsolutePaths, target);
 
   // The loader does not report whether it has found a file, so observe its reads.
   let hasConfigFile = false;

@@ -22,6 +22,7 @@ function fetchBackups(client: CtlClient): Promise<BackupsJson | null> {
 /** Whether the WAL that a restore needs, up to the time `neededMs`, is known not to be archived yet. */
 function isUploadPending({ backups, archive }: BackupsJson, to: RestoreTarget, neededMs: number): boolean {
   const isBackup = to.kind === "name" && backups.some(({ id, name }) => id === to.name || name === to.name);
+  // A completed backup needs no later WAL.
   if (isBackup) return false;
 
   const archivedMs = archive?.archived_at_ms ?? null;
@@ -36,10 +37,13 @@ export async function waitForUpload(
   signal: AbortSignal,
   print: (text: string) => void,
 ): Promise<void> {
+  // The time of an LSN or a name is unknown, so wait for all WAL that has been written until now.
   const neededMs = to.kind === "time" ? Math.min(Date.now(), to.atMs) : Date.now();
   const isArchived = await pollUntil(async () => {
     const response = await fetchBackups(client);
-    if (response === null || !isUploadPending(response, to, neededMs)) return true;
+    // Without the node, progress cannot be observed. The restore then uses what the archive has.
+    if (response === null) return true;
+    if (!isUploadPending(response, to, neededMs)) return true;
     print("Waiting for the latest commits to be archived");
     return null;
   }, { clock: systemClock(), timeoutMs: intervalMs + UPLOAD_SLACK_MS, everyMs: UPLOAD_POLL_MS, signal });
@@ -61,6 +65,8 @@ export async function findClusterArchive(client: CtlClient, to: RestoreTarget): 
   if (!archive) return {};
 
   const backups = former?.backups ?? response.backups;
+  // What the cluster knows beyond the repository's contents. It lets the restore skip damaged backups, and reach a time
+  // after the last upload if the cluster has been idle since. An `atMs` of 0 confirms no such time.
   const known = {
     archive: archive.id,
     lsn: parseLsn(archive.lsn) ?? 0,

@@ -34,8 +34,12 @@ export const RECOVERY_TARGET_TYPE: ValueType<RecoveryTarget> = valueType(
 );
 
 const TIME_OF_DAY_PATTERN = /^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/;
+/** A duration with a unit, as in `10min ago`. */
+const TIME_AGO_PATTERN = /^(.*[a-z]) ago$/;
+/** Text that begins like a date or a time of day, or ends like a relative time. */
 const RESEMBLES_TIME = /^\d{4}-\d|^\d+:| ago$/;
 
+/** Tries each syntax in turn. A name comes last, because almost any text is a valid name. */
 function parseRecoveryTarget(text: string): RecoveryTarget | null {
   if (text === "latest") return () => ({ kind: "latest" });
 
@@ -45,7 +49,8 @@ function parseRecoveryTarget(text: string): RecoveryTarget | null {
   const atMs = parseTimestamp(text);
   if (atMs !== null) return () => ({ kind: "time", atMs });
 
-  const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", { unit: "s" });
+  const duration = TIME_AGO_PATTERN.exec(text)?.[1];
+  const agoMs = duration === undefined ? null : parseDurationMs(duration, { unit: "s" });
   if (agoMs !== null) return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
   if (TIME_OF_DAY_PATTERN.test(text)) {
     return (now) => ({ kind: "time", atMs: timeOfDay(now, text, "previous") });

@@ -15,14 +15,24 @@ export function withRepositoryFlag(flags: readonly string[], repository: string 
   return repository === null ? flags : [...flags, `--backup-target=${repository}`];
 }
 
-/** If a word holds the path of a secret, makes that path absolute. */
+/**
+ * If `word` holds the path of a secret, makes that path absolute. `previous` is the word before it.
+ *
+ * ```text
+ * --backup-key-file=keys        inline value
+ * --set backup.key_file=keys    inline value
+ * --backup-key-file keys        separate value
+ * ```
+ */
 function resolveSecretPath(word: string, previous: string): string {
   const [prefix = ""] = SECRET_FLAG.exec(word) ?? [];
   const hasInlineValue = prefix.endsWith("=");
-  const isSeparateValue = /^--[^=]*$/.test(previous) && SECRET_FLAG.test(previous);
+  const followsBareFlag = previous.startsWith("--") && !previous.includes("=");
+  const isSeparateValue = followsBareFlag && SECRET_FLAG.test(previous);
   if (!hasInlineValue && !isSeparateValue) return word;
 
   const path = word.slice(prefix.length);
+  // An empty value must stay empty, instead of resolving to the working directory.
   return path === "" ? word : prefix + resolve(path);
 }
 

@@ -38,7 +38,9 @@ interface RescueRequest extends Values<typeof RESCUE_OPTIONS> {
 
 /** Rejects the options that these commands inherit from `ctl`, but cannot support. */
 function rejectUnsupportedOptions({ api, cluster, json, output }: RescueRequest): void {
-  if (api.length > 0 || cluster !== null || json || output !== null) {
+  const selectsOtherNode = api.length > 0 || cluster !== null;
+  const selectsFormat = json || output !== null;
+  if (selectsOtherNode || selectsFormat) {
     throw usageFailure(
       "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
     );
@@ -118,9 +120,14 @@ export const RESCUE_COMMANDS: readonly CliCommand[] = [
       beforeDrop: valueOption(TABLE_TYPE, "The state just before the last commit that dropped this table"),
       ...RESCUE_OPTIONS,
     },
-    run: ({ options: { time, ...options } }, context) => {
-      if ((time === null) === (options.beforeDrop === null)) throw usageFailure("Give either --time or --before-drop");
-      return rescue({ ...options, to: time?.(context.io.now()) ?? { kind: "latest" } }, context);
+    run: (call, context) => {
+      const { time, ...options } = call.options;
+      const hasExactlyOneTarget = (time === null) !== (options.beforeDrop === null);
+      if (!hasExactlyOneTarget) throw usageFailure("Give either --time or --before-drop");
+
+      // With --before-drop, the drop is searched for in all WAL up to the latest.
+      const to: RestoreTarget = time === null ? { kind: "latest" } : time(context.io.now());
+      return rescue({ ...options, to }, context);
     },
   }),
 ];

@@ -29,6 +29,7 @@ const WHEN_OPTION = requiredOption(
 interface RestoreRequest extends Values<typeof RESTORE_OPTIONS>, NodeRequest {
   readonly to: RecoveryTarget;
   readonly preview: boolean;
+  /** Restores on this node even if it is not the member with the lowest ID. */
   readonly here: boolean;
 }
 
@@ -54,7 +55,12 @@ async function servePreview(
   const onOpen = (preview: OpenPreview): Promise<void> => progress.printResult(previewText(preview));
   // A restore must not run at a higher CPU priority than PostgreSQL.
   resetPriority();
-  await withNamedSecrets(config, secrets, config.node.dataDir, (config) => previewRestore(config, options, onOpen));
+  await withNamedSecrets(
+    config,
+    secrets,
+    config.node.dataDir,
+    (configWithSecrets) => previewRestore(configWithSecrets, options, onOpen),
+  );
 }
 
 async function restore(request: RestoreRequest, context: CliContext): Outcome {
@@ -79,7 +85,8 @@ async function restore(request: RestoreRequest, context: CliContext): Outcome {
 
   return await progress.run("Nothing was restored", signal, async () => {
     const { settings, paths } = resolveSecretFlags(request.settings);
-    // Read them now, because root may be the only user who can, and loading the configuration drops its privileges.
+    // Read the key and credentials files now: they may be readable only by root, and loading the configuration drops
+    // root privileges.
     const secrets = await readNamedSecrets(paths);
 
     if (request.preview) {

@@ -65,6 +65,10 @@ interface NodeRestore extends NodeLocation {
   readonly context: CliContext;
 }
 
+/**
+ * Finds the node's configuration. In order of precedence, it is the file in `--dir`, the file named by `--config` or
+ * its variable, the default file, or flags and variables alone.
+ */
 async function locateNodeConfig({ dir, settings }: NodeRequest, { env }: Io): Promise<NodeLocation> {
   const flags = readFlagLayer(settings);
   if (dir !== null && flags.configFile !== null) {
@@ -79,9 +83,13 @@ async function locateNodeConfig({ dir, settings }: NodeRequest, { env }: Io): Pr
   const mayExist = await pathExists(configFile).catch(nullIfSystemError) ?? true;
   if (mayExist) return { source: "file", configFile };
 
+  // --dir always means a node with a file, which has yet to be written.
+  if (dir !== null) return { source: "none", configFile };
+
+  // A node can run without a file, as in a container. It then has its ID in a flag or a variable.
   const assignments = [...flags.assignments, ...readEnvironmentLayer(env).assignments];
   const hasId = assignments.some(({ name }) => name === "node.id");
-  return { source: hasId && dir === null ? "flags" : "none", configFile };
+  return { source: hasId ? "flags" : "none", configFile };
 }
 
 /** Restores this machine's node, which it sets up first if there is none. Returns the text for the operator. */
@@ -98,7 +106,8 @@ export async function restoreNode(
 }
 
 async function restoreConfiguredNode(restore: NodeRestore): Promise<readonly string[]> {
-  const { source, configFile, request: { settings }, secrets, context } = restore;
+  const { source, configFile, request, secrets, context } = restore;
+  const { settings } = request;
   const args = source === "file" ? ["--config", configFile, ...settings] : settings;
   const existing = await loadLocalConfig(context, args, { createsDirectories: true });
   return await withNamedSecrets(existing, secrets, existing.node.dataDir, (config) => restoreData(config, restore));
@@ -121,7 +130,8 @@ async function restoreNewNode(restore: NodeRestore): Promise<readonly string[]> 
 
 /** Restores the data directory of a node that has its configuration, and returns the lines for the operator. */
 async function restoreData(config: NodeConfig, restore: NodeRestore): Promise<readonly string[]> {
-  const { request: { settings, ifEmpty }, options } = restore;
+  const { request, options } = restore;
+  const { settings, ifEmpty } = request;
   // A restore must not run at a higher CPU priority than PostgreSQL.
   resetPriority();
   const flags = readFlagLayer(settings).assignments.map(({ name }) => name);
@@ -148,7 +158,9 @@ async function createJoinInstructions(
   { request, configFile, context }: NodeRestore,
 ): Promise<string> {
   // Containers use --if-empty. Their output is a log, which must not contain tokens.
-  if (!request.ifEmpty && config.cluster.members.length <= 1) {
+  const mayPrintTokens = !request.ifEmpty;
+  const listsOtherMembers = config.cluster.members.length > 1;
+  if (mayPrintTokens && !listsOtherMembers) {
     const tokens = await firstJoinTokens(config);
     if (tokens.length > 0) return formatNextSteps({ config, configFile, tokens }, context.io).trimEnd();
   }

@@ -36,7 +36,7 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
   run: async ({ options, args }, { io }) => {
     const action = selectAdoptAction(options, args.settings);
     const request = await readAdoptionRequest(options, readWrittenFlags(args.settings), io);
-    // Losing the terminal must not leave the cluster half adopted.
+    // Turn terminal signals into an abort. If they ended the process, the cluster could be left half adopted.
     using signal = listenForInterrupt(io, TERMINAL_SIGNALS, new Error("Interrupted"));
     try {
       const { runAdoptAction } = await import("./adopt_actions.ts");

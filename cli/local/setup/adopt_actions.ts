@@ -2,6 +2,9 @@
  * Carries out the actions of `pgraft adopt` through `server/adopt`. Each returns the final message for the operator.
  * This module is loaded on demand.
  *
+ * The source is the PostgreSQL that is taken over. A draft is the result of the preflight checks: a plan, and whatever
+ * blocks it. An attempt is the execution of a plan, which is recorded so that a later command can continue or undo it.
+ *
  * @module
  */
 import { messageOf, nullIfSystemError } from "../../../base/mod.ts";
@@ -91,7 +94,8 @@ async function runPreflightChecks(
 }
 
 /** Provides the adoption with its I/O: access to the members, and progress output that survives a closed terminal. */
-function createPorts({ options, request: { directory }, io, signal }: AdoptContext): AdoptionPorts {
+function createPorts({ options, request, io, signal }: AdoptContext): AdoptionPorts {
+  const { directory } = request;
   return {
     ...connectMembers({ ssh: options.ssh ?? "ssh", version: VERSION, directory, needsRoot: options.dir === null }),
     say: async (line) => {

@@ -11,6 +11,7 @@ import type { Io } from "../../framework/io.ts";
 import { DEFAULT_CONFIG_DIRECTORY } from "../node_flags.ts";
 import { formatJoinLines } from "./join_commands.ts";
 
+/** The barrier is the synchronous commit that a new primary makes before it admits clients. */
 const DURABILITY_NOTE =
   "pgraft's promise that no acknowledged commit is lost begins at the first barrier, unless synchronous_mode is off.";
 
@@ -47,7 +48,8 @@ export function formatAdoptionOutcome(outcome: AdoptionOutcome, directory: strin
   }
 
   const failureDomain = { zone: plan.given["node.zone"], site: plan.given["node.site"] };
-  const sudo = io.isRoot || directory === DEFAULT_CONFIG_DIRECTORY ? "sudo " : "";
+  const needsRoot = io.isRoot || directory === DEFAULT_CONFIG_DIRECTORY;
+  const sudo = needsRoot ? "sudo " : "";
   lines.push(...formatJoinLines({ host: plan.primary.host, configFile, tokens }, failureDomain, sudo));
   return lines.join("\n");
 }

@@ -59,6 +59,7 @@ const ACTION_FLAGS = ["status", "cutOver", "undo", "finish"] as const;
 /** Returns the action that the options select. Throws a usage failure if they contradict each other. */
 export function selectAdoptAction(options: AdoptOptions, settings: readonly string[]): AdoptAction {
   const selected: AdoptAction[] = ACTION_FLAGS.filter((flag) => options[flag]);
+  // --from begins an adoption, so it conflicts with every flag that continues one.
   if (options.from !== null) selected.push("begin");
   const action = selected[0] ?? "begin";
 
@@ -69,7 +70,8 @@ export function selectAdoptAction(options: AdoptOptions, settings: readonly stri
       "Give only one of --from, --status, --cut-over, --undo and --finish. --dry-run goes with the first and with --cut-over",
     );
   }
-  if (options.at !== null && action !== "cutOver" && action !== "finish") {
+  const supportsAt = action === "cutOver" || action === "finish";
+  if (options.at !== null && !supportsAt) {
     throw usageFailure("--at needs --cut-over or --finish");
   }
   if (options.standbys !== null && options.from === null) {
@@ -113,6 +115,7 @@ export async function readAdoptionRequest(
     directory,
     given: settings,
     accepted: options.accept?.split(",").map((name) => name.trim()) ?? [],
+    // A function, so that the operator is asked only if the adoption needs the address.
     address: async () => options.address ?? await promptForAddress(createPrompt(io, options)),
   };
 }

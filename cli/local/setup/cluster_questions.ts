@@ -13,9 +13,13 @@ import type { Prompt } from "./questions.ts";
 
 /** Whether `text` is a network in CIDR notation, or `all`. */
 function isNetwork(text: string): boolean {
-  const [, host = "", bits] = /^(.+)\/(\d+)$/.exec(text) ?? [];
+  if (text === "all") return true;
+
+  const [, host, prefixLength] = /^(.+)\/(\d+)$/.exec(text) ?? [];
+  if (host === undefined) return false;
   const bytes = ipBytes(host);
-  return bytes ? Number(bits) <= 8 * bytes.length : text === "all";
+  if (!bytes) return false;
+  return Number(prefixLength) <= 8 * bytes.length;
 }
 
 /** The networks that may log in. */
@@ -25,6 +29,7 @@ export const NETWORKS_TYPE = valueType(
   (text) => splitCommaList(text).every(isNetwork) ? text : null,
 );
 
+/** Whether the node only votes and has no PostgreSQL, so that the questions about the database do not apply. */
 function isWitness(settings: SettingTexts): boolean {
   const managed = POSTGRESQL_SETTINGS.managed.type.parse(settings["postgresql.managed"] ?? "true");
   return managed.ok && !managed.value;

@@ -12,6 +12,7 @@ import { formatLines } from "../../framework/text.ts";
 import { FILE_TYPE } from "../../framework/value_types.ts";
 import { readWrittenFlags, WRITTEN_FLAGS } from "../node_flags.ts";
 
+/** Recognizes Patroni's YAML by its extension or a top-level key. All other files are read in ramd's format. */
 function isPatroniFile(path: string, text: string): boolean {
   return /\.ya?ml$/.test(path) || /^(scope|restapi|postgresql):/m.test(text);
 }
@@ -33,6 +34,7 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
   },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ args: { file, settings } }, { io }) => {
+    // The flags of settings arrive as arguments too, so one that comes first would be taken for the file.
     if (file.startsWith("-")) throw usageFailure("Name the file first, then the settings");
     const overrides = { settings: readWrittenFlags(settings), notes: [] };
     const bytes = await io.readFile(file).catch((error) => {

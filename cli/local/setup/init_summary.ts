@@ -21,7 +21,8 @@ export async function printInitSummary(
 ): Promise<void> {
   const { config } = node;
   const sections = [formatWrittenFiles(node)];
-  if (config.postgresql.tune && !config.cluster.adopt) {
+  const willBeTuned = config.postgresql.tune && !config.cluster.adopt;
+  if (willBeTuned) {
     const { measureMachine } = await import("../../../server/ha/postgres/resources.ts");
     sections.push(formatTuning(config, await measureMachine(config)));
   }
@@ -40,7 +41,8 @@ function formatWrittenFiles({ config, configFile }: InitializedNode): string {
 }
 
 /** Names the node's zone and site, which a replacement may have inherited without the operator's input. */
-function formatFailureDomain({ node: { zone, site } }: NodeConfig): string {
+function formatFailureDomain(config: NodeConfig): string {
+  const { zone, site } = config.node;
   const parts: string[] = [];
   if (zone) parts.push(`zone ${zone}`);
   if (site) parts.push(`site ${site}`);

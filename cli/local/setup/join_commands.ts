@@ -8,7 +8,10 @@ import { quoteShellWord } from "../../../base/mod.ts";
 import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import { DEFAULT_CONFIG_FILE } from "../../../server/platform/config/sources.ts";
 
-/** The numbers for additional nodes. There are spare ones, because the first node may use some of them. */
+/**
+ * The numbers for additional nodes. The first node's address and directory may each rule one out, so this list must be
+ * two longer than the list of tokens.
+ */
 const NODE_NUMBERS = [2, 3, 4, 5];
 
 /** Other machines cannot reach a loopback address, so all nodes of such a cluster run on this machine. */
@@ -16,12 +19,13 @@ function isSingleMachine(host: string): boolean {
   return host.startsWith("127.");
 }
 
-/** Returns the flags of `pgraft init` that lay out an additional node like the first one. */
+/** Returns the flags of `pgraft init` that lay out an additional node like the first one, each after a space. */
 function locationFlags(host: string, configFile: string, number: number | undefined): string {
   const name = `node${number}`;
   const isService = configFile === DEFAULT_CONFIG_FILE;
   if (!isSingleMachine(host)) return isService ? "" : ` --dir ${name}`;
 
+  // Nodes that share a machine each need their own directory and loopback address.
   const directory = isService ? `/srv/pgraft/${name}` : join(dirname(configFile), "..", name);
   return ` --dir ${quoteShellWord(directory)} --address 127.0.0.${number}`;
 }

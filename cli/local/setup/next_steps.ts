@@ -14,8 +14,11 @@ import { formatJoinLines } from "./join_commands.ts";
 function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): string[] {
   const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } = postgresql;
   if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
+
+  // Without a router, clients connect to PostgreSQL directly.
+  const { port } = router.readWrite ?? advertise;
   const url = formatConnection("url", {
-    routers: [{ host: advertise.host, port: (router.readWrite ?? advertise).port }],
+    routers: [{ host: advertise.host, port }],
     user: firstUser,
     database: firstDatabase ?? "postgres",
     caFile: tlsCa,
@@ -28,7 +31,9 @@ function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): 
   ];
 }
 
-function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string): string[] {
+/** Says how to enable or check backups. `ctl` is the `pgraft ctl` command line that reaches this node. */
+function backupLines({ backup, postgresql }: NodeConfig, ctl: string): string[] {
+  const { target } = backup;
   if (!postgresql.managed) return [];
   if (target === null) return ["", `There are no backups yet: ${ctl} backup setup TARGET turns them on.`];
   const setup = `${ctl} backup setup ${quoteShellWord(target)}`;

@@ -29,7 +29,10 @@ export function createPrompt(io: Io, { yes } = { yes: false }): Prompt {
   return (_question, _type, fallback) => Promise.resolve(fallback);
 }
 
-/** Returns a function that asks on the terminal until the answer is valid. */
+/**
+ * Returns a prompt that repeats its question after an invalid answer. It throws at the end of input, or after
+ * {@linkcode MAX_ATTEMPTS} attempts.
+ */
 function terminalPrompt(io: Io): Prompt {
   return async (question, type, fallback) => {
     for (let count = 0; count < MAX_ATTEMPTS; count++) {
@@ -44,7 +47,7 @@ function terminalPrompt(io: Io): Prompt {
   };
 }
 
-/** Asks for this machine's address. It has a default only if there is no choice. */
+/** Asks for this machine's address. There is a default only if it has exactly one IPv4 address besides loopback. */
 export async function promptForAddress(prompt: Prompt): Promise<string> {
   const addresses = Deno.networkInterfaces()
     .filter(({ family, address }) => family === "IPv4" && !isLoopback(address))
@@ -54,5 +57,6 @@ export async function promptForAddress(prompt: Prompt): Promise<string> {
 
   const host = parseHost(await prompt(`Address of this machine${choices}`, MACHINE_TYPE, fallback));
   if (host !== null) return host;
+  // A non-interactive prompt returns the default without validating it, and that default may be empty.
   throw usageFailure(`It is unclear at which address others reach this machine${choices}: give --address HOST`);
 }
