@@ -58,6 +58,11 @@ Deno.test("the primary excludes a leaving member, and then reports that (R18)", 
   assertEquals(nextStepKind(leaving(true), gone), "idle");
 });
 
+Deno.test("a member is not reported as excluded while disabling its role has failed (R18)", () => {
+  const view = patchView(primaryTestView({ logins: loginsOf(ALL) }), { slots: ["pgraft_2"], failedSteps: 1 });
+  assertEquals(nextStepKind(leaving(), view), "idle");
+});
+
 Deno.test("a standby terminates the sessions of roles that may no longer stream", () => {
   const on = (users: readonly number[]): string =>
     nextStepKind(leaving(), testView(2, { logins: loginsOf(ALL, users), slots: ["pgraft_1"] }));

@@ -69,11 +69,11 @@ export function acceptedFingerprints({ instance }: LocalView): string[] {
 }
 
 /**
- * Records in the Raft log that a leaving member has lost its access. It does not check that itself, so {@linkcode
- * planLogins} must come first.
+ * Records in the Raft log that a leaving member has lost its access. The plan may have skipped a failing
+ * {@linkcode planLogins}, so this checks that nothing is left to do there.
  */
-export function planExclusion(state: ClusterState, { server }: LocalView): AgentStep | null {
-  if (server.kind !== "primary") return null;
+export function planExclusion(state: ClusterState, view: LocalView): AgentStep | null {
+  if (view.server.kind !== "primary" || planLogins(state, view) !== null) return null;
   const leaving = state.members.values().find((member) => !member.excluded && hasLeftRules(state, member));
   return leaving ? { kind: "propose", command: { type: "exclude", id: leaving.id } } : null;
 }
