@@ -141,7 +141,7 @@ function requiredSettings(parameters: ReadonlyMap<string, string>): Map<string, 
     return [name, Number(value) > minimum ? value : String(minimum)];
   };
   return new Map([
-    ["wal_level", parameters.get("wal_level") === "logical" ? "logical" : "replica"],
+    ["wal_level", parameters.get("wal_level")?.toLowerCase() === "logical" ? "logical" : "replica"],
     ["hot_standby", "on"],
     // Process titles are how the agent observes a server that it cannot query.
     ["update_process_title", "on"],
