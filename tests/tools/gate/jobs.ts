@@ -30,8 +30,8 @@ const OTHER_VERSIONS: Readonly<Record<string, readonly number[]>> = {
   "cluster/upgrade/major": [POSTGRES.oldest],
 };
 
-/** These need extensions that only Debian packages, for its own version. */
-const SYSTEM_POSTGRES = ["cluster/router/transparency"];
+/** These need Debian's extensions or its pgBackRest, which support only its own version. */
+const SYSTEM_POSTGRES = ["cluster/backup/archive_command", "cluster/router/transparency"];
 
 /** These run alone, because they saturate the CPUs or share the container engine. */
 const EXCLUSIVE = [
