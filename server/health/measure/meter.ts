@@ -23,8 +23,7 @@ import { probeLinks } from "./links.ts";
 import { MEASURE_TIMEOUT_MS, Measurement } from "./measurement.ts";
 import { CERTIFICATE_GAUGE, GAUGES } from "./metrics.ts";
 import { CHART_INTERVAL_MS } from "./monitor.ts";
-import type { ServerFacts } from "./server_facts.ts";
-import { queryLocks, queryServer, queryWeakCommits } from "./server_queries.ts";
+import { queryLocks, queryServer, queryWeakCommits, type ServerFacts } from "./server_facts.ts";
 import { SubscriptionWatch } from "./subscriptions.ts";
 
 /** How long vitals are reused: long enough for all polls of one sample, but not for the next sample. */

@@ -8,7 +8,7 @@ import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { MemberCall } from "../../platform/member_call.ts";
-import { querySlots } from "../measure/server_queries.ts";
+import { querySlots } from "../measure/server_facts.ts";
 import { HEALTH_API } from "../schemas.ts";
 import type { Health } from "./health.ts";
 
