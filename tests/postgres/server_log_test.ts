@@ -22,12 +22,14 @@ Deno.test("the server's log has a bound in size and number, loses no line, and g
     assertEquals(await made.instance.serverLog.rotate(), false);
     for (let round = 0; round < 4; round++) {
       await chatter(made, round * 400, round * 400 + 399);
+      await made.instance.serverLog.markEnd();
       const turns = [made.instance.serverLog.rotate(), made.instance.serverLog.rotate()];
       assertEquals(await Promise.all(turns), [true, false]);
       // What the server says by itself meanwhile, of a checkpoint for one, stands in it already.
       assertEquals(numbersIn(await Deno.readTextFile(log)), []);
     }
     await chatter(made, 1600, 1600);
+    assertEquals(numbersIn(await made.instance.serverLog.tail((text) => text)), [1600]);
     const texts = await Promise.all([`${log}.2`, `${log}.1`, log].map((path) => Deno.readTextFile(path)));
     const expected = Array.from({ length: 801 }, (_, at) => 800 + at);
     assertEquals(texts.flatMap(numbersIn), expected);

@@ -51,6 +51,7 @@ export class ServerLog {
       this.#options.log("warning", `What "${path}" held is given up, it could not be put aside: ${messageOf(error)}`);
     }
     await Deno.truncate(path, 0);
+    if (path === this.path) this.#markOffset = 0;
     return true;
   }
 
