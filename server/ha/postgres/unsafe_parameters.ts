@@ -66,7 +66,7 @@ function checkLogin(name: string, value: string): string | null {
   if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
     return `${name} is for debuggers, and holds up every login`;
   }
-  const requiredTls = USUAL_TLS[name];
+  const requiredTls = Object.hasOwn(USUAL_TLS, name) ? USUAL_TLS[name] : null;
   if (requiredTls && !requiredTls.test(value)) {
     return `${name} = ${value} has nothing that usual clients offer, so none could connect`;
   }

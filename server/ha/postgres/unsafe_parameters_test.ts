@@ -6,6 +6,10 @@ import { whyUnsafeValue } from "./unsafe_parameters.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+Deno.test("a parameter that is named like a property of Object is left to PostgreSQL", () => {
+  assertEquals(whyUnsafeValue("constructor", "1"), null);
+});
+
 Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, with the right one", async (t) => {
   const cases: [name: string, isRefused: boolean][] = [
     ["app.tenant", false],
