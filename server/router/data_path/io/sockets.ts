@@ -64,6 +64,7 @@ export class Poller {
   constructor(readonly libc: Libc) {
     this.tcp = new Tcp(libc);
     this.#epoll = libc.call.epoll_create1(EPOLL_CLOEXEC);
+    if (this.#epoll < 0) throw new Error(`an epoll instance cannot be created (error ${libc.errno()})`);
   }
 
   /** Watches a descriptor. `interest` and `events` are masks of {@linkcode POLL_EVENT}. */
