@@ -173,13 +173,11 @@ export const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["recovery_min_apply_delay", "0"],
 ];
 
-/** The settings that pgraft writes to postgresql.auto.conf in every version, plus the two WAL stream timeouts. */
+/** The settings that pgraft writes to postgresql.auto.conf in every version. */
 export const OWNED_NAMES: readonly string[] = [
   "primary_conninfo",
   "primary_slot_name",
   "synchronous_standby_names",
-  "wal_receiver_timeout",
-  "wal_sender_timeout",
   "hot_standby_feedback",
   "log_destination",
   ...STEADY_SETTINGS.map(([name]) => name),
