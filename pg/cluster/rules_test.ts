@@ -70,7 +70,7 @@ Deno.test("a sealed copy without a position covers the epochs that it was never 
   assertEquals(uncoveredRules(passed, [blank(copy(2), 2)]).length, 1);
 });
 
-Deno.test("every rule in force must be covered, also one that nobody acted on (R1)", () => {
+Deno.test("every rule in effect must be covered, also one that nobody acted on (R1)", () => {
   const second = rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) });
   const state = openState({ rules: [rule([2, 3], 1), second] });
   const left = (...ids: number[]): number[] =>
@@ -161,7 +161,7 @@ Deno.test("rules are the same when they ask for the same copies in any order", (
   assertEquals(isSameRule(rule([2, 3], 1), rule([2, copy(3, 31)], 1)), false);
 });
 
-Deno.test("a rule changes while two of the newest epoch are in force (R18)", () => {
+Deno.test("a rule changes while two of the newest epoch are in effect (R18)", () => {
   const next = rule([2], 1, { number: 2 });
   const other = rule([1], 1, { number: 2, epoch: 2, primary: copy(2) });
   const changing = (...rules: ReturnType<typeof rule>[]): boolean => isRuleChanging(openState({ rules }));
@@ -170,7 +170,7 @@ Deno.test("a rule changes while two of the newest epoch are in force (R18)", () 
   assertEquals(changing(rule([2, 3], 1), other), false);
 });
 
-Deno.test("a copy is named by any rule in force, as primary or standby", () => {
+Deno.test("a copy is named by any rule in effect, as primary or standby", () => {
   const state = openState();
   assert(isNamedInRules(state, copy(1)));
   assert(isNamedInRules(state, copy(3)));

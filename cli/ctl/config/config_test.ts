@@ -36,7 +36,7 @@ const NODE = fakeRoutes({
   "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
 });
 
-Deno.test("config show tells what is in force, and who lacks what", async (t) => {
+Deno.test("config show tells what is in effect, and who lacks what", async (t) => {
   const { code, out } = await ctl(["config", "show"], NODE);
   assertEquals(code, 0);
   await assertWording(t, out);
@@ -82,7 +82,7 @@ Deno.test("config set --dry-run has the node check the change, and says what nee
   assertStringIncludes(JSON.stringify(seen[1]?.body), '"dry_run":true');
 });
 
-Deno.test("config diff compares with what is in force", async (t) => {
+Deno.test("config diff compares with what is in effect", async (t) => {
   const { out } = await ctl(["config", "diff", "2"], NODE);
   await assertWording(t, out);
 });

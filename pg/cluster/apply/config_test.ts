@@ -29,7 +29,7 @@ Deno.test("a configuration change applies only to the version that it is based o
   await assertWording(t, applyRefused(changed, configureCommand(1, "3MB")));
 });
 
-Deno.test("a configuration version puts its cluster settings in force", () => {
+Deno.test("a configuration version puts its cluster settings in effect", () => {
   const found1 = {
     ...bootstrapCommand(1, 1),
     cluster: { maximumLagBytes: 500, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },

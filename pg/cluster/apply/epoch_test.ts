@@ -100,7 +100,7 @@ Deno.test("a pause refuses automatic attempts and accepts an operator's (R33)", 
   assertEquals(asked.history.at(-1)?.kind, "switchover");
 });
 
-Deno.test("a grant is refused while a rule in force is not covered (R2)", async (t) => {
+Deno.test("a grant is refused while a rule in effect is not covered (R2)", async (t) => {
   const [two, three] = grantCommand().sealed;
   const refusals: readonly ReturnType<typeof grantCommand>["sealed"][] = [
     [],

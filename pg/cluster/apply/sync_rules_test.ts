@@ -14,7 +14,7 @@ import { MAX_RULES } from "../epoch.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("old and new rule are both in force until the new one has been proved (R18)", async (t) => {
+Deno.test("old and new rule are both in effect until the new one has been proved (R18)", async (t) => {
   const propose = { type: "propose_rule", epoch: 1, replaces: 1, standbys: [copy(2)], required: 1 } as const;
   const retire = { type: "retire_rules", epoch: 1, primary: copy(1), rule: 2 } as const;
   const state = applyAccepted(openState(), propose);
@@ -29,7 +29,7 @@ Deno.test("old and new rule are both in force until the new one has been proved 
   assertEquals(applyAccepted(state, retire).rules.map(({ number }) => number), [2]);
 });
 
-Deno.test("a change that cannot be finished is replaced, with a bound, and all stay in force (R1, R18)", async (t) => {
+Deno.test("a change that cannot be finished is replaced, with a bound, and all stay in effect (R1, R18)", async (t) => {
   let state = openState();
   for (let number = 1; number < MAX_RULES; number += 1) {
     state = applyAccepted(state, {
