@@ -8,7 +8,7 @@
 import { YES_OPTION } from "../ctl/options.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { flagOption } from "../framework/options.ts";
-import { confirmAction } from "../framework/prompt.ts";
+import { confirmAction, promptForPassword } from "../framework/prompt.ts";
 import { formatLines } from "../framework/text.ts";
 import { loadLocalConfig } from "./load_config.ts";
 import { NODE_ARGUMENTS, REWIND_OPTION } from "./node_flags.ts";
@@ -42,9 +42,10 @@ export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      if (io.inIsTerminal) await io.err("The cluster's secret (empty for secret_file): ");
+      const prompt = "The cluster's secret (empty for secret_file)";
+      const input = io.inIsTerminal ? await promptForPassword(io, prompt) : await io.readLine();
       // Without input the secret is null, and the node uses its secret_file.
-      const secret = (await io.readLine())?.trim() || null;
+      const secret = input?.trim() || null;
       const { rejoinLocalNode } = await import("../../server/mod.ts");
       await io.out(formatLines(...await rejoinLocalNode(config, { secret, ...options })));
     },
