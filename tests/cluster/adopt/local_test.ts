@@ -87,7 +87,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
       /CN ?= ?shop/,
     );
     const file = await server.query("select pg_walfile_name(pg_switch_wal())");
-    await until(() => server.run(`ls pg/backup/archive/${file}`), { what: "archive_command runs", ...ADOPTION_LIMITS });
+    await until(() => server.run(`ls pg/archive/${file}`), { what: "archive_command runs", ...ADOPTION_LIMITS });
   });
   await t.step("two nodes join with the printed tokens, and then there is no way back", async () => {
     for (const [at, [, token]] of [...printed.matchAll(/--join (\S+)/g)].entries()) {
