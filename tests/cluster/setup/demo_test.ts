@@ -116,7 +116,7 @@ function plain(line: string): string {
     "demo:PASSWORD@",
   ).replaceAll(DEMO.rowCounts, "N rows").replaceAll(/\d+\.\d\d s\b/g, "T").replaceAll(
     DEMO.postgresSources,
-    "PostgreSQL from npm",
+    "PostgreSQL VERSION",
   ).trimEnd();
 }
 
@@ -181,7 +181,7 @@ async function untilShown(
 
 /** A screen of a healthy cluster whose rows were checked, from its first line to its last. */
 const PROMISED = [
-  "pgraft demo: 3 nodes with PostgreSQL from npm",
+  "pgraft demo: 3 nodes with PostgreSQL VERSION",
   "",
   /^NODE +AGENT +ROLE +STATE +RAFT +TIMELINE +LAG +POSTGRESQL$/,
   /^1 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,

@@ -12,7 +12,7 @@ export const DEMO = {
   nothingFrozen: /^No node is frozen$/,
   openWebUi: "Open the page in a browser. It has the same buttons:",
   postgresSourceLine: /^PostgreSQL \d+\.\d+ from npm$/,
-  postgresSources: /PostgreSQL \d+\.\d+ from npm/g,
+  postgresSources: /PostgreSQL \d+\.\d+ (?:from npm|of \S+)/g,
   restartButton: "Bring it back",
   restarted: /^ {2}node\d was brought back: T without writes; node\d is the primary as before$/,
   rowCounts: /\d+ rows/g,
