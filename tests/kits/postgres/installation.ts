@@ -1,3 +1,4 @@
+import { readFile, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
@@ -49,6 +50,9 @@ export async function makeInstallation(
   const extensions = join(share, "extension");
   linkEntries(extensions, own(extensions), (name) => name.startsWith("pgraft"));
   linkEntries(libraries, own(libraries), () => false);
+  if ((await layoutOf(own(bin))).share === share) {
+    for (const name of COPIED) await relocate(own(join(bin, name)), [share, libraries], own);
+  }
   if (extension) {
     const result = await writeExtensionFiles(`${own(share)}/extension`);
     if (result.kind === "not_writable") throw new Error(result.why);
@@ -87,6 +91,19 @@ export async function withCopyingInitdb(directory: string, from: string): Promis
   await Deno.writeTextFile(script, `#!/bin/sh\ninitdb='${from}/initdb' templates='${templates}'${COPYING_INITDB}`);
   await Deno.chmod(script, 0o755);
   return directory;
+}
+
+/**
+ * Rewrites directories that are compiled into a program. The builds of conda-forge do not find them relative to the
+ * program. Instead, the installer writes them into placeholders that are padded with zeros, and so does this.
+ */
+async function relocate(program: string, paths: readonly string[], move: (path: string) => string): Promise<void> {
+  let content = await readFile(program, "latin1");
+  for (const path of paths) {
+    const moved = `${move(path)}\0`;
+    content = content.replaceAll(path.padEnd(moved.length, "\0"), moved);
+  }
+  await writeFile(program, content, "latin1");
 }
 
 /** The builds from npm have no pg_config. */
