@@ -44,8 +44,8 @@ Deno.test("what only one member has wrong:", async (t) => {
   });
 
   await t.step("a value of ALTER SYSTEM that can't be adopted, or that pgraft overrides", async () => {
-    await ctl("query -m 2 'alter system set ssl = off'");
-    assertMatch(await ctl("config adopt --yes", 1), SETTINGS.sslNotAdoptable);
+    await ctl("query -m 2 'alter system set pre_auth_delay = 1'");
+    assertMatch(await ctl("config adopt --yes", 1), SETTINGS.authDelayNotAdoptable);
     await ctl("query -m 2 'alter system set fsync = off'");
     await eventually("status", SETTINGS.fsyncIgnored);
     await ctl("config adopt --discard --yes");

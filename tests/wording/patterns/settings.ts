@@ -28,7 +28,7 @@ export const SETTINGS = {
   shadowedRule: /never applies/,
   shadowedRuleWithHint: /never applies.*--before clients1/,
   sizeOutOfRange: /a size from/,
-  sslNotAdoptable: /ssl on node ?2.*--discard/i,
+  authDelayNotAdoptable: /pre_auth_delay on node ?2.*--discard/i,
   startFails: /does not start with configuration/,
   statStatementsSuggestion: /did you mean pg_stat_statements/,
   useFailoverTimeout: /use failover_timeout instead/,
