@@ -59,7 +59,7 @@ Deno.test("ownedReason() gives a reason for what users cannot set", () => {
 
 Deno.test("wal_level is case-insensitive, as in PostgreSQL", () => {
   const parameters = new Map([["wal_level", "LOGICAL"]]);
-  assertEquals(fixedSettings({ parameters, least: new Map() }).get("wal_level"), "logical");
+  assertEquals(fixedSettings({ parameters, least: new Map(), major: 17 }).get("wal_level"), "logical");
 });
 
 Deno.test("crc32c() is Castagnoli's", () => {
