@@ -77,11 +77,14 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       );
       assertMatch(await run(upgradeBlock("major"), 1), /old_snapshot/);
       await primary.query("drop role picky");
-      await primary.query(
-        "create subscription feed connection '' publication p with (connect = false, slot_name = none)",
-      );
-      assertMatch(await run(upgradeBlock("major"), 1), UPGRADE.dropSlot);
-      await primary.query("drop subscription feed");
+      // From version 17 on, pg_upgrade preserves subscriptions.
+      if (OLD.major < 17) {
+        await primary.query(
+          "create subscription feed connection '' publication p with (connect = false, slot_name = none)",
+        );
+        assertMatch(await run(upgradeBlock("major"), 1), UPGRADE.dropSlot);
+        await primary.query("drop subscription feed");
+      }
       assertEquals((await cluster.history()).length, 1);
     });
     await step("the rehearsal tells the pause", async () => {
