@@ -178,11 +178,13 @@ export class Agent {
 
   async #reportUntilAborted(signal: AbortSignal): Promise<void> {
     const ctx = this.#ctx;
+    // The running plan was made just now, and will not notice an operator's later request to stop PostgreSQL.
+    const mayBeStarting = !ctx.state.members.get(ctx.options.id)?.stopped;
     while (!signal.aborted) {
       await pause(ctx.clock, STEP_REPORT_MS, signal);
       if (signal.aborted) return;
       // A failed observation must not fail the running step. The main loop reports the error if it persists.
-      const view = await this.#views.observe().catch(ctx.debug);
+      const view = await this.#views.observe(mayBeStarting).catch(ctx.debug);
       if (!view) continue;
 
       // The running step may be waiting for a standby to confirm a commit, while that standby waits for the checkpoint

@@ -52,13 +52,17 @@ export class ViewBuilder {
 
   constructor(private readonly components: Components) {}
 
-  /** Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order. */
-  observe(): Promise<LocalView> {
-    return this.#observing.run(() => this.#observeOnce());
+  /**
+   * Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order.
+   *
+   * @param mayBeStarting Whether a step is running that may start PostgreSQL.
+   */
+  observe(mayBeStarting = false): Promise<LocalView> {
+    return this.#observing.run(() => this.#observeOnce(mayBeStarting));
   }
 
   /** Observing takes time. It starts over if something changed meanwhile that would make the view inconsistent. */
-  async #observeOnce(): Promise<LocalView> {
+  async #observeOnce(mayBeStarting: boolean): Promise<LocalView> {
     const { ctx, observer } = this.components;
     const { job, saved, dataChanges } = ctx;
     const wasPromoted = newestGrant(ctx.state)?.promoted;
@@ -71,22 +75,22 @@ export class ViewBuilder {
     // Each save replaces the object. If it now says "disconnected", the observed WAL position would be reported as
     // final, although more WAL may have arrived before the disconnection (R12).
     const hasSavedStateChanged = ctx.saved !== saved;
-    if (hasDataChanged || hasSavedStateChanged) return await this.#observeOnce();
+    if (hasDataChanged || hasSavedStateChanged) return await this.#observeOnce(mayBeStarting);
 
     // The grant is the leader's committed choice of a primary. If it says that this node has been promoted, an earlier
     // observation of a standby would look like a primary that has failed (R19).
     const isChosenPrimary = primaryId(ctx.state) === ctx.options.id;
     const hasMissedPromotion = server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted;
-    if (isChosenPrimary && hasMissedPromotion) return await this.#observeOnce();
+    if (isChosenPrimary && hasMissedPromotion) return await this.#observeOnce(mayBeStarting);
 
     const view = this.#withFailureDurations(this.#assemble(data, server));
     ctx.recordView(view);
     // A report depends on the replicated state, which may be stale until a leader has confirmed it (R15).
-    if (view.standing === "confirmed") this.#report(view);
+    if (view.standing === "confirmed") this.#report(view, mayBeStarting);
     return view;
   }
 
-  #report(view: LocalView): void {
+  #report(view: LocalView, mayBeStarting: boolean): void {
     const { ctx, observer, rules, reachability, jobs, server, reports } = this.components;
     const jobProgress = jobs.observeProgress(view.server);
     const report = {
@@ -95,6 +99,8 @@ export class ViewBuilder {
       ...rules.report(),
       ...reachability.report(),
     };
+    // The operator takes this as confirmation that the data directory is unused, but a postmaster may be about to appear.
+    if (mayBeStarting && report.trouble?.kind === "kept_stopped") report.trouble = null;
     if (jobProgress) report.copy = jobProgress;
     const unlogged = server.unlogged.report;
     if (unlogged && view.elapsed.phaseMs < UNLOGGED_REPORT_MS) report.unlogged = unlogged;
