@@ -36,7 +36,7 @@ export interface ArchivedWal {
   readonly segmentBytes: number;
   /** Oldest first. */
   readonly stretches: readonly WalStretch[];
-  /** Verifies a stretch's `atMs`, which comes from an object's name, by reading that object. Throws if it is forged. */
+  /** Verifies a stretch's `atMs` by reading the object whose name contains it. Throws if that is forged or missing. */
   authenticateEndTime(stretch: WalStretch): Promise<void>;
   /** Returns a segment, with zeros from `endLsn` on. */
   readSegment(segment: number, endLsn: Lsn): Promise<Bytes>;
@@ -207,7 +207,9 @@ export function archivedWalOf(
     async authenticateEndTime({ endLsn, atMs }): Promise<void> {
       const last = pieces.findLast((piece) => piece.endLsn === endLsn && piece.atMs === atMs);
       // The store authenticates an object as it reads it. The content is not needed.
-      if (last) await store.read(last.key);
+      if (last && await store.read(last.key) === null) {
+        throw new ArchiveDamage(`The WAL object ${last.key} is listed in the archive, but does not exist`);
+      }
     },
     async readSegment(segment, endLsn): Promise<Bytes> {
       const { bytes, damage } = await readUpToDamage(segment, endLsn);

@@ -84,3 +84,15 @@ Deno.test("a lost object in a summarised folder fails the read, and a full audit
   assertEquals((await auditArchive(store, known, readWal, "quick")).missing, []);
   assertEquals(await read(), new Uint8Array(SEGMENT).fill(1));
 });
+
+Deno.test("the end time of an object that was listed but cannot be read is not accepted", async () => {
+  const { store } = await archiveWith(4);
+  const { stretches, authenticateEndTime } = await openArchivedWal(store, EMPTY.history, SEGMENT);
+  const stretch = present(stretches[0], "a stretch");
+  await authenticateEndTime(stretch);
+
+  const [folder] = await listWalFolders(store);
+  const keys = await listKeys(store, `wal/${folder?.name}`);
+  await store.remove(present(keys.at(-1), "the last segment"));
+  await assertRejects(() => authenticateEndTime(stretch), ArchiveDamage);
+});
