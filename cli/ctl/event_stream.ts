@@ -5,7 +5,7 @@
  */
 import { pause, readEvents, type StreamEvent, systemClock, Watchdog } from "../../base/mod.ts";
 import type { Outcome } from "../framework/command.ts";
-import { EXIT } from "../framework/failure.ts";
+import { commandFailure, EXIT } from "../framework/failure.ts";
 import { ApiFailure } from "./api_failure.ts";
 import type { CtlSession } from "./session.ts";
 
@@ -30,12 +30,18 @@ export async function followEventStream(
     const body = await openStream(session, path, headers, retryUntilMs);
     if (body === null) break;
 
+    let isBroken = false;
     for await (const event of readUntilDisconnect(body, signal)) {
+      if (event === "broken") {
+        isBroken = true;
+        break;
+      }
       await onEvent(event);
       if (event.id !== null) headers = { "last-event-id": event.id };
     }
-    if (once) return;
     if (signal.aborted) break;
+    if (once && isBroken) throw commandFailure("The connection was lost, so events may be missing: repeat the command");
+    if (once) return;
 
     retryUntilMs = performance.now() + timeoutMs;
     await session.note("The stream ended; opening it again");
@@ -68,8 +74,8 @@ async function openStream(
   return null;
 }
 
-/** Yields events until the stream ends, breaks or is idle for too long. */
-async function* readUntilDisconnect(body: ReadableStream, signal: AbortSignal): AsyncGenerator<StreamEvent> {
+/** Yields events until the stream ends. The last value is "broken" if it fails or is idle for too long. */
+async function* readUntilDisconnect(body: ReadableStream, signal: AbortSignal): AsyncGenerator<StreamEvent | "broken"> {
   using watchdog = new Watchdog(systemClock(), signal);
   watchdog.arm(IDLE_TIMEOUT_MS);
   const watched = new TransformStream({
@@ -80,7 +86,9 @@ async function* readUntilDisconnect(body: ReadableStream, signal: AbortSignal): 
   });
   try {
     yield* readEvents(body.pipeThrough(watched), watchdog);
+    if (watchdog.signal.aborted) yield "broken";
   } catch {
-    // A reset, the watchdog and unreadable data all have the same remedy: the caller reports the end and reconnects.
+    // A reset and unreadable data have the same remedy: a new connection.
+    yield "broken";
   }
 }

@@ -105,6 +105,18 @@ Deno.test("ctl events prints what has happened and ends, with --once", async (t)
   assertEquals(seen.map(({ path }) => path), ["/v1/events?last=5&kinds=leader%2Cphase&once=true"]);
 });
 
+Deno.test("ctl events --once fails if the connection is lost before the last event", async () => {
+  const node = startFakeNode(() => stream(LEADER, "goes on"));
+  let stopping: PromiseLike<void> | undefined;
+  const { code } = await runMain(["ctl", "--api", node.api, "events", "--once"], {
+    onOut: () => {
+      stopping ??= node[Symbol.asyncDispose]();
+    },
+  });
+  await stopping;
+  assertEquals(code, 1);
+});
+
 Deno.test("ctl events says what is lost, and prints JSON lines with their ids", async () => {
   const { out } = await ctl(
     ["events", "--json", "--once"],
