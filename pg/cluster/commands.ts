@@ -59,7 +59,8 @@ export interface BootstrapDatabaseCommand {
   readonly incarnation: DataIncarnation;
   /** The bootstrap node's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
-  readonly comment?: string;
+  /** The parameters that tuning has set. */
+  readonly tuned?: readonly string[];
   /** From the bootstrap node's configuration file. */
   readonly cluster: Omit<ClusterSettings, "synchronousMode">;
   /** The bootstrap node's pg_hba rules. */

@@ -30,7 +30,7 @@ import type { DatabaseCheck } from "./postgres/database_check.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";
 import { RoleHook } from "./postgres/role_hook.ts";
-import { describeMachine, formatTuned, tuneUnsetParameters, tuningComment } from "./postgres/tuning.ts";
+import { describeMachine, formatTuned, tuneUnsetParameters } from "./postgres/tuning.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
@@ -245,13 +245,13 @@ async function keepMembersResolved(node: LocalNode): Promise<void> {
 async function tuneNewCluster(
   config: NodeConfig,
   binaries: Binaries,
-): Promise<Pick<ConfigVersion, "parameters" | "comment">> {
+): Promise<Pick<ConfigVersion, "parameters" | "tuned">> {
   const machine = await measureMachine(config, binaries);
   const tuned = tuneUnsetParameters(machine, config.postgresql.parameters);
   LOG.info(`PostgreSQL is sized to ${describeMachine(machine)}`);
   for (const parameter of tuned) LOG.info(formatTuned(parameter));
   return {
     parameters: Object.fromEntries(tuned.map(({ name, value }) => [name, value])),
-    comment: tuningComment(tuned),
+    tuned: tuned.map(({ name }) => name),
   };
 }

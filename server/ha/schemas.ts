@@ -207,6 +207,7 @@ export const HA_API = {
       cluster: v.optional(PARAMETER_VALUES, {}),
       hba: v.optional(v.record(v.string(), v.nullable(v.string()))),
       hba_order: v.optional(v.array(v.string())),
+      tuned: v.optional(described(v.boolean(), "Whether later tuning may replace these parameters"), false),
       ...CHANGE_FIELDS,
     }),
   },

@@ -5,7 +5,6 @@
  * @module
  */
 import type { BodyFor } from "../../../server/api/mod.ts";
-import { tuningComment } from "../../../server/ha/postgres/tuning.ts";
 import { commandFailure } from "../../framework/failure.ts";
 import { runJobAsStep } from "../cluster/jobs.ts";
 import { configChangeBody, fetchConfig } from "../config/changes.ts";
@@ -23,7 +22,7 @@ export async function planSettings(
   if (!parameters && !hba) return [];
   const current = await fetchConfig(session, null);
   const assignments = settingsToSend(current, manifest);
-  return await planConfigChange(session, configChangeBody(assignments), "ctl apply");
+  return await planConfigChange(session, configChangeBody(assignments));
 }
 
 /** Plans to apply the values that the cluster proposes for its hardware, except where an operator has set one. */
@@ -33,21 +32,20 @@ export async function planTuning(session: CtlSession): Promise<PlannedChange[]> 
     parameter.value !== parameter.current && !parameter.by_operator
   );
   const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));
-  return await planConfigChange(session, { parameters }, tuningComment(changes));
+  return await planConfigChange(session, { parameters, tuned: true });
 }
 
 /** Plans a new version of the configuration, which fails if somebody else changes it first. */
 async function planConfigChange(
   session: CtlSession,
   body: BodyFor<"POST /v1/config">,
-  comment: string,
 ): Promise<PlannedChange[]> {
   const { changes, version } = await session.client.call("POST /v1/config", { body: { ...body, dry_run: true } });
   if (changes.length === 0) return [];
 
   const run = async (): Promise<void> => {
     const { members } = await session.client.call("POST /v1/config", {
-      body: { ...body, author: currentAuthor(session), comment, expected_version: version },
+      body: { ...body, author: currentAuthor(session), comment: "ctl apply", expected_version: version },
     });
     // A fault concerns this change only if the member has already received the new version.
     const refusing = members.find((member) => member.version > version && member.fault !== null);

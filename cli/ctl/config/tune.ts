@@ -4,7 +4,6 @@
  * @module
  */
 import type { ResponseFrom } from "../../../server/api/mod.ts";
-import { tuningComment } from "../../../server/ha/postgres/tuning.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { flagOption } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
@@ -54,7 +53,7 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
     }
 
     const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));
-    const changeOptions = { comment: tuningComment(changes), expect: response.version };
-    return await submitConfigChange(session, "POST /v1/config", { parameters }, changeOptions);
+    const changeOptions = { comment: "ctl tune", expect: response.version };
+    return await submitConfigChange(session, "POST /v1/config", { parameters, tuned: true }, changeOptions);
   },
 });

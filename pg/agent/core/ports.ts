@@ -210,7 +210,7 @@ export interface AgentOptions {
   /** Reads the configured initial content of a new database. */
   readonly firstContent: () => Promise<BootstrapContent>;
   /** Further parameters for a database that this node has created, and the comment of the first version. */
-  readonly tune?: () => Promise<Pick<ConfigVersion, "parameters" | "comment">>;
+  readonly tune?: () => Promise<Pick<ConfigVersion, "parameters" | "tuned">>;
   /** The directory of the agent's durable state. */
   readonly directory: string;
   readonly electionTimeoutMs: number;

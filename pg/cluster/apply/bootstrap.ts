@@ -48,7 +48,8 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
     hba,
     cluster: { synchronousMode: state.mode, ...cluster },
     author: nameOf(state, bootstrapNode),
-    comment: command.comment ?? "What its configuration file said at the bootstrap",
+    comment: "Initial configuration",
+    tuned: command.tuned ?? [],
     atMs,
   });
   const next: ClusterState = { ...configured, members, systemId: command.systemId, bootstrappedAtMs: atMs };

@@ -11,12 +11,12 @@ import { type ClusterState, newestConfig, type Transition } from "../state.ts";
 /** Adds a configuration version, unless another change came first. The policy adjusts the sync rule afterwards. */
 export function applyConfigure(
   state: ClusterState,
-  { after, parameters, cluster, hba, author, comment, atMs }: ConfigureCommand,
+  { after, parameters, cluster, hba, author, comment, tuned = [], atMs }: ConfigureCommand,
 ): Transition {
   const newest = newestConfig(state);
   if (!newest) return "There is no database yet";
   if (newest.version !== after) return `The configuration has version ${newest.version} by now, not ${after}`;
-  return addConfig(state, { parameters, cluster, hba, author, comment, atMs });
+  return addConfig(state, { parameters, cluster, hba, author, comment, tuned, atMs });
 }
 
 /** Adds a version and keeps only the newest `MAX_CONFIGS`. */

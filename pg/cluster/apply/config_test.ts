@@ -24,6 +24,7 @@ Deno.test("a configuration change applies only to the version that it is based o
     hba: [],
     author: "ann",
     comment: "",
+    tuned: [],
     atMs: 1,
   });
   await assertWording(t, applyRefused(changed, configureCommand(1, "3MB")));

@@ -71,7 +71,8 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
       const hba: HbaChange | null = body.hba || body.hba_order
         ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
         : null;
-      return applyChange(ha.forCall(call), commit, call, { parameters, replaces: false, cluster, hba }, body);
+      const tuned = body.tuned ? Object.keys(parameters) : [];
+      return applyChange(ha.forCall(call), commit, call, { parameters, replaces: false, cluster, hba, tuned }, body);
     },
     "POST /v1/config/rollback": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
@@ -101,7 +102,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
 }
 
 /** The content of a change, without its author and its precondition. */
-type ConfigEdit = Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">;
+type ConfigEdit = Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba" | "tuned">;
 
 /** The request fields that every change has: author, comment, expected version and dry run. */
 type ChangeOptions = Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">;

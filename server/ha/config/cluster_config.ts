@@ -39,6 +39,8 @@ export interface ConfigChange {
   readonly hba: HbaChange | null;
   readonly author: string;
   readonly comment: string;
+  /** The parameters whose values tuning has proposed. */
+  readonly tuned?: readonly string[];
   /** The version that the change is based on; null for any. */
   readonly expectedVersion: number | null;
 }
@@ -122,8 +124,16 @@ export async function commitConfigChange(
 ): Promise<ConfigVersion> {
   if (changes.length === 0) return current;
 
-  const { author, comment } = request;
-  await proposeRequest(ha, { type: "configure", after: current.version, ...next, author, comment, atMs: Date.now() });
+  const { author, comment, tuned = [] } = request;
+  await proposeRequest(ha, {
+    type: "configure",
+    after: current.version,
+    ...next,
+    author,
+    comment,
+    tuned,
+    atMs: Date.now(),
+  });
   // The command succeeds only directly after `current`, so the next version is this change.
   return getConfigVersion(ha.state(), current.version + 1);
 }

@@ -23,11 +23,6 @@ const BLOCK_BYTES = 8192;
 /** The one tuned parameter whose current value is extended, not replaced. */
 export const PRELOAD = "shared_preload_libraries";
 const STATEMENTS = "pg_stat_statements";
-/**
- * Starts the comment of a configuration version that tuning wrote; the parameters' names follow. The comment is the
- * only record of that, so this is a persisted format and must not be reworded.
- */
-const TUNED_COMMENT_PREFIX = "Sized to the machine: ";
 
 /** One node's share of its machine. */
 export const MACHINE = v.object({
@@ -150,21 +145,15 @@ export function smallestOf(machines: readonly Machine[]): Machine {
   }));
 }
 
-/** Builds the comment of a configuration version, from which {@linkcode wasTuned} recognizes the tuned parameters. */
-export function tuningComment(tuned: readonly { readonly name: string }[]): string {
-  return TUNED_COMMENT_PREFIX + tuned.map(({ name }) => name).join(" ");
-}
-
 /**
  * Whether tuning wrote a parameter's current value. If the history does not tell, as after a restore, the value is
  * attributed to an operator. `versions` must be ordered oldest first.
  */
-export function wasTuned(name: string, versions: readonly Pick<ConfigVersion, "parameters" | "comment">[]): boolean {
+export function wasTuned(name: string, versions: readonly Pick<ConfigVersion, "parameters" | "tuned">[]): boolean {
   const lastChange = versions.findLast(({ parameters }, index) =>
     parameters[name] !== versions[index - 1]?.parameters[name]
   );
-  const comment = lastChange?.comment ?? "";
-  return comment.startsWith(TUNED_COMMENT_PREFIX) && comment.split(" ").includes(name);
+  return lastChange?.tuned?.includes(name) ?? false;
 }
 
 /** Why a cluster's parameters do not suit a machine. */

@@ -1,13 +1,5 @@
-import { assert, assertEquals } from "@std/assert";
-import {
-  findResourceConflict,
-  type Machine,
-  smallestOf,
-  tuneFor,
-  tuneUnsetParameters,
-  tuningComment,
-  wasTuned,
-} from "./tuning.ts";
+import { assertEquals } from "@std/assert";
+import { findResourceConflict, type Machine, smallestOf, tuneFor, tuneUnsetParameters, wasTuned } from "./tuning.ts";
 
 const MB = 1024 ** 2;
 const GB = 1024 ** 3;
@@ -81,14 +73,10 @@ Deno.test("a machine fits its own parameters, and a smaller one is warned or ref
 
 Deno.test("a value is an operator's unless tuning was the last to change it", () => {
   const versions = [
-    { parameters: { a: "1", b: "1", c: "1", d: "1" }, comment: tuningComment([{ name: "a" }, { name: "b" }]) },
-    { parameters: { a: "1", b: "2", c: "1", d: "1" }, comment: "b" },
-    { parameters: { a: "1", b: "2", c: "1", d: "2" }, comment: tuningComment([{ name: "d" }]) },
+    { parameters: { a: "1", b: "1", c: "1", d: "1" }, tuned: ["a", "b"] },
+    { parameters: { a: "1", b: "2", c: "1", d: "1" }, tuned: [] },
+    { parameters: { a: "1", b: "2", c: "1", d: "2" }, tuned: ["d"] },
   ];
   assertEquals(["a", "b", "c", "d"].filter((name) => wasTuned(name, versions)), ["a", "d"]);
   assertEquals(wasTuned("a", versions.slice(1)), false);
-});
-
-Deno.test("the names of all tuned parameters fit into a version's comment", () => {
-  assert(tuningComment(tuneFor(machine(), {})).length <= 500);
 });
