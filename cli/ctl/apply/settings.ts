@@ -32,7 +32,8 @@ export async function planTuning(session: CtlSession): Promise<PlannedChange[]> 
     parameter.value !== parameter.current && !parameter.by_operator
   );
   const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));
-  return await planConfigChange(session, { parameters, tuned: true });
+  // An operator may set one of these values after the proposal was computed.
+  return await planConfigChange(session, { parameters, tuned: true, expected_version: response.version });
 }
 
 /** Plans a new version of the configuration, which fails if somebody else changes it first. */
