@@ -38,7 +38,7 @@ export async function planUpgrade(session: CtlSession, manifest: Manifest): Prom
     return await runUpgrade(session, { to: String(to) });
   };
   return [{
-    lines: [`~ PostgreSQL ${from} becomes ${to}, for good`],
+    lines: [`~ Upgrade to PostgreSQL ${to}, without a rollback`],
     run: async () => {
       const result = await upgradeOrResume();
       for (const line of upgradeSummaryLines(session, result)) await session.note(escapeLine(line));
