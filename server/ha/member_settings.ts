@@ -6,6 +6,7 @@
  */
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MemberCall, type MemberResponses } from "../platform/member_call.ts";
 import type { LocalAgent } from "./local_agent.ts";
@@ -60,12 +61,17 @@ export class MemberSettings {
   }
 
   /** Validates pg_hba rules on one node: this one or, on a witness, a reachable database node. */
-  checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
-    if (this.local) return this.#calls.rules.ask(this.node.id, [...rules]);
+  async checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
+    if (this.local) return await this.#calls.rules.ask(this.node.id, [...rules]);
 
     const reachable = this.#members().find((member) => !this.reports.isLost(member.id));
-    // If no database node is reachable, this node's own handler fails the call, for lack of a PostgreSQL.
-    return this.#calls.rules.ask(reachable?.id ?? this.node.id, [...rules]);
+    if (!reachable) {
+      throw new Problem(
+        "conflict",
+        "The pg_hba rules cannot be validated, because no database node is reachable: start one",
+      );
+    }
+    return await this.#calls.rules.ask(reachable.id, [...rules]);
   }
 
   /** Returns the values that `ALTER SYSTEM` has set on each member. */
