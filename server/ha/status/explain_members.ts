@@ -84,7 +84,8 @@ function explainIneligible(
   }
   // During a change of primary, a member must first "seal": stop streaming, and report where its WAL ends.
   if (state.phase.kind === "sealing" && report.sealed !== state.phase.epoch) {
-    return explanation(id, "not_sealed", `${name} has not sealed yet: ${troubleTextOf(state, report)}`);
+    const why = troubleTextOf(state, report) ?? `it is ${report.state}`;
+    return explanation(id, "not_sealed", `${name} has not sealed yet: ${why}`);
   }
   return null;
 }
