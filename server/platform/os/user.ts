@@ -49,8 +49,9 @@ export function becomeUser(account: OsAccount, { lowPorts }: { readonly lowPorts
 
     // A container may lack the capability. The port check reports that later.
     const keepsCapability = lowPorts && setCapabilities(libc, CAP_NET_BIND_SERVICE);
-    // Dropping capabilities needs no privilege, and neither does the prctl call below.
-    if (!keepsCapability) setCapabilities(libc, 0);
+    // Without PR_SET_KEEPCAPS, setuid has already cleared the capabilities.
+    const hasDropped = keepsCapability || setCapabilities(libc, 0) || !lowPorts;
+    if (!hasDropped) throw new Error(`pgraft cannot drop the capabilities of root: start it as ${name}`);
     // Other processes of this user must not read from memory what root has loaded.
     libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
   });
