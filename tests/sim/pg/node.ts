@@ -234,6 +234,8 @@ export interface SimPgNode {
   portCutUntilMs: number;
   /** How much longer than usual its next start takes. */
   slowStartMs: number;
+  /** The extra time before a start creates its postmaster. */
+  spawnDelayMs: number;
   /** Until when the search for the end of its WAL goes on. */
   readingWalUntilMs: number;
   readonly clockRate: number;
@@ -409,6 +411,7 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
     slowCopy: null,
     portCutUntilMs: 0,
     slowStartMs: 0,
+    spawnDelayMs: 0,
     readingWalUntilMs: 0,
     clockRate,
     durableApplied: 0,

@@ -396,7 +396,8 @@ class ServerModel {
   }
 
   async start(timeoutMs: number, isWarm?: boolean, isDone?: () => boolean): Promise<void> {
-    const proc = await this.#scheduler.act([1, 3], () => {
+    const { spawnDelayMs } = this.#node;
+    const proc = await this.#scheduler.act([1 + spawnDelayMs, 3 + spawnDelayMs], () => {
       this.#prepareStart();
       return startSimServer(this.#sim, this.#node, isWarm);
     });

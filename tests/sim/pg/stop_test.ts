@@ -31,3 +31,20 @@ Deno.test("R8: an agent that is stopped just after an attempt does not leave the
   await stopped;
   assertEquals(primary.proc === null, true);
 });
+
+Deno.test("an operator's stop is not confirmed while PostgreSQL is about to start", async () => {
+  const cluster = await createScenarioCluster(1, { data: 3, witness: false }, null);
+  const standby = present(cluster.standbys()[0], "a standby");
+  const { reports } = present(cluster.primary().agent, "the primary's agent");
+  standby.spawnDelayMs = 3000;
+  killServer(cluster.sim, standby);
+  await cluster.wait(1500);
+
+  cluster.propose({ type: "maintenance", id: standby.id, maintenance: true, stopped: true });
+  const isConfirmed = (): boolean => reports.observations().get(standby.id)?.report?.trouble?.kind === "kept_stopped";
+  await cluster.until("the stop is confirmed", isConfirmed, 10_000);
+
+  const endMs = cluster.sim.world.nowMs + standby.spawnDelayMs;
+  await cluster.until("a postmaster appears", () => standby.proc !== null || cluster.sim.world.nowMs >= endMs, 10_000);
+  assertEquals(standby.proc === null, true);
+});
