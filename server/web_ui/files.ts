@@ -12,7 +12,6 @@ import format from "./browser/core/format.js" with { type: "text" };
 import state from "./browser/core/state.js" with { type: "text" };
 import actions from "./browser/actions.js" with { type: "text" };
 import activity from "./browser/activity.js" with { type: "text" };
-import audit from "./browser/audit.js" with { type: "text" };
 import backups from "./browser/backups.js" with { type: "text" };
 import charts from "./browser/charts.js" with { type: "text" };
 import diagram from "./browser/diagram.js" with { type: "text" };
@@ -50,7 +49,6 @@ const MODULES = [
   timeline,
   replay,
   settings,
-  audit,
   history,
   impact,
   actions,

@@ -1,19 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
-import { present } from "../../base/mod.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import { wordingOf } from "../../tests/wording/mod.ts";
-import { AUDIT_RESPONSE, SESSIONS_RESPONSE } from "../health/schemas.ts";
+import { SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { isMemberOrigin } from "../platform/cors.ts";
 import { browserOrigins } from "../platform/http/access.ts";
 import { state } from "./browser/core/state.js";
 import { sessionTree } from "./browser/activity.js";
-import { auditEntryText } from "./browser/audit.js";
 import { settingAction } from "./browser/settings.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
-
-const assertWording = wordingOf(import.meta.url);
 
 const MAX_PAGE_BYTES = 150_000;
 
@@ -79,17 +74,6 @@ for (const [name, blockers, tree] of TREES) {
     );
   });
 }
-
-Deno.test("auditEntryText() says in a sentence who did what", async (t) => {
-  const [entry] = sampleOf(AUDIT_RESPONSE, { calls: [{ caller: "token ann-0123abcd", outcome: "done" }] }).calls;
-  const text = (fields: object): string => auditEntryText({ ...present(entry, "a call"), ...fields });
-  await assertWording(t, text({ call: "POST /v1/switchover", request: "target=2 role=null" }));
-  await assertWording(t, text({ call: "POST /v1/nodes/3/restart", outcome: "no_quorum" }));
-  await assertWording(
-    t,
-    text({ call: "POST /v1/config", request: "parameters=(work_mem) comment expected_version=3" }),
-  );
-});
 
 Deno.test("the page changes every setting of the cluster as one, and not as a parameter", async () => {
   const bodies: unknown[] = [];

@@ -18,7 +18,6 @@ import {
 import { actionButton } from "./core/dialog.js";
 import { h, tag } from "./core/dom.js";
 import { durationText, timeText } from "./core/format.js";
-import { auditEntryText } from "./audit.js";
 import { rollbackAction } from "./settings.js";
 import { changeTitle } from "./timeline.js";
 
@@ -55,14 +54,20 @@ function configVersionsTable({ versions }) {
 
 /** @param {ResponseFrom<"GET /v1/audit">["calls"][number]} entry */
 function auditRow(entry) {
-  return [timeText(entry.at_ms), auditEntryText(entry), quiet(`on ${entry.member}, from ${entry.from}`)];
+  return [
+    timeText(entry.at_ms),
+    [entry.caller, quiet(`from ${entry.from}`)],
+    [entry.call, entry.request && quiet(entry.request)],
+    entry.outcome,
+    entry.member,
+  ];
 }
 
 function auditTable() {
   if (!hasPermission("administer")) return quiet("Only administrators see this.");
   return withResponse("GET /v1/audit", ({ calls, missing }) => [
     dataTable(
-      ["When", "What", "Where"],
+      ["Time", "Caller", "Request", "Result", "Node"],
       calls.map(auditRow),
       "Nobody has changed anything yet.",
     ),
@@ -80,6 +85,6 @@ export const HISTORY_VIEW = {
   render: () => [
     panel("Changes of primary", null, withResponse("GET /v1/failover/history", primaryChangesTable)),
     panel("Configuration", null, withResponse("GET /v1/config/history", configVersionsTable)),
-    panel("Who did what", null, auditTable()),
+    panel("Audit log", null, auditTable()),
   ],
 };
