@@ -30,8 +30,14 @@ const OTHER_VERSIONS: Readonly<Record<string, readonly number[]>> = {
   "cluster/upgrade/major": [POSTGRES.oldest],
 };
 
-/** These need Debian's extensions or its pgBackRest, which support only its own version. */
-const SYSTEM_POSTGRES = ["cluster/backup/archive_command", "cluster/router/transparency"];
+/** These run on the system's version instead of the image's. */
+const SYSTEM_POSTGRES = [
+  // Debian's extensions and its pgBackRest support only its own version.
+  "cluster/backup/archive_command",
+  "cluster/router/transparency",
+  // This tests npm's build of the image's version, over which an installed one would take precedence.
+  "cluster/failover/versions",
+];
 
 /** These run alone, because they saturate the CPUs or share the container engine. */
 const EXCLUSIVE = [
