@@ -26,12 +26,16 @@ function untilHeld(cluster: PgCluster, since: number): Promise<{ winner: PgNode;
   }, { what: "a winner stays closed", timeoutMs: 120_000 });
 }
 
-/** Before PostgreSQL 16, a closed server admits only the roles that its node has saved. Later the list is empty. */
+/** Before PostgreSQL 16, a closed server admits only the roles that its node has saved. Later versions save none. */
 async function untilRoleSeen(cluster: PgCluster, role: string): Promise<void> {
+  const { primary } = await cluster.settled();
+  const { rows } = await primary.query("show server_version_num");
+  if (Number(rows[0]?.[0]) >= 160_000) return;
+
   for (const { agent } of cluster.nodes) {
     await until(async () => {
       const roles = await readTextFileIfExists(join(agent.directory, "ha", "roles.json"));
-      return roles?.includes(role) || roles?.trim() === "[]" || null;
+      return roles?.includes(role) || null;
     }, { what: `each node has seen ${role}` });
   }
 }
