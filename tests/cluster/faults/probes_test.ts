@@ -7,6 +7,7 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import {
   bothStandbys,
+  freezeTitled,
   LONG_STATEMENT_MS,
   reportGap,
   testUnderLoad,
@@ -49,7 +50,10 @@ async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode>
   return primary;
 }
 
-async function failsOverWhileFrozen({ cluster, before }: FaultUnderLoad, disk: string): Promise<void> {
+async function failsOverWhileFrozen(
+  { cluster, before }: Pick<FaultUnderLoad, "cluster" | "before">,
+  disk: string,
+): Promise<void> {
   await runTool(["fsfreeze", "--freeze", disk]);
   try {
     await untilFailover(cluster, before.epoch);
@@ -70,6 +74,21 @@ asRoot("R9: a primary whose data disk hangs is replaced, with its WAL and pgraft
         await failsOverWhileFrozen(scenario, disk.path);
       }, "light"),
   );
+});
+
+asRoot("R6: of two database nodes, a primary whose WAL disk hangs is replaced, although its standby lags", async () => {
+  await using disk = await mountExt4();
+  const flags = { "postgresql-wal-dir": disk.path };
+  await withPgCluster({ size: 2, witness: true, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
+    const before = await cluster.settled();
+    assertEquals(before.primary.id, 1);
+    using session = await before.primary.connect();
+    // A hung disk also blocks reads, which a frozen file system allows.
+    await freezeTitled(before.primary, /: walsender/);
+    await session.query("set synchronous_commit = local; create table unsent ()");
+    await failsOverWhileFrozen({ cluster, before }, disk.path);
+    assertEquals((await cluster.opened(before.epoch)).primary.id, 2);
+  });
 });
 
 asRoot(

@@ -139,21 +139,6 @@ testUnderLoad(
   },
 );
 
-Deno.test("R6: of two data members, a primary whose WAL hangs is replaced, although its standby falls behind", () =>
-  withPgCluster({ size: 2, witness: true }, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    const standby = present((await cluster.standbys())[0], "a standby");
-    const probe =
-      "select pid from pg_stat_activity where query like '%pg_logical_emit_message%' and pid <> pg_backend_pid()";
-    const probePid = Number(await valueOn(primary, probe));
-    using session = await primary.connect();
-    // A hung disk stops whoever reads or writes WAL, and the agent's other queries go on.
-    sendSignal(probePid, "SIGSTOP");
-    await freezeTitled(primary, /: walsender/);
-    await session.query("set synchronous_commit = local; create table unsent ()");
-    assertEquals((await cluster.opened(epoch, 30_000)).primary, standby);
-  }));
-
 /** Freezes only the postmaster: open sessions and the stream go on. Returns its PID. */
 function freezePostmaster(node: PgNode): number {
   const pid = present(node.postmaster(), "its postmaster");
