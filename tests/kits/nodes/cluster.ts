@@ -89,7 +89,7 @@ export interface ClusterOptions {
    */
   readonly prepare?: (root: string) => Promise<void>;
   /**
-   * Called with each node's flags before the first node starts.
+   * Called with each initial member's flags before the first node starts. With `init`, the other nodes join later.
    *
    * @default {nothing}
    */
@@ -288,7 +288,9 @@ async function createNodes(root: string, options: ClusterOptions): Promise<Clust
 /** Does what docs/start/init.md says. Each node starts as soon as it is set up. */
 async function initNodes(nodes: ClusterNode[], root: string, options: ClusterOptions): Promise<void> {
   const place = placeOf(root, options, 1);
-  const printed = joinTokensIn(await runInit(root, options, place, []));
+  const output = await runInit(root, options, place, []);
+  // A restore in `beforeStart` rotates the secret, which revokes the tokens that init has printed.
+  const printed = options.beforeStart ? [] : joinTokensIn(output);
   const first = await serveInitialized(root, options, place);
   nodes.push(first);
   await first.ready(options.readyTimeoutMs);
@@ -342,7 +344,7 @@ async function serveInitialized(root: string, options: ClusterOptions, place: No
   const text = await Deno.readTextFile(configFile);
   await Deno.writeTextFile(configFile, options.init?.edit(text, id) ?? text);
   const flags = [`--config=${configFile}`];
-  await options.beforeStart?.(flags);
+  if (id === 1) await options.beforeStart?.(flags);
   return startNode(root, options, place, flags);
 }
 

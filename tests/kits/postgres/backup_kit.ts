@@ -165,7 +165,7 @@ export async function withPreview<T>(
   return result;
 }
 
-/** Runs a line of `pgraft restore` on all machines of a new cluster, and starts it. */
+/** Runs a line of `pgraft restore` on the initial members of a new cluster, and starts it. */
 export function withRestoredCluster(
   options: PgClusterOptions,
   line: string,
