@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
+import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
@@ -71,7 +72,9 @@ async function killAfter(
     ({ id, dataDir }) => Deno.writeTextFileSync(file, JSON.stringify({ name: `node${id}`, dataDir, step, victim })),
   );
   await until(async () => {
-    const { primary, members } = await cluster.view();
+    // Do not wait for a leader: the only node may have just been killed.
+    const { client } = await cluster.cluster.leader(0);
+    const { primary, members } = await client.read<ClusterJson>("/v1/cluster");
     const isDone = work === takeover
       ? (primary?.epoch ?? 0) > before.epoch
       : members.every(({ open, state }) => open || state === "streaming");
@@ -79,9 +82,10 @@ async function killAfter(
   }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
     if (killedAfter() === null) throw error;
   });
-  await until(() => {
+  await until(async () => {
     reviveAll(cluster);
-    return cluster.settled(1000);
+    await cluster.cluster.leader(0);
+    return await cluster.settled(1000);
   }, { what: "the cluster is whole", timeoutMs: 120_000 });
   const what = killedAfter();
   await Deno.writeTextFile(file, "");
