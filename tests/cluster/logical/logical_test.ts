@@ -1,5 +1,8 @@
 import { assert } from "@std/assert";
-import type { PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
+import { parseLsn } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { walEndOf } from "../../kits/postgres/hardship_kit.ts";
+import type { PgCluster, PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
 import {
   assertSameRows,
   killWithUnsentRow,
@@ -22,6 +25,17 @@ interface Round extends Subscribed, PrimaryEpoch {
   untilReplaced(): Promise<void>;
 }
 
+/** A standby first streams the end of the old timeline. It then stops briefly, and a switchover to it is refused. */
+async function untilOnNewTimeline(cluster: PgCluster, standby: PgNode): Promise<void> {
+  const { primary } = await cluster.settled();
+  const primaryLsn = await walEndOf(primary);
+  await until(async () => {
+    const member = (await cluster.view()).members.find(({ id }) => id === standby.id);
+    const standbyLsn = parseLsn(member?.lsn ?? "") ?? 0;
+    return standbyLsn >= primaryLsn || null;
+  }, { what: `node ${standby.id} has WAL of the new timeline` });
+}
+
 /** Each leaves all nodes running. A failover does not wait for copies of the slot, so the faults do. */
 const KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
   ["a switchover", async ({ one, untilReplaced }) => {
@@ -32,6 +46,7 @@ const KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
     "a switchover and back",
     async ({ cluster, primary, one, untilReplaced }) => {
       await switchOverTo(one);
+      await untilOnNewTimeline(cluster, primary);
       await cluster.settled();
       await switchOverTo(primary);
       await untilReplaced();
