@@ -49,8 +49,13 @@ const clone: Work = async ({ cluster }, arm) => {
   });
 };
 
-function reviveAll({ nodes }: PgCluster): void {
-  for (const node of nodes) if (node.agent.process().status() !== null) node.restart();
+/** Restarts killed nodes until every node responds and all standbys stream. */
+async function untilRevived(cluster: PgCluster): Promise<void> {
+  await until(async () => {
+    for (const node of cluster.nodes) if (node.agent.process().status() !== null) node.restart();
+    await Promise.all(cluster.nodes.map(({ agent }) => agent.client.read("/v1/cluster")));
+    return await cluster.settled(1000);
+  }, { what: "the cluster is healthy", timeoutMs: 120_000 });
 }
 
 /** Does the work once, and kills after a step. Returns that step; null if the work has fewer. */
@@ -82,14 +87,17 @@ async function killAfter(
   }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
     if (killedAfter() === null) throw error;
   });
-  await until(async () => {
-    reviveAll(cluster);
-    await cluster.cluster.leader(0);
-    return await cluster.settled(1000);
-  }, { what: "the cluster is whole", timeoutMs: 120_000 });
-  const what = killedAfter();
-  await Deno.writeTextFile(file, "");
-  return what;
+  await untilRevived(cluster);
+
+  const disarm = (): string | null => {
+    const what = killedAfter();
+    Deno.writeTextFileSync(file, "");
+    return what;
+  };
+  const earlier = disarm();
+  // The node may have taken another step, and been killed, after the leader saw it streaming.
+  await untilRevived(cluster);
+  return disarm() ?? earlier;
 }
 
 const WORKS = [
