@@ -304,7 +304,9 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       const { version: good } = await config(primary);
-      await whenAllHave(primary, await set(primary, { huge_pages: "on", huge_page_size: "3MB" }));
+      // No machine has pages of 3 MB. Some builds reject any size but the default, so it is set only if necessary.
+      const hasHugePages = Number(await Deno.readTextFile("/proc/sys/vm/nr_hugepages")) > 0;
+      await whenAllHave(primary, await set(primary, { huge_pages: "on", huge_page_size: hasHugePages ? "3MB" : "0" }));
       await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
