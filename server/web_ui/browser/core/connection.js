@@ -8,7 +8,7 @@
  * @module
  */
 /** @import { Connection, OverviewJson } from "./types.ts" */
-import { ApiError, HOME, isUnauthorized, logAndIgnore, requestTo, send } from "./api.js";
+import { ApiError, HOME, isUnauthorized, requestTo, send } from "./api.js";
 import { update } from "./state.js";
 
 /** A node sends an overview every two seconds. After this long without one, it counts as unreachable. */
@@ -128,7 +128,11 @@ async function followNode(connection) {
 
     // This node may be on the minority side of a partition. Stay with it unless another has a quorum.
     const others = candidatesOf(connection).filter((origin) => origin !== connection.origin);
-    const better = await findNode(connection, others).catch(logAndIgnore);
+    const better = await findNode(connection, others).catch((error) => {
+      // No other node responds.
+      if (error instanceof AggregateError) return null;
+      throw error;
+    });
     if (!better?.overview.cluster.has_quorum) continue;
     connection.origin = better.origin;
     return;
