@@ -50,7 +50,7 @@ export interface ConfigVersion {
   /** The author's name, as given by the author. */
   readonly author: string;
   readonly comment: string;
-  /** The parameters that tuning has set in this version. An operator has set the others. */
+  /** The parameters that tuning has set in this version. Those of earlier versions are not repeated. */
   readonly tuned?: readonly string[];
   /** Unix milliseconds. */
   readonly atMs: number;

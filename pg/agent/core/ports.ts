@@ -209,7 +209,7 @@ export interface AgentOptions {
   readonly adopt: boolean;
   /** Reads the configured initial content of a new database. */
   readonly firstContent: () => Promise<BootstrapContent>;
-  /** Further parameters for a database that this node has created, and the comment of the first version. */
+  /** Further parameters for a database that this node has created, sized to its machine. */
   readonly tune?: () => Promise<Pick<ConfigVersion, "parameters" | "tuned">>;
   /** The directory of the agent's durable state. */
   readonly directory: string;
