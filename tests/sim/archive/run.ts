@@ -1,10 +1,10 @@
 import { setImmediate } from "node:timers/promises";
 import { NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
-import { chance, createWorld, pickRandom, runNext, type World } from "../raft/mod.ts";
+import { chance, createWorld, pickRandom, runNext, Violation, type World } from "../raft/mod.ts";
 import { checkArchive, checkHealedArchive, checkNotSilentlyShort, checkPromisedBackups } from "./checks.ts";
 import { loseObject, MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";
 import { IDLE_WRITE_BYTES, keepWriting, startArchiveProcess } from "./member.ts";
-import { type ArchiveSim, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
+import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
 import { commitArchiveCommand } from "./ports.ts";
 import { simulateSecondWriter } from "./second_writer.ts";
 
@@ -13,8 +13,9 @@ const IDLE_MS = 45_000;
 const LOST_OBJECTS = 2;
 /** The other runs lose objects instead. */
 const SECOND_WRITER_SHARE = 0.5;
-/** An audit waits for the cleaner's other work. */
-const AUDIT_SLACK_MS = 5000;
+/** An audit waits while expired objects are removed, which may be most of the archive. */
+const AUDIT_TIMEOUT_MS = 60_000;
+const AUDIT_POLL_MS = 100;
 const CHECK_INTERVAL_MS = 6000;
 
 function createSim(world: World): ArchiveSim {
@@ -78,6 +79,16 @@ async function runFor(
   }
 }
 
+/** Runs until two more audits are committed, because the first may have listed the repository before this call. */
+async function runUntilAudited(sim: ArchiveSim): Promise<void> {
+  const audits = (): number => sim.counts.get("audit") ?? 0;
+  const wanted = audits() + 2;
+  for (let waitedMs = 0; audits() < wanted && committedArchive(sim).closedBy === null; waitedMs += AUDIT_POLL_MS) {
+    if (waitedMs >= AUDIT_TIMEOUT_MS) throw new Violation("The archive is no longer audited");
+    await runFor(sim, AUDIT_POLL_MS, null);
+  }
+}
+
 /** Runs one seed. Returns how often each event happened, or throws the first violation. */
 export async function simulateArchive(seed: number, trace: World["trace"]): Promise<ReadonlyMap<string, number>> {
   const sim = createSim({ ...createWorld(seed), trace });
@@ -120,7 +131,7 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   for (let losses = 0; losses < LOST_OBJECTS; losses++) {
     loseObject(sim);
     if (losses === 0) await checkNotSilentlyShort(sim);
-    await runFor(sim, 2 * sim.policy.auditIntervalMs + AUDIT_SLACK_MS, null);
+    await runUntilAudited(sim);
     await checkPromisedBackups(sim);
   }
   return sim.counts;
