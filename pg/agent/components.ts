@@ -93,7 +93,7 @@ export async function createComponents(options: AgentOptions, machine: Machine):
   const rejoin = new RejoinTracker(ctx);
   const bootstrap = new DatabaseBootstrap(ctx);
   const walFetcher = new WalFetcher(ctx, server, rejoin);
-  const rebuild = new Rebuild(ctx, rejoin, { server, starts, walFetcher });
+  const rebuild = new Rebuild(ctx, rejoin, { files, server, starts, walFetcher });
   const jobs = new Jobs(ctx, rejoin, { starts, bootstrap, rebuild });
   const membership = new Membership(ctx);
   return {

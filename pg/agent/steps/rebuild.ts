@@ -19,6 +19,7 @@ import {
   isOpenPrimary,
   type StepOf,
 } from "../../policy/mod.ts";
+import type { ServerFiles } from "../config/server_files.ts";
 import type { Context } from "../core/context.ts";
 import { assignIncarnation, NO_INCARNATION } from "./incarnation.ts";
 import { failedJobsIn, type RejoinState, type RejoinTracker } from "./rejoin_state.ts";
@@ -31,6 +32,7 @@ const REWIND_TIMEOUT_MS = 7 * 24 * 3_600_000;
 
 /** The components that a rebuild uses. */
 interface RebuildParts {
+  readonly files: ServerFiles;
   readonly server: ServerControl;
   readonly starts: StartHistory;
   readonly walFetcher: WalFetcher;
@@ -72,6 +74,9 @@ export class Rebuild {
     if (lost) await this.#reportDiscardedWal(epoch, lost);
 
     // The old directory receives no more WAL. It keeps its incarnation, so that it remains usable if the source fails.
+    // It may then be sealed while stopped, so not even a manual start may connect it to its upstream (R12).
+    const isDataKept = data?.kind === "present" && !discards;
+    if (isDataKept && store.saved.upstream !== null) await this.parts.files.write({ upstream: null });
     await store.update({ upstream: null, ...reinitProgress(requested, { isCloned: false }) });
     await ports.saveUnarchivedWal();
 

@@ -176,7 +176,9 @@ export class Upgrading {
   /** Replaces the data directory with the upgraded one, after saving the new database's first epoch. */
   async swap(epoch: Epoch): Promise<void> {
     const { store, log } = this.ctx;
-    await store.update({ epoch, upstream: null });
+    // The new directory inherits `primary_conninfo`, so the upstream stays recorded until the next start clears both.
+    // Otherwise the node would count as sealed although a manual start could make it stream (R12).
+    await store.update({ epoch });
     await this.ctx.upgrade.swap();
     this.server.forget();
     log("info", "The upgraded data is in place");

@@ -265,7 +265,7 @@ function machineOf(scheduler: Scheduler): Machine {
   };
   const write = (name: string, value: unknown): void => {
     if (name !== STATE_FILE) return void node.files.set(name, value);
-    checkSaved(node, value as DurableState);
+    checkSaved(sim, node, value as DurableState);
     node.saved = value as DurableState;
   };
   return {

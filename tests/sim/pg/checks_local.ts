@@ -5,10 +5,16 @@ import { committedState, hasWholeCopy, type PgSim, type SimPgNode } from "./node
 import { hasWalRecord, isPrefix, simWalEnd, timelineOf, type Wal } from "./wal.ts";
 
 /** Checks the durable state that an agent is about to save. */
-export function checkSaved(node: SimPgNode, next: DurableState): void {
+export function checkSaved(sim: PgSim, node: SimPgNode, next: DurableState): void {
   const { saved } = node;
   if (next.pledge < saved.pledge) {
     throw new Violation(`Node ${node.id} takes back its pledge: ${saved.pledge} to ${next.pledge}`);
+  }
+  // A stopped node without a saved upstream counts as sealed, so not even a manual start may make it stream (R12).
+  const hasDisconnected = saved.upstream !== null && next.upstream === null && next.incarnation === saved.incarnation;
+  const canStream = hasWholeCopy(node) && node.disk.systemId === committedState(sim).systemId;
+  if (hasDisconnected && canStream && node.disk.conninfo !== null) {
+    throw new Violation(`Node ${node.id} records a disconnection while its primary_conninfo is still set`);
   }
   const isNew = next.upstream !== saved.upstream;
   if (isNew && next.upstream && next.upstream.epoch < next.pledge) {
