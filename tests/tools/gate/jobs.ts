@@ -44,6 +44,8 @@ const EXCLUSIVE = [
   "cluster/chaos",
   "cluster/failover/quota",
   "cluster/failover/starved",
+  "cluster/router/load",
+  "cluster/router/sessions",
   "fuzz/floods",
   "install",
   "sim/mutations",
