@@ -94,6 +94,18 @@ function callWithin(waitMs: number, changes: boolean): string {
   return `select pgraft._call('pgraft_version', '[]', ${waitMs}, ${changes}) ->> 'value'`;
 }
 
+/** Checks that calls fail while the agent does not complete their login. None is sent, so no outcome is in doubt. */
+export async function assertLoginTimesOut(node: PgNode): Promise<void> {
+  // From PostgreSQL 16 on, dblink ignores connect_timeout, so the SQL guide asks for a statement_timeout.
+  const hasConnectTimeout = Number(await sqlValue(node, "show server_version_num")) < 160_000;
+  const code = hasConnectTimeout ? "08001" : "57014";
+  const options = hasConnectTimeout ? {} : { before: "set statement_timeout = '2s'" };
+  await Promise.all([
+    assertFails(node, "select pgraft_get_leader()", code, options),
+    assertFails(node, "select pgraft_append_log('x')", code, options),
+  ]);
+}
+
 /** Checks that calls to a dead, hung or slow agent end in bounded time, with the right result or SQLSTATE. */
 export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
@@ -104,12 +116,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   await asAgent(node, "full", async () => {
     await assertFails(node, "select pgraft_append_log('x')", "08001");
   });
-  await asAgent(node, "shut", async () => {
-    await Promise.all([
-      assertFails(node, "select pgraft_get_leader()", "08001"),
-      assertFails(node, "select pgraft_append_log('x')", "08001"),
-    ]);
-  });
+  await asAgent(node, "shut", () => assertLoginTimesOut(node));
   await asAgent(node, "mute", async () => {
     const [text] = await Promise.all([
       assertFails(node, "select pgraft_get_leader()", "08006", LONG),

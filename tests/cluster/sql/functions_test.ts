@@ -13,7 +13,7 @@ import {
   withSqlCluster,
 } from "../../kits/postgres/sql_kit.ts";
 import { answersEverywhere, CALLABLE, takesSettingsOver, VALUES } from "./everywhere.ts";
-import { boundsAnyAgent } from "./fake_agent.ts";
+import { assertLoginTimesOut, boundsAnyAgent } from "./fake_agent.ts";
 import { changesLeadership, changesMembers, showsWatchers, stopsAnAgent, viewsMatchState } from "./group.ts";
 import { PROMISED_FUNCTIONS, PROMISED_SETTINGS, PROMISED_VIEWS } from "./signatures.ts";
 import { answersWithoutLeader, callWithSome, refusesUnprivilegedRoles, takesAnyValue } from "./values.ts";
@@ -347,11 +347,7 @@ async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
   assert(node);
   node.agent.freeze();
   try {
-    await Promise.all([
-      assertFails(node, "select pgraft_get_leader()", "08001"),
-      // No call is sent before the login is complete.
-      assertFails(node, "select pgraft_append_log('x')", "08001"),
-    ]);
+    await assertLoginTimesOut(node);
   } finally {
     node.agent.thaw();
   }
@@ -394,7 +390,7 @@ const STEPS: readonly ClusterStep[] = [
   ["ALTER SYSTEM and a reload change what may change, and are refused with a reason", takesSettingsOver],
   ["40 callers at once are all answered", servesMany],
   ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads],
-  ["an agent that is frozen costs a bounded time", boundsAFrozenAgent],
+  ["a call to a frozen agent times out", boundsAFrozenAgent],
   ["an agent that is gone, freezes at any point or is slow leaves no doubt", boundsAnyAgent],
   ["leadership and the primary change by SQL", changesLeadership],
   ["members are let in and removed by SQL", changesMembers],
