@@ -2,15 +2,16 @@ import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { present, sendSignal } from "../../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../../../pg/cluster/mod.ts";
-import { print, printText } from "../../kits/base/print.ts";
+import { print } from "../../kits/base/print.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, startProcess, until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
-import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
+import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS } from "../../kits/postgres/upgrade_kit.ts";
 import { UPGRADE } from "../../wording/patterns/upgrade.ts";
+import { assertRefusedBeforePause, upgrade } from "./upgrade_command.ts";
 
 const OPTIONS = {
   flags: { "postgresql-bin-dir": OLD.dir },
@@ -21,22 +22,6 @@ const OPTIONS = {
 function test(name: string, needs17: boolean, run: () => Promise<void>): void {
   const lacks = LACKS_NEW || (needs17 && OLD.major < SLOT_SYNC_MAJOR ? " (lacks 17 or later in TEST_OLD_BIN_DIR)" : "");
   Deno.test(name + lacks, { ignore: lacks !== "" }, run);
-}
-
-async function upgrade(cluster: PgCluster, more = "", code = 0): Promise<string> {
-  const said = await runBesideNode(
-    (await cluster.settled()).primary.agent,
-    `${upgradeBlock("major").trim()} ${more}`,
-    code,
-  );
-  printText(said);
-  return said;
-}
-
-async function assertRefusedBeforePause(cluster: PgCluster, more: string, why: RegExp): Promise<void> {
-  const { epoch } = await cluster.settled();
-  assertMatch(await upgrade(cluster, more, 1), why);
-  assertEquals((await cluster.settled()).epoch, epoch);
 }
 
 /** Holds a slot on PostgreSQL's own port without a timeout, and confirms nothing. */
@@ -357,17 +342,6 @@ test(
       assertMatch(await upgrade(cluster, "", 1), UPGRADE.processStillRunning);
     }),
 );
-
-// It begins on the installed PostgreSQL: Debian's builds have PAM, and those of conda-forge do not.
-test("a pg_hba rule that the new build refuses is an obstacle", false, () =>
-  withPgCluster(
-    {
-      size: 1,
-      readyTimeoutMs: UPGRADE_WAIT_MS,
-      hba: ["host all staff 10.0.0.0/8 pam", "host all all 127.0.0.1/32 scram-sha-256"],
-    },
-    (cluster) => assertRefusedBeforePause(cluster, "", UPGRADE.pamRuleRefused),
-  ));
 
 test(
   "the paths in an adopted postgresql.conf are no obstacle",

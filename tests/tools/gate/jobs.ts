@@ -35,6 +35,8 @@ const SYSTEM_POSTGRES = [
   // Debian's extensions and its pgBackRest support only its own version.
   "cluster/backup/archive_command",
   "cluster/router/transparency",
+  // This upgrades from a build with PAM, which only Debian's has.
+  "cluster/upgrade/build_options",
   // This tests npm's build of the image's version, over which an installed one would take precedence.
   "cluster/failover/versions",
 ];
