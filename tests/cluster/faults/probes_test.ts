@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
+import { setTimeout } from "node:timers/promises";
 import { listNames, present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
 import { print } from "../../kits/base/print.ts";
@@ -23,6 +24,9 @@ import { runTool } from "../../kits/programs.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 
 const asRoot = CAN_MOUNT ? Deno.test : Deno.test.ignore;
+
+/** The standby stalls this much earlier than the disk, so that its `failover_timeout` expires before the primary's. */
+const STANDBY_LEAD_MS = 3000;
 
 /** A file system that can be frozen. */
 async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }> {
@@ -86,6 +90,7 @@ asRoot("R6: of two database nodes, a primary whose WAL disk hangs is replaced, a
     // A hung disk also blocks reads, which a frozen file system allows.
     await freezeTitled(before.primary, /: walsender/);
     await session.query("set synchronous_commit = local; create table unsent ()");
+    await setTimeout(STANDBY_LEAD_MS);
     await failsOverWhileFrozen({ cluster, before }, disk.path);
     assertEquals((await cluster.opened(before.epoch)).primary.id, 2);
   });
