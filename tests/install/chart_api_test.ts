@@ -69,7 +69,9 @@ class Namespace {
     const zoneOf = ({ spec, status }: Pod): string =>
       spec.nodeName?.at(-2) ?? (status.conditions?.[0]?.message?.includes("topology spread") ? "-" : "?");
     await until(async () => {
-      assertEquals((await this.pods(SERVERS)).map(zoneOf).sort().join(""), expected);
+      const pods = await this.pods(SERVERS);
+      const pending = pods.filter(({ spec }) => !spec.nodeName).map(({ status }) => status);
+      assertEquals(pods.map(zoneOf).sort().join(""), expected, `pending: ${JSON.stringify(pending)}`);
       return true;
     }, { what: `the servers are in ${expected}`, timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 });
   }
