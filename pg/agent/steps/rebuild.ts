@@ -10,7 +10,7 @@
  *
  * @module
  */
-import { Mutex } from "../../../base/mod.ts";
+import { messageOf, Mutex } from "../../../base/mod.ts";
 import { argumentFor, type Epoch, type MemberId, newestEpoch, slotName } from "../../cluster/mod.ts";
 import {
   chooseCloneSource,
@@ -74,10 +74,10 @@ export class Rebuild {
     if (lost) await this.#reportDiscardedWal(epoch, lost);
 
     // The old directory receives no more WAL. It keeps its incarnation, so that it remains usable if the source fails.
-    // It may then be sealed while stopped, so not even a manual start may connect it to its upstream (R12).
     const isDataKept = data?.kind === "present" && !discards;
-    if (isDataKept && store.saved.upstream !== null) await this.parts.files.write({ upstream: null });
-    await store.update({ upstream: null, ...reinitProgress(requested, { isCloned: false }) });
+    const isDisconnected = !isDataKept || store.saved.upstream === null || await this.#clearConninfo();
+    const upstream = isDisconnected ? null : store.saved.upstream;
+    await store.update({ upstream, ...reinitProgress(requested, { isCloned: false }) });
     await ports.saveUnarchivedWal();
 
     log("info", `Cloning from ${sourceName}`);
@@ -178,6 +178,20 @@ export class Rebuild {
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await store.update({ epoch, upstream: null, rewound: epoch });
     log("info", `Rewound to ${this.ctx.nameOf(source)}`);
+  }
+
+  /**
+   * Returns whether `primary_conninfo` could be cleared. Only then may the node count as sealed, since a manual start
+   * could otherwise reconnect it (R12). A failure must not prevent the clone, which is the fix for a damaged directory.
+   */
+  async #clearConninfo(): Promise<boolean> {
+    try {
+      await this.parts.files.write({ upstream: null });
+      return true;
+    } catch (error) {
+      this.ctx.log("warning", `Could not clear primary_conninfo, continuing with the clone: ${messageOf(error)}`);
+      return false;
+    }
   }
 
   /** Logs how much WAL is about to be discarded, and records that in the cluster's history. */

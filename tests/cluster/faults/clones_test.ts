@@ -99,6 +99,16 @@ for (
     }));
 }
 
+Deno.test("reinit replaces a data directory whose postgresql.auto.conf is unreadable", () =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const [standby] = await bothStandbys(cluster);
+    const autoConf = join(standby.dataDir, "postgresql.auto.conf");
+    await Deno.chmod(autoConf, 0);
+    await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
+    await cluster.settled();
+    assertEquals(await valueOn(standby, "select pg_read_file('postgresql.auto.conf') ~ 'primary_conninfo'"), "t");
+  }));
+
 Deno.test("a clone from a standby that hangs tries another source", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
