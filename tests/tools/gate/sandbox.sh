@@ -47,6 +47,8 @@ if [[ -n ${GATE_POSTGRES:-} ]]; then
   mkdir -p /usr/lib/postgresql
   mount -t tmpfs -o mode=755 tmpfs /usr/lib/postgresql
   ln -s "$GATE_POSTGRES" "/usr/lib/postgresql/${GATE_POSTGRES##*-}"
+  # Debian's pg_wrapper would choose the version of the system's default cluster, which is now hidden.
+  [[ ! -d /etc/postgresql ]] || mount -t tmpfs -o mode=755 tmpfs /etc/postgresql
 fi
 
 trap clean_up EXIT
