@@ -73,7 +73,7 @@ export class Promotion {
   async #promote(timeline: Timeline): Promise<void> {
     const { pg, log, server } = this.#ctx;
     const toLower = await this.#prepareLowering();
-    const mustAvoidHotStandby = this.#starts.hasPromotionDied && !this.#observer.isWarm;
+    const mustAvoidHotStandby = this.#followsCrashedPromotion() && !this.#observer.isWarm;
     if (toLower.length > 0 || mustAvoidHotStandby) {
       await this.#promoteWithRestart(timeline, toLower);
     } else {
@@ -88,6 +88,15 @@ export class Promotion {
     this.failures.clear();
     this.#starts.recordPromotion("succeeded");
     log("info", `Promoted to timeline ${timeline}`);
+  }
+
+  /**
+   * Whether the previous promotion crashed (T44). A crash before the new timeline's first record is undone locally.
+   * One after it, as in PostgreSQL 14, ends the epoch because the WAL no longer matches, and any node may win the next.
+   */
+  #followsCrashedPromotion(): boolean {
+    const { state, saved } = this.#ctx;
+    return this.#starts.hasPromotionDied || recordOf(state, saved.epoch)?.detail.kind === "wal_mismatch";
   }
 
   /**
