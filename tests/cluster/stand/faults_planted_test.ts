@@ -26,6 +26,9 @@ for (const bug of STAND_BUGS) {
     }
     const [reason = ""] = (failure ?? "not caught").split("\n");
     // Line 2 comes before any fault.
-    await t.step(reason.replace(/^\S+ \S+\//, ""), () => assertMatch(reason, /\.stand:(?!2:)\d+: expect/));
+    await t.step(
+      reason.replace(/^\S+ \S+\//, ""),
+      () => assertMatch(reason, /\.stand:(?!2:)\d+: (?:expect|ctl kv get)/),
+    );
   });
 }
