@@ -8,7 +8,7 @@
  * @module
  */
 import * as v from "valibot";
-import { backoffMs, messageOf, pause, systemClock, withDeadline } from "../../base/mod.ts";
+import { backoffMs, type Clock, messageOf, pause, withDeadline } from "../../base/mod.ts";
 import { NAMES_HEADER } from "../../server/platform/http/contract.ts";
 import type { CommandFailure } from "../framework/failure.ts";
 import { ApiFailure } from "./api_failure.ts";
@@ -56,6 +56,7 @@ export interface CallOptions {
   readonly timeoutMs: number;
   /** A shorter timeout for quick idempotent calls, in commands whose `timeoutMs` covers long work. */
   readonly shortTimeoutMs: number;
+  readonly clock: Clock;
   /** Aborts all calls. */
   readonly signal: AbortSignal;
   /** Called before the first retry of a call. */
@@ -126,26 +127,26 @@ export class Call {
     private readonly endpoints: readonly Endpoint[],
     request: ApiRequest,
   ) {
-    const { timeoutMs, shortTimeoutMs } = options;
+    const { clock, timeoutMs, shortTimeoutMs } = options;
     this.#request = { ...request, idempotencyKey: crypto.randomUUID() };
     this.#timeoutMs = isQuickAndRepeatable(request) ? Math.min(timeoutMs, shortTimeoutMs) : timeoutMs;
-    this.#deadlineMs = performance.now() + this.#timeoutMs;
+    this.#deadlineMs = clock.nowMs() + this.#timeoutMs;
   }
 
   /** Tries all nodes in rounds until the deadline, and returns the first successful response after validating it. */
   async run(schema: v.GenericSchema): Promise<CallResult> {
-    const { signal, onRetry } = this.options;
+    const { clock, signal, onRetry } = this.options;
     for (let round = 1;; round++) {
       const result = await this.#tryEachNode();
       if (result !== null) return { ...result, body: this.#validate(schema, result.body) };
 
       // Another round is worthwhile only if some node is up, and may be waiting for an election.
       const reached = this.#failures.values().find(({ kind }) => kind !== "unreachable");
-      const remainingMs = this.#deadlineMs - performance.now();
+      const remainingMs = this.#deadlineMs - clock.nowMs();
       if (!reached || !this.#allowsAttempt(remainingMs)) throw this.#failure();
 
       if (round === 1) await onRetry(reached.reason);
-      await pause(systemClock(), Math.min(backoffMs(round, RETRY_PAUSE), remainingMs), signal);
+      await pause(clock, Math.min(backoffMs(round, RETRY_PAUSE), remainingMs), signal);
       if (signal.aborted) throw interruptedFailure(this.#request);
     }
   }
@@ -161,7 +162,7 @@ export class Call {
     // A long or non-idempotent request gets all the remaining time. Others share it among the remaining nodes.
     const sharesTimeout = isQuickAndRepeatable(this.#request);
     for (const [index, endpoint] of this.endpoints.entries()) {
-      const remainingMs = this.#deadlineMs - performance.now();
+      const remainingMs = this.#deadlineMs - this.options.clock.nowMs();
       if (!this.#allowsAttempt(remainingMs)) break;
 
       const limitMs = sharesTimeout ? remainingMs / (this.endpoints.length - index) : remainingMs;
@@ -222,10 +223,10 @@ export class Call {
 
   /** Sends the request to one node. Failures are returned as outcomes; only Ctrl-C throws. */
   #attempt({ origin, http }: Endpoint, limitMs: number): Promise<AttemptOutcome> {
-    const interrupt = this.options.signal;
+    const { clock, signal: interrupt } = this.options;
     const { method, path, body = null, isStream } = this.#request;
     const headers = this.#headers(limitMs);
-    return withDeadline(systemClock(), limitMs, interrupt, async (signal) => {
+    return withDeadline(clock, limitMs, interrupt, async (signal) => {
       try {
         const response = await fetch(origin + path, {
           method,

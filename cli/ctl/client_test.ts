@@ -1,6 +1,14 @@
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { type Clock, systemClock } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import { fakeProblem, type FakeResponder, maskVolatile, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+import {
+  clockOfRequests,
+  fakeProblem,
+  type FakeResponder,
+  maskVolatile,
+  runMain,
+  startFakeNode,
+} from "../../tests/kits/cli/cli_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 import { requestTo } from "./request.ts";
@@ -110,9 +118,10 @@ const exhausted: Array<[string, string[], () => Response, number]> = [
 for (const [name, line, refusal, code] of exhausted) {
   Deno.test(`ctl gives up at --timeout with ${name}, and exits ${code}`, async () => {
     await using node = startFakeNode(() => refusal());
-    const ended = await runMain(["ctl", "--api", node.api, "-t", "0.2", ...line]);
+    const clock = clockOfRequests(() => node.seen.length, 30_000);
+    const ended = await runMain(["ctl", "--api", node.api, "-t", "60", ...line], { clock });
 
-    assertEquals(ended.code, code);
+    assertEquals([ended.code, node.seen.length], [code, 2]);
   });
 }
 
@@ -121,7 +130,8 @@ Deno.test("ctl names the leader, the node that spoke and the request, also when 
   await using node = startFakeNode((_seen, count) =>
     count === 1 ? fakeProblem(503, "not_leader", { leader }) : new Response(new ReadableStream())
   );
-  const { err } = await runMain(["ctl", "--api", node.api, "-t0.1", ...GET]);
+  const clock = clockOfRequests(() => node.seen.length, 59_900);
+  const { err } = await runMain(["ctl", "--api", node.api, "-t60", ...GET], { clock });
 
   assertStringIncludes(err, COMMAND_LINE.tryLeader(leader.id, leader.api));
   assertStringIncludes(err, COMMAND_LINE.reportedBy(node.api, "c0ffee"));
@@ -136,6 +146,19 @@ Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
   }
 });
 
+/** A clock on which only the first attempt times out, and does so immediately. */
+function clockWithOneTimeout(): Clock {
+  let nowMs = 0;
+  return {
+    nowMs: () => nowMs,
+    after: (delayMs, run) =>
+      systemClock().after(nowMs === 0 ? 0 : delayMs, () => {
+        nowMs += delayMs;
+        run();
+      }),
+  };
+}
+
 /** Takes connections and answers nothing. */
 async function withSilence<T>(run: (api: string) => Promise<T>): Promise<T> {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
@@ -148,7 +171,7 @@ async function withSilence<T>(run: (api: string) => Promise<T>): Promise<T> {
 
 Deno.test("ctl exits 4 when nobody answers a read in time", async () => {
   await withSilence(async (api) => {
-    const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...GET]);
+    const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...GET], { clock: clockWithOneTimeout() });
 
     assertEquals(code, 4);
     assertStringIncludes(err, COMMAND_LINE.noAnswerWithin("200ms"));
@@ -158,7 +181,7 @@ Deno.test("ctl exits 4 when nobody answers a read in time", async () => {
 
 Deno.test("ctl exits 4 when nobody answers a change in time, and says what that means", async () => {
   await withSilence(async (api) => {
-    const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...ADD]);
+    const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...ADD], { clock: clockWithOneTimeout() });
 
     assertEquals(code, 4);
     assertMatch(err, COMMAND_LINE.outcomeUnknown);
@@ -167,7 +190,7 @@ Deno.test("ctl exits 4 when nobody answers a change in time, and says what that 
 });
 
 /** Breaks every connection once a request has come, and counts them. */
-async function withBreaking<T>(run: (api: string) => Promise<T>): Promise<number> {
+async function withBreaking<T>(run: (api: string, countRequests: () => number) => Promise<T>): Promise<number> {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
   let count = 0;
   const breaking = (async () => {
@@ -178,7 +201,7 @@ async function withBreaking<T>(run: (api: string) => Promise<T>): Promise<number
     }
   })();
   try {
-    await run(`127.0.0.1:${listener.addr.port}`);
+    await run(`127.0.0.1:${listener.addr.port}`, () => count);
   } finally {
     listener.close();
     await breaking;
@@ -198,13 +221,14 @@ Deno.test("ctl sends a change of members once when the connection breaks, and ex
 });
 
 Deno.test("ctl repeats a change with a key when the connection breaks", async () => {
-  const count = await withBreaking(async (api) => {
-    const { code } = await runMain(["ctl", "--api", api, "-t0.2", ...PUT]);
+  const count = await withBreaking(async (api, countRequests) => {
+    const clock = clockOfRequests(countRequests, 30_000);
+    const { code } = await runMain(["ctl", "--api", api, "-t60", ...PUT], { clock });
 
     assertEquals(code, 4);
   });
 
-  assert(count > 1);
+  assertEquals(count, 2);
 });
 
 Deno.test("ctl goes on to the next address when the first is dead", async () => {
@@ -229,8 +253,8 @@ Deno.test("ctl stays with the node that answered", async () => {
 Deno.test("ctl goes on to the next address when the first is silent", async () => {
   await withSilence(async (silent) => {
     await using node = startFakeNode(() => Response.json({ value: "v" }));
-    const line = ["ctl", "--api", silent, "--api", node.api, "-t", "1", ...GET];
-    const { code, out } = await runMain(line);
+    const line = ["ctl", "--api", silent, "--api", node.api, "-t", "60", ...GET];
+    const { code, out } = await runMain(line, { clock: clockWithOneTimeout() });
 
     assertEquals([code, out], [0, "v"]);
   });

@@ -15,7 +15,7 @@ import { readCtlConfigFile, readNamedCluster } from "./named_clusters.ts";
 import type { CtlOptions } from "./options.ts";
 
 /** How ctl reaches a cluster. */
-export type ConnectionOptions = Omit<ClientOptions, "timeoutMs" | "signal" | "onRetry">;
+export type ConnectionOptions = Omit<ClientOptions, "timeoutMs" | "clock" | "signal" | "onRetry">;
 
 /** Reads the files that the options name. Without `--api`, finds the local node's socket. */
 export async function resolveConnection(

@@ -33,6 +33,7 @@ export class CtlSession implements Disposable {
     this.paint = createPaint(io.color);
     this.#isQuiet = options.quiet;
     this.client = new CtlClient({
+      clock: io.clock,
       ...connection,
       timeoutMs: options.timeout,
       signal,

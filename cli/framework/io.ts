@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { readBounded, writeAll } from "../../base/mod.ts";
+import { type Clock, readBounded, systemClock, writeAll } from "../../base/mod.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { CommandFailure, EXIT } from "./failure.ts";
 
@@ -39,6 +39,8 @@ export interface Io {
   readonly isRoot: boolean;
   /** The date and time. */
   now(): Date;
+  /** The monotonic clock for the timeouts of API calls. */
+  readonly clock: Clock;
 }
 
 async function readInputFrom(stream: ReadableStream<Uint8Array<ArrayBuffer>>, name: string): Promise<Uint8Array> {
@@ -80,5 +82,6 @@ export function systemIo(): Io {
     },
     isRoot: Deno.uid() === 0,
     now: () => new Date(),
+    clock: systemClock(),
   };
 }

@@ -177,8 +177,9 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     args: { index: requiredArgument(INDEX_TYPE, "The entry") },
     run: async ({ args }, session) => {
       const { client, timeoutMs } = session;
-      const deadlineMs = performance.now() + timeoutMs;
-      for (let leftMs = timeoutMs; leftMs > 0; leftMs = deadlineMs - performance.now()) {
+      const { clock } = session.io;
+      const deadlineMs = clock.nowMs() + timeoutMs;
+      for (let leftMs = timeoutMs; leftMs > 0; leftMs = deadlineMs - clock.nowMs()) {
         const response = await pollForEntry(client, args.index, leftMs);
         if (response) return await session.printSuccess(response, `Entry ${args.index} is applied`);
       }

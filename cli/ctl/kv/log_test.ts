@@ -1,5 +1,5 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { clockOfRequests, fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 
@@ -52,12 +52,14 @@ Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async 
 });
 
 Deno.test("log wait asks again until --timeout, and exits 4", async () => {
-  const { code, err, seen } = await ctl(
-    ["log", "wait", "9", "--timeout", "200ms"],
-    () => fakeProblem(504, "outcome_unknown"),
-  );
+  let requests = 0;
+  const respond = (): Response => {
+    requests += 1;
+    return fakeProblem(504, "outcome_unknown");
+  };
+  const clock = clockOfRequests(() => requests, 25_000);
+  const { code, err } = await ctl(["log", "wait", "9", "--timeout", "50s"], respond, { clock });
 
-  assertEquals(code, 4);
-  assert(seen.length > 1);
-  assertStringIncludes(err, COMMAND_LINE.entryNotApplied(9, "200ms"));
+  assertEquals([code, requests], [4, 2]);
+  assertStringIncludes(err, COMMAND_LINE.entryNotApplied(9, "50s"));
 });

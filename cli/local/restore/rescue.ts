@@ -63,6 +63,7 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
   const progress = new ProgressPrinter(io);
   return await progress.run("Nothing was restored", signal, async () => {
     using client = new CtlClient({
+      clock: io.clock,
       addresses: [{ socket: config.api.socket }],
       token: null,
       clusterName,

@@ -1,3 +1,4 @@
+import { type Clock, systemClock } from "../../../base/mod.ts";
 import { type Io, main } from "../../../cli/mod.ts";
 import { jsonSchemaOf } from "../../../server/platform/http/openapi.ts";
 import { COMMAND_LINE } from "../../wording/patterns/command_line.ts";
@@ -14,6 +15,7 @@ export interface FakeIoOptions {
   /** The user's answer to a prompt. If absent, stdin is not a terminal. */
   readonly typed?: string;
   readonly color?: boolean;
+  readonly clock?: Clock;
   /** Called with all output so far after each write; `interrupt` is Ctrl-C. */
   readonly onOut?: (out: string, interrupt: () => void) => void;
   /** Called when the command installs its Ctrl-C handler. */
@@ -68,9 +70,15 @@ export async function runMain(args: readonly string[], world: FakeIoOptions = {}
     },
     isRoot: false,
     now: () => new Date(0),
+    clock: world.clock ?? systemClock(),
   };
   const code = await main(args, io);
   return { code, out: textOut(), err, bytes: new Uint8Array(written) };
+}
+
+/** A clock that advances only with each request, so that the number of attempts does not depend on the machine. */
+export function clockOfRequests(countRequests: () => number, msPerRequest: number): Clock {
+  return { ...systemClock(), nowMs: () => countRequests() * msPerRequest };
 }
 
 /** Masks what differs in each run, so that output fits a snapshot: ports, change IDs and the elapsed time. */
