@@ -10,7 +10,7 @@ import http from "node:http";
 import type { IncomingMessage } from "node:http";
 import type net from "node:net";
 import { chunksOf, type Clock } from "../../../base/mod.ts";
-import { limitGarbage } from "../os/garbage_collection.ts";
+import { noteLargeMessage } from "../os/garbage_collection.ts";
 import { limitSocketBuffers } from "../os/socket_buffers.ts";
 import { RESPONSE_COPIES } from "./caller_load.ts";
 import type { HttpConnection } from "./connection_table.ts";
@@ -21,6 +21,8 @@ import type { RouteRequest } from "./route.ts";
 const PIECE_BYTES = 16 << 10;
 /** How many large unread bodies are drained at once. */
 const MAX_DISCARDING = 4;
+/** The most that one body counts towards a garbage collection. Its length is only the client's claim. */
+const MAX_COUNTED_BODY_BYTES = 1 << 20;
 const METHODS_WITH_BODY = ["POST", "PUT", "PATCH"];
 
 /** What a handler knows of its connection. */
@@ -90,7 +92,7 @@ async function respond(
 
   exchange.discardBody();
   const bodyBytes = Number(request.headers.get("content-length"));
-  if (bodyBytes > PIECE_BYTES) limitGarbage();
+  if (bodyBytes > PIECE_BYTES) noteLargeMessage(Math.min(bodyBytes, MAX_COUNTED_BODY_BYTES));
 
   const { status, headers, body } = response;
   out.writeHead(status, [...headers].flat());
@@ -187,7 +189,7 @@ class Exchange {
   }
 
   async #writeInPieces(bytes: Uint8Array): Promise<void> {
-    if (bytes.length > PIECE_BYTES) limitGarbage();
+    if (bytes.length > PIECE_BYTES) noteLargeMessage(bytes.length);
     for (let offset = 0; offset < bytes.length; offset += PIECE_BYTES) {
       const acceptsMore = this.out.write(bytes.subarray(offset, offset + PIECE_BYTES));
       if (acceptsMore) continue;

@@ -8,23 +8,27 @@ import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { releaseFreedMemory } from "../../../base/mod.ts";
 
-/** The growth of resident memory that triggers a collection. A collection blocks Raft, so it must not be small. */
-const MAX_GROWTH_BYTES = 48 << 20;
+/** After so many bytes of large messages, their garbage is collected. */
+const COLLECT_BYTES = 8 << 20;
+/** The largest share of time that is spent collecting, because Raft runs on the same thread. */
+const MAX_TIME_SHARE = 0.2;
 
-/** The lowest resident memory seen since the last collection. */
-let baselineBytes = Infinity;
+let uncollectedBytes = 0;
+let notBeforeMs = 0;
 let collect: (() => void) | null = null;
 
-/** Collects garbage if the process has grown too much. Call it for each large request or response body. */
-export function limitGarbage(): void {
-  const residentBytes = Deno.memoryUsage().rss;
-  baselineBytes = Math.min(baselineBytes, residentBytes);
-  if (residentBytes - baselineBytes < MAX_GROWTH_BYTES) return;
+/** Counts a large request or response body, and collects garbage if enough has accumulated. */
+export function noteLargeMessage(bytes: number): void {
+  uncollectedBytes += bytes;
+  if (uncollectedBytes < COLLECT_BYTES || performance.now() < notBeforeMs) return;
 
+  const startedAtMs = performance.now();
+  uncollectedBytes = 0;
   collect ??= exposeCollector();
   collect();
   releaseFreedMemory();
-  baselineBytes = Deno.memoryUsage().rss;
+  const tookMs = performance.now() - startedAtMs;
+  notBeforeMs = startedAtMs + tookMs / MAX_TIME_SHARE;
 }
 
 /** Returns V8's `gc()`, which exists only in contexts that are created after the flag is set. */
