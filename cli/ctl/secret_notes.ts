@@ -6,7 +6,7 @@
 
 /** Warns that a new secret does not revoke the trust in certificates. */
 export const CA_NOT_REPLACED = "The CA was not replaced, and every previous secret yields its key. " +
-  "A former machine is trusted until you have followed docs/disasters/leaked-secret.md";
+  "A former machine is trusted until you have followed docs/runbooks/rotate-credentials.md";
 
 /**
  * Says whether the previous secret still works. One that the operator supplied is not invalidated automatically.

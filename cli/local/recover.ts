@@ -19,7 +19,7 @@ import { loadLocalConfig } from "./load_config.ts";
 import { NODE_ARGUMENTS } from "./node_flags.ts";
 
 const SPLIT_BRAIN_WARNING = "If they ever start again with their old data, they can open a second primary: " +
-  "docs/disasters/lost-majority.md says how to bar them";
+  "docs/runbooks/lost-quorum.md says how to bar them";
 
 interface RecoverFlags {
   readonly lost: readonly string[];

@@ -1,4 +1,4 @@
-# Scrapes one pgraft cluster. See docs/guides/monitoring.md.
+# Scrapes one pgraft cluster. See docs/operate/monitoring.md.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

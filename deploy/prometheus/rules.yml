@@ -1,4 +1,4 @@
-# pgraft's alerts. See docs/guides/monitoring.md.
+# pgraft's alerts. See docs/operate/monitoring.md.
 # "deno task docs monitoring" writes this file from tests/tools/docs/monitoring/alerts.ts.
 groups:
   - name: pgraft

@@ -23,7 +23,7 @@ export function formatDraft({ plan, nodes, differences, ports, unroutable }: Ado
   for (const { name, commands } of unroutable) {
     lines.push(
       `The routers will reject the clients of pg_hba ${name}. To admit them after the adoption:`,
-      `  ${commands.join(" && ") || "see docs/guides/router.md"}`,
+      `  ${commands.join(" && ") || "see docs/operate/router.md"}`,
     );
   }
 

@@ -50,8 +50,8 @@ ln -s ${binDir}/postgres ${binDir}/initdb ${binDir}/pg_* ../../17/bin/psql ../..
 }
 
 async function install(machine: TestContainer, major: number): Promise<void> {
-  await sh(machine, guide("docs/start/adopt.md#install"));
-  await sh(machine, docBlock("docs/start/linux.md#install"));
+  await sh(machine, guide("docs/start/migrate.md#install"));
+  await sh(machine, docBlock("docs/start/quick-start.md#install"));
   await installSshUser(machine);
   if (NEW_BIN_DIR && major === 18) await addNewPrograms(machine, NEW_BIN_DIR);
 }
@@ -105,7 +105,7 @@ rm -rf /etc/pgraft/* /var/lib/pgraft/* /etc/postgresql/${major} /var/lib/postgre
 async function joinNodes(printed: string, first: TestContainer, others: readonly TestContainer[]): Promise<void> {
   const tokens = [...printed.matchAll(/--join (\S+)/g)];
   for (const [at, machine] of others.entries()) {
-    await sh(machine, guide("docs/start/adopt.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
+    await sh(machine, guide("docs/start/migrate.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
   }
   await until(
     async () =>
@@ -130,9 +130,9 @@ systemctl daemon-reload; systemctl start postgresql@${major}-main`,
   );
   await query(first, `create role shop login password '${PASSWORD}'`);
   await query(first, "create database shop owner shop");
-  const dryRun = await sh(first, guide("docs/start/adopt.md#local-check", { "10.0.0.1": host }));
+  const dryRun = await sh(first, guide("docs/start/migrate.md#local-check", { "10.0.0.1": host }));
   assertMatch(dryRun, ADOPT.debianPlan);
-  const printed = await sh(first, `${guide("docs/start/adopt.md#local", { "10.0.0.1": host })} --yes`);
+  const printed = await sh(first, `${guide("docs/start/migrate.md#local", { "10.0.0.1": host })} --yes`);
   // node-postgres verifies the chain and the host name, as sslmode=verify-full does.
   const ca = await sh(first, "cat /var/lib/pgraft/tls/ca.crt");
   const connect = (host: string): Promise<TestSession> =>
@@ -147,7 +147,7 @@ systemctl daemon-reload; systemctl start postgresql@${major}-main`,
   await untilStatus(false);
   await joinNodes(printed, first, others);
   await untilStatus(true);
-  await sh(first, guide("docs/start/adopt.md#routers", { "10.0.0.0": `${network}.0` }));
+  await sh(first, guide("docs/start/migrate.md#routers", { "10.0.0.0": `${network}.0` }));
   await untilStatus(false);
 
   const dsn = await sh(first, "pgraft ctl dsn --user shop --database shop");
@@ -183,8 +183,8 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await using ledger = startClients();
           const before = await query(first, SETTINGS_SQL);
           const adopt = (): Promise<string> =>
-            sh(first, `${guide("docs/start/adopt.md#local", { "10.0.0.1": one })} --yes`);
-          const dryRun = await sh(first, guide("docs/start/adopt.md#local-check", { "10.0.0.1": one }));
+            sh(first, `${guide("docs/start/migrate.md#local", { "10.0.0.1": one })} --yes`);
+          const dryRun = await sh(first, guide("docs/start/migrate.md#local-check", { "10.0.0.1": one }));
           await ledger.untilAcknowledged(5, ADOPTION_LIMITS.timeoutMs);
           const since = ledger.rows().length;
           await adopt();
@@ -192,7 +192,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           reportPause(ledger, since);
           assertOnlyListedDiffer(before, await query(first, SETTINGS_SQL), dryRun);
           assertEquals(await sh(first, `systemctl is-enabled ${unit} pgraft`), "masked\nenabled");
-          await sh(first, guide("docs/start/adopt.md#undo"));
+          await sh(first, guide("docs/start/migrate.md#undo"));
           await assertNothingLost(ledger, first);
           assertEquals(await query(first, SETTINGS_SQL), before);
           assertEquals(
@@ -212,27 +212,27 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await sh(third, `cd /; sudo -u postgres pgbench -iq -s ${Deno.env.get("TEST_SCALE") ?? 1}`);
           await sh(
             third,
-            `cd /; ${guide("docs/start/adopt.md#source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`,
+            `cd /; ${guide("docs/start/migrate.md#source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`,
           );
           await sh(second, "systemctl unmask ssh; systemctl start ssh");
           await using ledger = startClients();
           const operate = (line: string): Promise<string> =>
             podman("exec", "-u", "admin", "-e", `PGPASSWORD=${PASSWORD}`, first.name, "sh", "-ec", line);
-          const from = guide("docs/start/adopt.md#from", {
+          const from = guide("docs/start/migrate.md#from", {
             "10.0.0.9": three,
             "10.0.0.1": one,
             "10.0.0.2,10.0.0.3": two,
             "--password": "--yes",
           });
           await operate(`${from} --accept archive_mode`);
-          assertMatch(await operate(guide("docs/start/adopt.md#status")), ADOPT.node2Streaming);
+          assertMatch(await operate(guide("docs/start/migrate.md#status")), ADOPT.node2Streaming);
           const inodes = (): Promise<string[]> =>
             Promise.all([first, second].map((m) => sh(m, "stat -c '%i %w' /var/lib/pgraft/pg/base/1/PG_VERSION")));
           const copied = await inodes();
           const cutOver = sh(
             first,
             `sudo -iu admin ${
-              guide("docs/start/adopt.md#cut-over")
+              guide("docs/start/migrate.md#cut-over")
             } >/tmp/cut-over 2>&1 || { cat /tmp/cut-over; exit 1; }`,
           );
           await Promise.race([
@@ -243,7 +243,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
             }),
           ]);
           const since = ledger.rows().length;
-          await sh(third, guide("docs/start/adopt.md#stop").replaceAll("17", String(major)));
+          await sh(third, guide("docs/start/migrate.md#stop").replaceAll("17", String(major)));
           await cutOver;
           await assertNothingLost(ledger, second);
           reportPause(ledger, since);

@@ -200,7 +200,9 @@ async function growVolumes(kube: Kubernetes): Promise<void> {
   assertEquals(await space.run(identities), before);
 
   // No kubelet confirms that the pod has stopped.
-  await space.run(docBlock("docs/disasters/node-lost.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }));
+  await space.run(
+    docBlock("docs/runbooks/replace-node.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }),
+  );
   await until(async () => await space.run(SIZES) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
     what: "the new claims have the new sizes",
     timeoutMs: TIMEOUT_MS,

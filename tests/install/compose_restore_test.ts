@@ -78,7 +78,7 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
       assertMatch(await elsewhere(`${line} --address 127.0.0.1 --dir /srv/verified`), /--join/);
       const key = "./safe/backup_keys:/run/secrets/backup_keys:ro";
       await writeOverride(shell, { PGRAFT_BACKUP_TARGET: "/mnt/backups/shop" }, key);
-      await shell.run(docBlock("docs/disasters/restore.md#restore-compose"));
+      await shell.run(docBlock("docs/runbooks/point-in-time-recovery.md#restore-compose"));
       await untilContainersServe(nodes);
     },
   });

@@ -120,7 +120,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
     await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
     await shell.run(
       docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) +
-        docBlock("docs/disasters/restore.md#restore-compose"),
+        docBlock("docs/runbooks/point-in-time-recovery.md#restore-compose"),
     );
     await untilContainersServe(nodes);
     assertEquals(await queryWhenOpen(place, "table kept"), ["42"]);

@@ -46,10 +46,10 @@ async function untilChanged(machine: TestContainer, name: string, from: string):
 }
 
 async function install(machine: TestContainer): Promise<void> {
-  await sh(machine, docBlock("docs/start/linux.md#install"));
+  await sh(machine, docBlock("docs/start/quick-start.md#install"));
   // Only this machine reaches Debian's packages. Its copies boot afterwards.
-  await sh(machine, docBlock("docs/guides/operations.md#patch", { "sudo reboot": "" }));
-  await sh(machine, "dpkg -L pgraft | grep /operations.md");
+  await sh(machine, docBlock("docs/operate/maintenance.md#patch", { "sudo reboot": "" }));
+  await sh(machine, "dpkg -L pgraft | grep /maintenance.md");
   assertEquals(await property(machine, "ActiveState"), "inactive");
   assertEquals(await property(machine, "UnitFileState"), "disabled");
   assertEquals(await sh(machine, "pg_lsclusters --no-header"), "");
@@ -70,14 +70,14 @@ async function completes([machine]: Machines): Promise<void> {
 
 async function formsCluster(machines: Machines): Promise<void> {
   const [first, ...others] = machines;
-  const said = await sh(first, docBlock("docs/start/linux.md#first", { "10.0.0.1": await first.address() }));
+  const said = await sh(first, docBlock("docs/start/quick-start.md#first", { "10.0.0.1": await first.address() }));
   const tokens = said.match(/(?<=--join )\S+/g) ?? [];
   for (const [index, machine] of others.entries()) {
-    await sh(machine, docBlock("docs/start/linux.md#join", { TOKEN: tokens[index] ?? "" }));
+    await sh(machine, docBlock("docs/start/quick-start.md#join", { TOKEN: tokens[index] ?? "" }));
   }
-  await sh(await untilSettled(machines), docBlock("docs/start/linux.md#row"));
-  assertMatch(await sh(first, docBlock("docs/start/linux.md#status")), /Status: "/);
-  await until(() => sh(first, docBlock("docs/start/linux.md#login", { "10.0.0.1": "127.0.0.1" })), {
+  await sh(await untilSettled(machines), docBlock("docs/start/quick-start.md#row"));
+  assertMatch(await sh(first, docBlock("docs/start/quick-start.md#linux-status")), /Status: "/);
+  await until(() => sh(first, docBlock("docs/start/quick-start.md#login", { "10.0.0.1": "127.0.0.1" })), {
     what: "a client logs in through the router",
     timeoutMs: TIMEOUT_MS,
   });
@@ -86,7 +86,7 @@ async function formsCluster(machines: Machines): Promise<void> {
 async function keepsPostgres(machines: Machines): Promise<void> {
   const machine = await settledStandby(machines);
   const server = await sh(machine, `head -1 ${PID_FILE}`);
-  for (const script of [docBlock("docs/start/linux.md#restart"), "dpkg -i pgraft_*.deb"]) {
+  for (const script of [docBlock("docs/start/quick-start.md#restart"), "dpkg -i pgraft_*.deb"]) {
     const agent = await property(machine, "MainPID");
     await sh(machine, script);
     await untilSettled(machines);
@@ -114,7 +114,7 @@ async function confinesPostgres(machines: Machines): Promise<void> {
 
 async function switchesOver(machines: Machines): Promise<void> {
   const former = await untilSettled(machines);
-  await sh(former, docBlock("docs/start/linux.md#stop"));
+  await sh(former, docBlock("docs/start/quick-start.md#stop"));
   assertEquals(await property(former, "Result"), "success");
   await sh(former, `test ! -e ${PID_FILE}`);
   const primary = await untilSettled(machines.filter((one) => one !== former));
@@ -144,14 +144,14 @@ async function replacesFrozenAgent(machines: Machines): Promise<void> {
 async function stopsAndStartsAll(machines: Machines): Promise<void> {
   const primary = await untilSettled(machines);
   for (const one of [...machines.filter((one) => one !== primary), primary]) {
-    await sh(one, docBlock("docs/guides/operations.md#stop-all"));
+    await sh(one, docBlock("docs/operate/maintenance.md#stop-all"));
   }
-  for (const one of machines) await sh(one, docBlock("docs/guides/operations.md#start-all"));
+  for (const one of machines) await sh(one, docBlock("docs/operate/maintenance.md#start-all"));
   assertEquals(await query(await untilSettled(machines), "table hello"), "world");
 }
 
 async function keepsData([machine]: Machines): Promise<void> {
-  await sh(machine, docBlock("docs/start/linux.md#remove"));
+  await sh(machine, docBlock("docs/start/quick-start.md#remove"));
   await sh(machine, `test ! -e ${PID_FILE}; test ! -e /usr/lib/pgraft`);
   await sh(machine, "ls /var/lib/pgraft/pg/PG_VERSION /etc/pgraft/pgraft.conf");
 }

@@ -361,7 +361,7 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
     }
   }));
 
-Deno.test(`docs/disasters/leave.md leaves pgraft, and comes back as a new member (${MACHINES_NEED})`, {
+Deno.test(`docs/runbooks/uninstall.md leaves pgraft, and comes back as a new member (${MACHINES_NEED})`, {
   ignore: !canMakeNetworks(),
 }, () =>
   withMachines(async ({ add }) => {
@@ -373,10 +373,10 @@ Deno.test(`docs/disasters/leave.md leaves pgraft, and comes back as a new member
     await two.run(`pgraft init --join ${token} --yes; ${start}`);
     await one.retry(`${psql} 'create table t as select 7 n'`);
     await two.retry(`${psql} 'table t'; pgraft ctl health`);
-    for (const machine of [two, one]) await machine.run(docBlock("docs/disasters/leave.md#eject-stop"));
-    assertMatch(await one.run(docBlock("docs/disasters/leave.md#eject-compare")), EJECT.staleEpoch);
+    for (const machine of [two, one]) await machine.run(docBlock("docs/runbooks/uninstall.md#eject-stop"));
+    assertMatch(await one.run(docBlock("docs/runbooks/uninstall.md#eject-compare")), EJECT.staleEpoch);
     // The command asks only in a terminal.
-    const text = await one.run(`echo y | script -qec '${docBlock("docs/disasters/leave.md#eject")}' /dev/null`);
+    const text = await one.run(`echo y | script -qec '${docBlock("docs/runbooks/uninstall.md#eject")}' /dev/null`);
     await one.run(present(/sudo -u postgres .* start/.exec(text), "the start command")[0]);
     assertEquals(await one.run(`${psql} 'update t set n = 8 returning n'`), "8");
 

@@ -50,7 +50,7 @@ async function survivesFailover(): Promise<void> {
   }
   const primary = await untilContainersServe(nodes);
   const standby = present(nodes.find((node) => node !== primary), "a standby");
-  const add = docBlock("docs/guides/extensions.md#vector", {
+  const add = docBlock("docs/operate/configuration.md#vector", {
     "docker compose exec pg1": `podman exec ${standby.name}`,
   });
   assertMatch(await runTool(["sh", "-ec", add]), CATALOG.vectorReady);
@@ -93,7 +93,7 @@ async function keepsVersion(): Promise<void> {
 }
 
 containerTest("an image with more packages", [], async (t) => {
-  await buildTestImage("docs/guides/extensions.md#image", IMAGE);
+  await buildTestImage("docs/operate/configuration.md#image", IMAGE);
   await t.step("has PgBouncer", async () => {
     assertMatch(await podman("run", "--rm", "--network=none", IMAGE, "pgbouncer", "--version"), /^PgBouncer/);
   });

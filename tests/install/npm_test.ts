@@ -38,13 +38,13 @@ containerTest("the packed npm package runs on a machine with nothing but npm", [
   await machine.exec("useradd", "--create-home", "guest");
 
   await t.step("npx shows a failover, without root", async () => {
-    const demo = docBlock("docs/start/one-machine.md#demo", { "pgraft demo": `${PACKED} demo --check` });
+    const demo = docBlock("docs/operate/configuration.md#demo", { "pgraft demo": `${PACKED} demo --check` });
     const said = await machine.exec("runuser", "-u", "guest", "--", "sh", "-ec", demo);
     assertMatch(said, /acknowledged rows lost +0\n/);
   });
 
   await t.step("a global install runs, also for a user without a home", async () => {
-    const install = docBlock("docs/start/one-machine.md#install", { "-g pgraft": `-g ${PACKED}` });
+    const install = docBlock("docs/operate/configuration.md#install", { "-g pgraft": `-g ${PACKED}` });
     await machine.exec("sh", "-ec", install);
     const homeless = "setpriv --reuid=4321 env -u HOME pgraft --version";
     assertStringIncludes(await machine.exec("sh", "-ec", homeless), `pgraft ${VERSION} `);

@@ -76,7 +76,7 @@ printf %s "$request" | ssh "$@"`;
 /** Installs pgraft, Patroni, etcd and SSH. */
 export async function installBesidePatroni(machine: TestContainer): Promise<void> {
   await sh(machine, "systemctl mask etcd");
-  await sh(machine, docBlock("docs/start/linux.md#install"));
+  await sh(machine, docBlock("docs/start/quick-start.md#install"));
   await sh(machine, "apt-get install -y patroni python3-etcd etcd-server");
   await installSshUser(machine);
 }

@@ -80,7 +80,7 @@ async function assertPgraftRuns(site: Site): Promise<void> {
     const sql = "select current_setting('work_mem'), count(*) from pg_replication_slots where slot_name !~ '^pgraft_'";
     assertEquals(await query(machine, sql), "7MB|0");
   }
-  const list = await operate(site, docBlock("docs/start/from-patroni.md#list"));
+  const list = await operate(site, docBlock("docs/start/migrate.md#list"));
   assertMatch(list, /primary/);
   await onAll(site, "! journalctl -u pgraft | grep -E 'Cloning|wait for a restart'");
   assertMatch(await operate(site, "sudo pgraft ctl nodes tags 2"), /clonefrom\W+(true|yes)/);
@@ -89,7 +89,7 @@ async function assertPgraftRuns(site: Site): Promise<void> {
 const DEBIAN_STEPS: Steps = {
   "a dry run shows the plan": async (site) => {
     assertMatch(
-      await operate(site, docBlock("docs/start/from-patroni.md#check")),
+      await operate(site, docBlock("docs/start/migrate.md#check")),
       ADOPT.patroniPlan,
     );
   },
@@ -109,7 +109,7 @@ const DEBIAN_STEPS: Steps = {
   "it is adopted with every row, and no data is copied": async (site) => {
     const since = site.ledger.rows().length;
     assertMatch(
-      await operate(site, `${docBlock("docs/start/from-patroni.md#adopt").trim()} --yes`),
+      await operate(site, `${docBlock("docs/start/migrate.md#adopt").trim()} --yes`),
       ADOPT.beginsAtBarrier,
     );
     await assertPgraftRuns(site);
@@ -161,13 +161,13 @@ const PLAIN_STEPS: Steps = {
   "--undo goes back after the command was killed": async (site) => {
     await adoptWithFault(site, "stopStandby", "kill -KILL $PPID; exit", KILLED);
     assertMatch(await operate(site, "pgraft adopt --finish", 1), ADOPT.notReached);
-    await operate(site, docBlock("docs/start/from-patroni.md#undo"));
+    await operate(site, docBlock("docs/start/migrate.md#patroni-undo"));
     await assertPatroniRuns(site);
   },
   "--finish completes the last step, and --undo is refused": async (site) => {
     assertMatch(await adoptWithFault(site, "takeOverData", "exit 255", 1), /adopt --finish/);
     assertMatch(await operate(site, "pgraft adopt --undo", 1), ADOPT.noRollback);
-    await operate(site, docBlock("docs/start/from-patroni.md#finish"));
+    await operate(site, docBlock("docs/start/migrate.md#patroni-finish"));
     await assertPgraftRuns(site);
   },
   "an adopted standby takes over from a killed primary": async (site) => {

@@ -1,5 +1,5 @@
 /**
- * `deno task stand [options] [SCRIPT…]` runs the fault stand, which `docs/guides/faults.md` describes.
+ * `deno task stand [options] [SCRIPT…]` runs the fault stand, which `docs/internals/faults.md` describes.
  *
  * @module
  */

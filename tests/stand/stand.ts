@@ -16,7 +16,7 @@ import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from ".
 
 /**
  * The fault stand: a cluster whose nodes have their own network, disk and clock, and clients that keep a ledger.
- * `docs/guides/faults.md` describes it.
+ * `docs/internals/faults.md` describes it.
  */
 
 /** Generous for a slow machine, and shorter than the clients' statement timeout. */

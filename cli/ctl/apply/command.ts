@@ -15,7 +15,7 @@ export const APPLY_COMMAND: CliCommand = ctlCommand({
   summary: "Bring users, databases, settings, backups and members to what a YAML file says",
   about: [
     "It changes only what differs, and restarts the servers in turn if a parameter needs that. After a failure, mend " +
-    "the cause and run it again. It drops no user, database or extension. docs/guides/configuration.md describes the file.",
+    "the cause and run it again. It drops no user, database or extension. docs/operate/configuration.md describes the file.",
   ],
   examples: { "pgraft ctl apply cluster.yaml --dry-run": "See what differs" },
   options: { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(30) },

@@ -113,7 +113,7 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   about: [
     "It names the routers of all members, so it stays right through a failover, and has no password. " +
     "With --role or --member it prints the direct address of one PostgreSQL instead.",
-    "The forms libpq and url give up an unreachable machine just after failover_timeout. docs/guides/connect.md says what to add to the others, " +
+    "The forms libpq and url give up an unreachable machine just after failover_timeout. docs/operate/connect.md says what to add to the others, " +
     "and which option to leave out for a large upload.",
   ],
   examples: {

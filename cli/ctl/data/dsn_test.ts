@@ -39,7 +39,7 @@ Deno.test("the TCP options outlast failover_timeout, within the limits of Linux"
 });
 
 Deno.test("the guides' strings for several machines have the options of the printed one", () => {
-  for (const block of ["docs/start/getting-started.md#write", "docs/guides/router.md#connect"]) {
+  for (const block of ["docs/start/quick-start.md#write", "docs/operate/router.md#connect"]) {
     assertStringIncludes(docBlock(block), LIBPQ);
   }
 });

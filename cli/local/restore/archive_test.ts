@@ -154,7 +154,7 @@ async function flipBit(path: string): Promise<void> {
   await Deno.writeFile(path, bytes.with(30, (bytes[30] ?? 0) ^ 1));
 }
 
-Deno.test("a reader that follows docs/reference/backup-format.md gets the files and the WAL, and notices damage", async () => {
+Deno.test("a reader that follows docs/internals/backup-format.md gets the files and the WAL, and notices damage", async () => {
   for (const encrypts of [false, true]) {
     await using sample = await makeSample(encrypts);
     const reader = new FormatReader(sample.path, `${generateBackupKey().secret}\n${sample.secret}\n`);

@@ -104,7 +104,7 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
   about: [
     "On an empty machine it sets a node up as pgraft init does, and prints the lines with which the others join. " +
     "On nodes that have their configuration, run it on the member with the lowest ID or on all. " +
-    "It overwrites nothing. docs/disasters/restore.md has the steps.",
+    "It overwrites nothing. docs/runbooks/point-in-time-recovery.md has the steps.",
   ],
   examples: {
     "pgraft restore --target s3://backups/shop --to latest --backup-key-file backup_keys":

@@ -21,7 +21,7 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
     "place and one restart. With --from, new machines copy a server elsewhere, and --cut-over opens them.",
     "Parameters and pg_hba rules are carried over. What changes answers, or who may log in, is an obstacle until " +
     "--accept names it. It needs root or sudo without a password, and reaches other members with SSH. " +
-    "docs/start/adopt.md has the details.",
+    "docs/start/migrate.md has the details.",
   ],
   examples: {
     "pgraft adopt --dry-run": "See what will differ, and what is in the way",

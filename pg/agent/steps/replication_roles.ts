@@ -19,7 +19,7 @@ export async function setReplicationRoles({ ctx, files }: ServerParts, members: 
   for (const role of impostors) {
     log(
       "error",
-      `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/guides/security.md`,
+      `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/operate/security.md`,
     );
   }
 }

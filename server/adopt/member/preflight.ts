@@ -165,7 +165,7 @@ async function requireSupported(server: ForeignServer): Promise<number> {
   }
   if (isSuperuser !== "on") {
     throw new Error(
-      "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/start/adopt.md",
+      "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/start/migrate.md",
     );
   }
   return major;

@@ -44,7 +44,7 @@ export interface SignalTarget {
  * 3. shows no sign of a commit: a commit-related wait event, no open transaction, or a very recent start.
  *
  * Checking and signalling in one query narrows the race, but PostgreSQL cannot make them atomic. See
- * `watchForCancelledWait` and docs/reference/guarantees.md.
+ * `watchForCancelledWait` and docs/concepts/guarantees.md.
  */
 const CANCEL = `
 select case when waits_for_standbys then 'waits_for_standbys'

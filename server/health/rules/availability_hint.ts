@@ -8,13 +8,14 @@ import { assessFaultTolerance, assessWritability, type Writability } from "../..
 import type { Evidence } from "../../ha/availability/evidence.ts";
 import { describeObstacle } from "../../ha/availability/fault_tolerance.ts";
 
-const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/guides/failover.md";
+const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/concepts/architecture.md";
 
 /** Only outages with a known remedy have a hint. For the others, `pgraft ctl explain` shows the cause. */
 const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
-  no_usable_data: "Check each node's error. Restore a backup only if the data is lost (docs/disasters/restore.md)",
+  no_usable_data:
+    "Check each node's error. Restore a backup only if the data is lost (docs/runbooks/point-in-time-recovery.md)",
   open_failed:
-    "It accepts connections as soon as that is fixed. On its machine, pgraft's OS user can log in as any role over the local socket (docs/disasters/no-primary.md)",
+    "It accepts connections as soon as that is fixed. On its machine, pgraft's OS user can log in as any role over the local socket (docs/runbooks/no-primary.md)",
   awaits_standby: RESTORE_A_STANDBY,
   commits_wait: RESTORE_A_STANDBY,
   system_error:

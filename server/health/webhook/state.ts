@@ -25,7 +25,7 @@ export type AnnouncedFinding = Pick<
   "code" | "severity" | "member" | "subject" | "title" | "text" | "command"
 >;
 
-/** The content of a message. docs/guides/alerts.md describes the fields. */
+/** The content of a message. docs/operate/monitoring.md describes the fields. */
 export type WebhookNotification =
   & { readonly severity: SymptomJson["severity"]; readonly text: string }
   & (

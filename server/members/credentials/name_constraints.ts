@@ -37,7 +37,7 @@ export function checkNameConstraints(
   });
   if (excluded === undefined) return null;
   return `The cluster's certificate authority may not sign for ${excluded}: ` +
-    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/start/init.md';
+    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/operate/configuration.md';
 }
 
 /** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */

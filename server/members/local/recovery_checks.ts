@@ -45,7 +45,7 @@ const WATCHED_INTERVALS = 3;
 const MIN_SITE_WATCH_MS = 15_000;
 
 const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
-  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
+  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/operate/backups.md";
 
 /** What a recovery needs from the backup feature, which this layer may not import. */
 export interface RecoveryArchive {

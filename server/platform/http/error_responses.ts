@@ -39,7 +39,9 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
 export function noRouteProblem(match: RouteMatch, method: string, path: string): Problem {
   const removed = whyRouteRemoved(method, path);
   if (removed) return new Problem("not_found", removed);
-  if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/reference/api.md");
+  if (match.kind !== "other_methods") {
+    return new Problem("not_found", "Endpoint not found; see docs/reference/http-api.md");
+  }
   const allow = match.allow.join(", ");
   return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {
     headers: { allow },

@@ -56,7 +56,7 @@ export function openapiOf(version: string, routes: readonly Route[]): JsonSchema
     info: {
       title: "pgraft",
       version,
-      description: "A node of a pgraft cluster. docs/reference/api.md says what the routes are for.",
+      description: "A node of a pgraft cluster. docs/reference/http-api.md says what the routes are for.",
     },
     paths,
     components: {

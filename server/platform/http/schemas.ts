@@ -11,7 +11,7 @@ type Described<S extends v.GenericSchema> =
   & v.SchemaWithPipe<readonly [S, v.DescriptionAction<v.InferOutput<S>, string>]>
   & { readonly description: string };
 
-/** Adds the text that OpenAPI and `docs/reference/api.md` show for a field. */
+/** Adds the text that OpenAPI and `docs/reference/http-api.md` show for a field. */
 export function described<S extends v.GenericSchema>(schema: S, description: string): Described<S> {
   return Object.assign(v.pipe(schema, v.description(description)), { description });
 }

@@ -1,5 +1,5 @@
 /**
- * Measures the monthly cost of S3 requests, which docs/guides/backup-targets.md quotes.
+ * Measures the monthly cost of S3 requests, which docs/operate/backups.md quotes.
  *
  * @module
  */

@@ -144,7 +144,7 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
     await t.step(`before ${step}: finished, and then undone`, async () => {
       await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });
       assertMatch(
-        await server.adopt(docBlock("docs/start/adopt.md#finish", { "sudo pgraft adopt": "" })),
+        await server.adopt(docBlock("docs/start/migrate.md#finish", { "sudo pgraft adopt": "" })),
         ADOPT.alreadyManaged,
       );
       await server.assertNothingLost(ledger);

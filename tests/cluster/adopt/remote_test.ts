@@ -112,7 +112,10 @@ Deno.test("nothing opens without the proof, and the move is called off without a
       ADOPT.sourceShutdownUnconfirmed,
     );
     assertMatch(
-      await source.adopt(docBlock("docs/start/adopt.md#at", { "pgraft adopt": "", "0/5000028": `$(${POSITION})` }), 1),
+      await source.adopt(
+        docBlock("docs/start/migrate.md#at", { "pgraft adopt": "", "0/5000028": `$(${POSITION})` }),
+        1,
+      ),
       ADOPT.notPromoted,
     );
     await source.control("start");

@@ -68,7 +68,7 @@ async function writesSmallObjectsAgain(cluster: PgCluster, target: TestTarget): 
 }
 
 async function keepsABackup(cluster: PgCluster): Promise<void> {
-  await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/backup.md#keep"));
+  await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#keep"));
   assertMatch(await runCtl(cluster, "backup list"), BACKUP.listedAsKept);
   await runCtl(cluster, "backup keep end-of-year --off");
   assertEquals((await untilRestorable(cluster)).backups.at(-1)?.is_kept, false);

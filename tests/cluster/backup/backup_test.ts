@@ -38,12 +38,12 @@ async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(cluster, "drop table orders");
   await untilRestorable(cluster);
   const node = cluster.node(2);
-  const line = docBlock("docs/disasters/dropped-table.md#rescue", {
+  const line = docBlock("docs/runbooks/point-in-time-recovery.md#rescue", {
     "14:05:30": new Date(archive?.archived_at_ms ?? 0).toISOString(),
   });
   await withPreview(node, line, async (session, socketDir) => {
     await assertRejects(() => session.query("delete from orders"), Error, "read-only");
-    const copy = docBlock("docs/disasters/dropped-table.md#copy-back", {
+    const copy = docBlock("docs/runbooks/point-in-time-recovery.md#copy-back", {
       "/var/lib/pgraft/run": socketDir,
       "-h db1 -p 7432": `-h 127.0.0.1 -p ${node.router.readWrite}`,
       shop: "postgres",
@@ -78,7 +78,7 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
   );
   assertMatch(jobs.at(-1)?.text ?? "", BACKUP.thousandsOfPagesVerified);
   assertMatch(
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/backup.md#list")),
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#list")),
     BACKUP.listedAsTested,
   );
 }
@@ -101,14 +101,14 @@ async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Pr
   await runBackupCtl(cluster, "verify");
 }
 
-/** Follows docs/disasters/restore.md on the same machines. */
+/** Follows docs/runbooks/point-in-time-recovery.md on the same machines. */
 async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<void> {
   await runCtl(cluster, "config set work_mem=7MB");
   await runBackupCtl(cluster, "create");
   const { key } = await untilRestorable(cluster);
   const content = await onPrimary(cluster, CONTENT_QUERY);
   const rows = await losesTheSite(cluster, target.setBlocked);
-  const line = docBlock("docs/disasters/restore.md#restore", {
+  const line = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
     "s3://backups/shop": target.path,
     "/media/safe": `${cluster.node(1).agent.directory}.old`,
   });

@@ -218,7 +218,10 @@ Deno.test(
 Deno.test(
   needing("a recovery that is rehearsed as the guide says writes nothing to the repository", "unshare", "ip"),
   withRealCluster(async (cluster, target) => {
-    const setup = docBlock("docs/guides/backup.md#read-only", { "/mnt/backups/shop": target.path }).replace("sudo ", "")
+    const setup = docBlock("docs/operate/backups.md#read-only", { "/mnt/backups/shop": target.path }).replace(
+      "sudo ",
+      "",
+    )
       .trim();
     await writeRows(cluster);
     await using copy = await recoverOnCopy(cluster, setup);

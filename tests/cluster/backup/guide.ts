@@ -55,16 +55,16 @@ async function usesABucket(site: GuideSetup): Promise<void> {
   const { endpoint, region } = site.s3;
   // The test restore of each new archive would only take time.
   const more = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
-  await site.onMember(docBlock("docs/guides/backup-targets.md#setup-s3", { "eu-west-1": more }));
+  await site.onMember(docBlock("docs/operate/backups.md#setup-s3", { "eu-west-1": more }));
   await untilSound(site);
-  await site.onMember(docBlock("docs/guides/backup.md#confirm"));
+  await site.onMember(docBlock("docs/operate/backups.md#confirm"));
   const listed = await site.elsewhere(
     `export PGRAFT_BACKUP_S3_ENDPOINT=${endpoint} PGRAFT_BACKUP_S3_REGION=${region}
     export PGRAFT_BACKUP_S3_CREDENTIALS_FILE=/media/safe/s3-credentials
-    ${docBlock("docs/guides/backup-targets.md#archive-list")}`,
+    ${docBlock("docs/operate/backups.md#archive-list")}`,
   );
   assertMatch(listed, BACKUP.fullListed);
-  await site.onMember(docBlock("docs/guides/backup.md#off", { "backup off": "backup off --yes" }));
+  await site.onMember(docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }));
   await eventually(
     "backups are off",
     async () => assertMatch(await site.onMember("pgraft ctl backup list"), BACKUP.none),
@@ -72,18 +72,18 @@ async function usesABucket(site: GuideSetup): Promise<void> {
 }
 
 async function usesADirectory(site: GuideSetup): Promise<void> {
-  await site.onMember(docBlock("docs/guides/backup.md#setup"));
+  await site.onMember(docBlock("docs/operate/backups.md#setup"));
   await untilSound(site);
-  await site.onMember(docBlock("docs/disasters/leaked-secret.md#rotate", { rotate: "rotate --yes" }));
+  await site.onMember(docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }));
   await untilSound(site);
-  await site.onMember(docBlock("docs/guides/backup.md#confirm"));
-  await site.onMember(docBlock("docs/guides/backup.md#keep"));
+  await site.onMember(docBlock("docs/operate/backups.md#confirm"));
+  await site.onMember(docBlock("docs/operate/backups.md#keep"));
   assertMatch(
-    await site.onMember(docBlock("docs/guides/backup.md#settings")),
+    await site.onMember(docBlock("docs/operate/backups.md#settings")),
     BACKUP.retentionFromCluster,
   );
   assertMatch(
-    await site.onMember(docBlock("docs/guides/backup.md#list")),
+    await site.onMember(docBlock("docs/operate/backups.md#list")),
     BACKUP.listedWithConfirmedKey,
   );
 }
@@ -92,8 +92,8 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
   await asApp(site, "create table orders as select generate_series(1, 7) as id");
   for (
     const block of [
-      docBlock("docs/disasters/dropped-table.md#rescue-table"),
-      docBlock("docs/disasters/dropped-table.md#rescue"),
+      docBlock("docs/runbooks/point-in-time-recovery.md#rescue-table"),
+      docBlock("docs/runbooks/point-in-time-recovery.md#rescue"),
     ]
   ) {
     const before = await untilSound(site);
@@ -103,7 +103,7 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
       ${block.replace("14:05:30", before).trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
       until grep -q 'It is open' $said; do kill -0 $!; sleep 0.2; done
-      ${docBlock("docs/disasters/dropped-table.md#copy-back")}`);
+      ${docBlock("docs/runbooks/point-in-time-recovery.md#copy-back")}`);
     assertEquals(await asApp(site, "select count(*) from orders"), "7");
   }
 }
@@ -128,19 +128,19 @@ async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
         pg_ctl -D /srv/copy status; sleep 0.2
       done`);
   assertMatch(
-    await ledgerAfter(docBlock("docs/guides/backup-targets.md#archive-export", { "14:05:30": before })),
+    await ledgerAfter(docBlock("docs/operate/backups.md#archive-export", { "14:05:30": before })),
     /^ledger\|15$/m,
   );
-  assertMatch(await ledgerAfter(docBlock("docs/guides/backup-targets.md#archive-recover")), /^ledger\|21$/m);
-  const dump = docBlock("docs/guides/backup-targets.md#archive-waldump", { "000000020000000000000003": segment });
+  assertMatch(await ledgerAfter(docBlock("docs/operate/backups.md#archive-recover")), /^ledger\|21$/m);
+  const dump = docBlock("docs/operate/backups.md#archive-waldump", { "000000020000000000000003": segment });
   assertMatch(await withArchive(dump), /COMMIT .* rels: /);
 }
 
 async function losesEverything(site: GuideSetup): Promise<void> {
   await site.destroy();
-  const unverified = docBlock("docs/disasters/restore.md#unverified", IN_DIRECTORY).trim();
+  const unverified = docBlock("docs/runbooks/point-in-time-recovery.md#unverified", IN_DIRECTORY).trim();
   assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), RESTORE.unverified);
-  await site.comeBack(docBlock("docs/disasters/restore.md#restore", IN_DIRECTORY).trim());
+  await site.comeBack(docBlock("docs/runbooks/point-in-time-recovery.md#restore", IN_DIRECTORY).trim());
   await eventually("the application logs in", () => asApp(site, "select"));
   assertEquals(await asApp(site, LEDGER), "21");
   assertEquals(await site.onMember("pgraft ctl kv get greeting"), "hello");

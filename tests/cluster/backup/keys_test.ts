@@ -54,7 +54,7 @@ async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<vo
   await runBackupCtl(cluster, "create before");
   await runBesideNode(
     cluster.node(1).agent,
-    docBlock("docs/disasters/leaked-secret.md#rotate", { rotate: "rotate --yes" }),
+    docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }),
   );
   const [old] = await untilKeys(cluster, 2);
   await untilBackups(
@@ -86,7 +86,7 @@ async function warnsUntilConfirmed(cluster: PgCluster, target: TestTarget): Prom
   const [key] = await untilKeys(cluster, 1);
   await runBesideNode(
     cluster.node(1).agent,
-    docBlock("docs/guides/backup.md#confirm", {
+    docBlock("docs/operate/backups.md#confirm", {
       "/var/lib/pgraft": cluster.node(1).agent.directory,
       "/media/safe": target.root,
     }),
@@ -108,7 +108,7 @@ Deno.test("an archive without any set-up", async (t) => {
     () =>
       withRestoredCluster(
         { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
-        docBlock("docs/disasters/restore.md#unverified", { "s3://backups/shop": target.path }),
+        docBlock("docs/runbooks/point-in-time-recovery.md#unverified", { "s3://backups/shop": target.path }),
         (cluster) => warnsUntilConfirmed(cluster, target),
       ),
   );

@@ -95,7 +95,7 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
   const [archive] = JSON.parse(await runWithoutNode(target, "pgraft archive list --json")).archives;
 
   await t.step("list shows the backups", async () => {
-    const line = docBlock("docs/guides/backup-targets.md#archive-list", {
+    const line = docBlock("docs/operate/backups.md#archive-list", {
       "s3://backups/shop": target.path,
       "/media/safe/backup_keys": target.keyFile,
     });
@@ -120,7 +120,7 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
   });
   await t.step("export of an older backup", async () => assertEquals(await startsOn("--from whole"), "1"));
   await t.step("export up to a time on a later timeline", async () => {
-    const script = docBlock("docs/guides/backup-targets.md#archive-export", {
+    const script = docBlock("docs/operate/backups.md#archive-export", {
       "pg_ctl -D /srv/copy start": start,
       "/srv/copy": "copy",
       "14:05:30": `${fourAt} ${mapping}`,
@@ -129,7 +129,7 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
   });
   await t.step("export up to the end", async () => assertEquals(await startsOn("--to latest"), "12345"));
 
-  const recovery = docBlock("docs/guides/backup-targets.md#archive-recover", {
+  const recovery = docBlock("docs/operate/backups.md#archive-recover", {
     "pg_ctl -D /srv/copy start": start,
     "export /srv/copy": `export copy ${mapping}`,
     "/srv/copy": "copy",
@@ -139,7 +139,7 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
   await t.step("wal-get feeds pg_waldump", async () => {
     const [_wal, _claim, timeline = 0, _folderLsn, startLsn = 0] = last.split(/[-/]/).map((part) => parseInt(part, 16));
     const name = walSegmentName(timeline, segmentOf(startLsn, 2 ** 24), 2 ** 24);
-    const script = docBlock("docs/guides/backup-targets.md#archive-waldump", { "000000020000000000000003": name });
+    const script = docBlock("docs/operate/backups.md#archive-waldump", { "000000020000000000000003": name });
     assertMatch(await runWithoutNode(target, script), /COMMIT .* rels: /);
   });
   await t.step("damage stops a recovery instead of ending it", async () => {

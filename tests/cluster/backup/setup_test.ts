@@ -52,12 +52,12 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   const { agent } = cluster.node(2);
   await runCtl(cluster, "backup setup --test-interval 0");
   assertMatch(
-    await runBesideNode(agent, docBlock("docs/guides/backup.md#setup", { "/mnt/backups/shop": path })),
+    await runBesideNode(agent, docBlock("docs/operate/backups.md#setup", { "/mnt/backups/shop": path })),
     BACKUP.setUp,
   );
   await untilSound(cluster, path);
   assertMatch(
-    await runBesideNode(agent, docBlock("docs/guides/backup.md#settings")),
+    await runBesideNode(agent, docBlock("docs/operate/backups.md#settings")),
     BACKUP.retentionFromCluster,
   );
   await untilRestorable(cluster);
@@ -106,7 +106,7 @@ async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void>
   const { archive } = await untilRestorable(cluster);
   await runBesideNode(
     cluster.node(1).agent,
-    docBlock("docs/guides/backup.md#off", { "backup off": "backup off --yes" }),
+    docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }),
   );
   await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
   assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
@@ -133,7 +133,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
   await runBesideNode(
     cluster.node(1).agent,
-    docBlock("docs/guides/backup-targets.md#setup-s3", {
+    docBlock("docs/operate/backups.md#setup-s3", {
       "s3://backups/shop": bucket,
       "--s3-region eu-west-1": `${where} --yes`,
       "/media/safe/s3-credentials": file,

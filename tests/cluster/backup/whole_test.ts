@@ -49,7 +49,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     eventually(`record ${number} is there`, () => run(`ls ${target.path}/*/cluster/*${number}-*.b`));
   const restore = (changes: Record<string, string>, code = 0): Promise<string> =>
     run(
-      docBlock("docs/disasters/restore.md#restore", {
+      docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
         "s3://backups/shop": target.path,
         "/media/safe": root,
         ...changes,

@@ -47,7 +47,7 @@ testOnCluster("a second site", {
   ], ["takes the primary and the votes, and gives them back, without a clone", async ({ cluster }) => {
     const countClones = (): number => cluster.output().split(AGENT.cloning).length;
     const clones = countClones();
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/layouts.md#switch"));
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
     assert(WEST.includes((await cluster.settled()).primary.id));
     await untilRelay(cluster, [1, 2]);
     await runCtl(cluster, "site switch main --yes");

@@ -25,7 +25,7 @@ testOnCluster("two zones of two and a witness", {
 }, [
   ["status says what is missing, and what would break survive=zone is refused", async (cluster) => {
     assertMatch(await runCtl(cluster, "status"), HEALTH.zoneLossNotTolerated);
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/layouts.md#survive"));
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#survive"));
     await cluster.settled();
     assertMatch(await runCtl(cluster, "status"), HEALTH.zoneLossTolerated);
     assertMatch((await tryCtl(cluster, "nodes remove 5 --yes")).err, HEALTH.needsWitness);
@@ -43,7 +43,7 @@ testOnCluster("two zones of two and a witness", {
     for (const node of lost) node.thaw();
   }], ["no row is lost with the primary's zone, which gets the primary back if it is preferred", async (scenario) => {
     const { cluster } = scenario;
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/layouts.md#prefer"));
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#prefer"));
     const lost = [1, 2].map(cluster.node);
     await Promise.all(lost.map((node) => node.kill()));
     const { epoch } = await untilFailedOver(scenario);

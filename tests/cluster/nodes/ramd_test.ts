@@ -40,7 +40,7 @@ novelty = 1
   );
 
   await t.step("a link named ramd reads ramd's keys, and warns of others", async () => {
-    assertMatch(await run(docBlock("docs/guides/from-ram.md#link")), SERVE.unknownKeyIgnored);
+    assertMatch(await run(docBlock("docs/start/migrate.md#link")), SERVE.unknownKeyIgnored);
     assertMatch(await run("ramd -c ramd.conf --novelty", 1), SERVE.unknownFlag);
   });
 
@@ -61,8 +61,8 @@ novelty = 1
   });
 
   await t.step("import writes files that leave nothing to do", async () => {
-    await run(docBlock("docs/guides/from-ram.md#import"));
-    await run(`echo 'scope: shop' >patroni.yml\n${docBlock("docs/start/from-patroni.md#import")}
+    await run(docBlock("docs/start/migrate.md#ram-import"));
+    await run(`echo 'scope: shop' >patroni.yml\n${docBlock("docs/start/migrate.md#import")}
 grep 'name = shop' pgraft.conf; ! grep 'To do' pgraft.conf`);
   });
 });

@@ -22,7 +22,7 @@ async function isSigned({ headers, body }: Received, secret: string): Promise<bo
   return await crypto.subtle.verify("HMAC", key, signature, signed);
 }
 
-Deno.test("docs/guides/alerts.md holds on a cluster made by init", async (t) => {
+Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t) => {
   const received: Received[] = [];
   let status: Received["status"] = 200;
   const released = Promise.withResolvers<void>();
@@ -73,10 +73,13 @@ Deno.test("docs/guides/alerts.md holds on a cluster made by init", async (t) => 
       pgraft ctl webhook show`,
     );
     assertMatch(refusals, WEBHOOK.setupErrors);
-    const set = await at(one, docBlock("docs/guides/alerts.md#set", { "https://chat.example.com/hooks/KEY": url }));
+    const set = await at(
+      one,
+      docBlock("docs/operate/monitoring.md#set", { "https://chat.example.com/hooks/KEY": url }),
+    );
     secret = /whsec_\S+/.exec(set)?.[0] ?? "";
     await add(three, "cedar");
-    const tested = await at(three, docBlock("docs/guides/alerts.md#test"));
+    const tested = await at(three, docBlock("docs/operate/monitoring.md#test"));
     await told(WEBHOOK.test);
     assert(!/hidden-key/.test(refusals + set + tested) && !tested.includes(secret));
   });
@@ -124,7 +127,7 @@ Deno.test("docs/guides/alerts.md holds on a cluster made by init", async (t) => 
   await t.step("all was signed, no secret was logged, and off forgets it", async () => {
     for (const one of received) assert(await isSigned(one, secret), one.body);
     for (const { output } of processes) assert(!output().includes("hidden-key") && !output().includes(secret));
-    await at(one, docBlock("docs/guides/alerts.md#off"));
+    await at(one, docBlock("docs/operate/monitoring.md#off"));
     const file = async ({ config }: InitMachine): Promise<string> =>
       join(/^data_dir = (.*)$/m.exec(await Deno.readTextFile(config))?.[1] ?? "", "webhook.json");
     await until(async () => assert(!(await Deno.readTextFile(await file(three))).includes("hidden-key")), {

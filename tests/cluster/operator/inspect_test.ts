@@ -306,11 +306,11 @@ async function reportsWithoutSecrets(scene: Scene): Promise<void> {
     () =>
       runBesideNode(
         near.agent,
-        docBlock("docs/disasters/troubleshooting.md#look") + docBlock("docs/disasters/troubleshooting.md#read"),
+        docBlock("docs/runbooks/troubleshooting.md#look") + docBlock("docs/runbooks/troubleshooting.md#read"),
       ),
     { what: "the examples succeed" },
   );
-  await runBesideNode(near.agent, docBlock("docs/disasters/troubleshooting.md#report", { "report.json": file }));
+  await runBesideNode(near.agent, docBlock("docs/runbooks/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
   await shows(scene, `report ${file}`, CTL.notCreatedYet, /exit 1$/);
   const text = await until(async () => {

@@ -35,7 +35,7 @@ async function change(cluster: PgCluster, method: "POST" | "PUT", path: string, 
 
 const STEPS: Readonly<Record<string, Step>> = {
   "every rule finds its series, and a healthy cluster raises no alarm": async (cluster, { shows, healthyRules }) => {
-    const scrape = docBlock("docs/guides/monitoring.md#scrape", {
+    const scrape = docBlock("docs/operate/monitoring.md#scrape", {
       "pg1:8008": cluster.node(1).agent.api,
       "/etc/pgraft/ca.crt": authorityFileOf(cluster.node(1).agent),
     });

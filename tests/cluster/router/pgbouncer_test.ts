@@ -20,7 +20,7 @@ async function startPgBouncer(cluster: PgCluster, port: number, mode: string): P
   await Deno.writeTextFile(`${ca}`, await Deno.readTextFile(authorityFileOf(node.agent)));
   await Deno.writeTextFile(
     `${file}`,
-    docBlock("docs/guides/router.md#pgbouncer", {
+    docBlock("docs/operate/router.md#pgbouncer", {
       "host=10.0.0.1 port=7432": `host=127.0.0.1 port=${node.router.readWrite}`,
       "6432": `${port}\nunix_socket_dir =`,
       "transaction": mode,

@@ -1,5 +1,5 @@
 /**
- * Runs each row of the table in docs/guides/sessions.md through two switchovers.
+ * Runs each row of the table in docs/operate/router.md through two switchovers.
  *
  * @module
  */
@@ -300,7 +300,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
 };
 
 async function documentedRows(): Promise<string[][]> {
-  const text = await Deno.readTextFile(new URL("../../../docs/guides/sessions.md", import.meta.url));
+  const text = await Deno.readTextFile(new URL("../../../docs/operate/router.md", import.meta.url));
   return [...text.matchAll(/^\| (.+?) +\| (moves|ends) +\|/gm)].map((row) => row.slice(1));
 }
 

@@ -23,7 +23,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
   const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
     until(async () => assertMatch(await look(), pattern), { what, timeoutMs: 180_000, vain: shell.failure });
   const query = (at: InitMachine, sql: string): Promise<string> =>
-    run(docBlock("docs/start/linux.md#login", {
+    run(docBlock("docs/start/quick-start.md#login", {
       "ctl status": `ctl --config ${at.config} status`,
       "/etc/pgraft": one.directory,
       "10.0.0.1": "127.0.0.1",
@@ -32,15 +32,15 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
       "select current_user": sql,
     }));
   const joinAs = (at: InitMachine, token: string, code = 0): Promise<string> =>
-    run(docBlock("docs/start/linux.md#join", { TOKEN: `${token} ${at.flags}`, ...NO_SERVICE }), code);
+    run(docBlock("docs/start/quick-start.md#join", { TOKEN: `${token} ${at.flags}`, ...NO_SERVICE }), code);
   const newToken = async (): Promise<string> => {
-    const script = docBlock("docs/start/init.md#token", { ctl: `ctl --config ${two.config}` });
+    const script = docBlock("docs/operate/configuration.md#token", { ctl: `ctl --config ${two.config}` });
     return joinTokensIn(await until(() => run(script), { what: "a token is made" })).join();
   };
   const streaming = (at: InitMachine): Promise<void> =>
     eventually("two standbys stream", () => ctl(at, "status"), /streaming[^]*streaming/);
 
-  const first = docBlock("docs/start/linux.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
+  const first = docBlock("docs/start/quick-start.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
   const printed = await run(`umask 077\n${first}`);
   const [second = "", third = ""] = joinTokensIn(printed);
   const firstNode = serve(one);
@@ -125,7 +125,10 @@ Deno.test("pgraft init asks on a terminal, and again after a wrong answer", asyn
   await using shell = await openInitShell();
   const { settings, config } = shell.machine("node1");
   const tmux = (words: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${words}`);
-  const script = docBlock("docs/start/init.md#directory", { "--address 127.0.0.1": settings, serve: "serve --check" });
+  const script = docBlock("docs/operate/configuration.md#directory", {
+    "--address 127.0.0.1": settings,
+    serve: "serve --check",
+  });
   await tmux(`new-session -d -x 200 -y 200 sh -c '${script} echo "ended with $?"; read line'`);
   try {
     for (

@@ -30,7 +30,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   await run(`mkdir -m 777 ${backups}`);
 
   const printed = await run(
-    docBlock("docs/guides/tuning.md#init", { "--address 10.0.0.1": flags(one, "2GB"), "8GB": "2GB" }),
+    docBlock("docs/operate/configuration.md#init", { "--address 10.0.0.1": flags(one, "2GB"), "8GB": "2GB" }),
   );
   const [token = ""] = joinTokensIn(printed);
   const firstNode = serve(one);
@@ -42,7 +42,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
     assertMatch(firstNode.output(), TUNING.sharedBuffers);
     assertNotMatch(await ctl("config show"), /restart/);
-    assertMatch(await block("docs/guides/tuning.md#propose"), TUNING.nothingToChange);
+    assertMatch(await block("docs/operate/configuration.md#propose"), TUNING.nothingToChange);
     assertMatch(await ctl("doctor || true"), /backups +warning/);
   });
 
@@ -72,14 +72,14 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   await t.step("ctl tune sizes to the smallest member, and keeps what an operator has set", async () => {
     await ctl("config set shared_preload_libraries=auto_explain");
     await query("alter system set random_page_cost = 3");
-    const proposal = await block("docs/guides/tuning.md#propose");
+    const proposal = await block("docs/operate/configuration.md#propose");
     assertMatch(proposal, TUNING.pageCostKept);
     await query("alter system reset random_page_cost");
     assertMatch(proposal, TUNING.retuned);
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
     assertMatch(await ctl("tune --all --dry-run"), TUNING.operatorValue);
-    await block("docs/guides/postgresql.md#json");
-    await block("docs/guides/tuning.md#accept");
+    await block("docs/operate/configuration.md#json");
+    await block("docs/operate/configuration.md#accept");
     await eventually(() => query("show shared_buffers", two), /256MB/);
     assertMatch(await ctl("tune --yes"), TUNING.nothingToChange);
     assertNotMatch(await ctl("doctor || true"), /memory|ALTER SYSTEM/);
@@ -89,7 +89,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     await run(on(one, `pgraft ctl query -m 1 "select 'marked'::int" || true`));
     await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
     await eventually(() => Deno.readTextFile(join(one.directory, "data/run/server.json")), /"message":".*marked/);
-    await block("docs/guides/postgresql.md#syslog");
+    await block("docs/operate/configuration.md#syslog");
     await eventually(() => query("show log_destination"), /stderr,syslog/);
   });
 });

@@ -256,10 +256,10 @@ async function speaksOtherEncodings(cluster: PgCluster): Promise<void> {
   await assertFails(leader, "select pgraft_kv_get('snow')", "22P05", utf8);
 }
 
-/** Both examples of docs/guides/sql.md. */
+/** Both examples of docs/reference/sql.md. */
 async function runsExamples(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const docs = await Deno.readTextFile("docs/guides/sql.md");
+  const docs = await Deno.readTextFile("docs/reference/sql.md");
   for (const name of ["set_value", "update_config"]) {
     const text = new RegExp(`CREATE OR REPLACE FUNCTION ${name}[^]*?plpgsql;`).exec(docs)?.[0];
     assert(text);

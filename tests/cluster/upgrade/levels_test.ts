@@ -181,7 +181,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
           what: "the router is forgotten",
           ...WAIT,
         });
-        await runBesideNode(first, docBlock("docs/guides/upgrade.md#level"));
+        await runBesideNode(first, docBlock("docs/operate/upgrades.md#level"));
         assertEquals(await upgrade.work(), NEXT.expiresAtMs);
         await runCtl(cluster, `token create ${NEXT.token} --right read`);
         assertEquals((await setNewSetting(first)).status, 200);

@@ -12,7 +12,7 @@ const EARLIER_BIN = Deno.env.get("TEST_EARLIER_MINOR_BIN_DIR") ?? "";
 const LACKS_MINOR = EARLIER_BIN === "" ? " (lacks an earlier minor version in TEST_EARLIER_MINOR_BIN_DIR)" : LACKS_NEW;
 
 async function runningVersions({ agent }: PgNode): Promise<string[]> {
-  const said = await runBesideNode(agent, docBlock("docs/guides/upgrade.md#check"));
+  const said = await runBesideNode(agent, docBlock("docs/operate/upgrades.md#check"));
   return (said.match(/\d+\.\d+$/gm) ?? []).slice(-3);
 }
 
@@ -36,7 +36,7 @@ Deno.test({
         await Deno.remove(link);
         await Deno.symlink(binDir, link);
         assertEquals(await runningVersions(node), before);
-        await runBesideNode(node.agent, docBlock("docs/guides/upgrade.md#minor"));
+        await runBesideNode(node.agent, docBlock("docs/operate/upgrades.md#minor"));
         const { version } = await findBinaries(binDir);
         assertEquals(await runningVersions(node), [version, version, version]);
         await ledger.untilAcknowledged(ROWS);

@@ -57,19 +57,19 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
   return { one, two, firstNode, run, ctl, eventually };
 }
 
-Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) => {
+Deno.test("the connection and extension examples on a cluster made by init:", async (t) => {
   await using shell = await openInitShell();
   const { root } = shell;
   const { one, two, firstNode, run, ctl, eventually } = await startCluster(shell);
 
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
-    await run(docBlock("docs/guides/connect.md#create"));
+    await run(docBlock("docs/operate/connect.md#create"));
     assertMatch(await ctl("hba add late 'hostssl shop shop all reject' 2>&1"), SETTINGS.shadowedRuleWithHint);
     await ctl("hba remove late --yes");
-    const rules = await run(docBlock("docs/guides/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
+    const rules = await run(docBlock("docs/operate/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
     assertNotMatch(rules + await ctl("doctor || true"), SETTINGS.shadowedRule);
-    assertMatch(await run(docBlock("docs/guides/connect.md#query")), /count \n-+\n +0/);
+    assertMatch(await run(docBlock("docs/operate/connect.md#query")), /count \n-+\n +0/);
     assertMatch(await ctl("query 'select user, pg_is_in_recovery()'"), /boss +f/);
     const copied = await run(
       `seq 1000000 > rows; pgraft ctl sql -d shop -- -qc '\\copy notes from rows' -c '\\copy notes to back' -c 'drop table notes'
@@ -104,50 +104,50 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
     assertMatch(await ctl("extension add intarray", 1), CATALOG.intarrayMissing);
     assertMatch(await ctl("extension add pg_trmg", 1), CATALOG.extensionSuggestion);
     assertMatch(await ctl("extension add pg_trgm -d ap", 1), CATALOG.appSuggestion);
-    await run(docBlock("docs/guides/extensions.md#add"));
-    assertMatch(await run(docBlock("docs/guides/extensions.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
+    await run(docBlock("docs/operate/configuration.md#add"));
+    assertMatch(await run(docBlock("docs/operate/configuration.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
     await ctl("config set shared_preload_libraries=auto_explain");
     assertMatch(await ctl("extension add pg_prewarm --preload", 2), CATALOG.preloadListChanged);
-    assertMatch(await run(docBlock("docs/guides/extensions.md#preload")), CATALOG.prewarmReady);
+    assertMatch(await run(docBlock("docs/operate/configuration.md#preload")), CATALOG.prewarmReady);
     for (const id of [1, 2, 3]) {
       assertMatch(await ctl(`query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
     }
     assertMatch(await ctl("extension add pg_prewarm --preload -d shop"), CATALOG.extensionReady);
-    await run(docBlock("docs/guides/extensions.md#update"));
+    await run(docBlock("docs/operate/configuration.md#update"));
     await ctl(
       "query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
     );
     assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), CATALOG.extensionInUse);
     await ctl("query -d app 'drop table t'");
-    await run(docBlock("docs/guides/extensions.md#drop"));
+    await run(docBlock("docs/operate/configuration.md#drop"));
     assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), CATALOG.extensionNotInstalled);
   });
 
   await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
-    assertMatch(await run(AS_SHOP + docBlock("docs/guides/connect.md#read")), /\n [tf]\n/);
+    assertMatch(await run(AS_SHOP + docBlock("docs/operate/connect.md#read")), /\n [tf]\n/);
     if (!(await ctl("leader")).includes(CTL.primaryIsNode1)) await ctl("switchover 1 --yes");
     firstNode.signal("SIGSTOP");
     await eventually("pgraft ctl leader", CTL.primaryIsAnotherNode);
-    assertMatch(await run(docBlock("docs/guides/connect.md#psql")), /shop[^]*shop/);
+    assertMatch(await run(docBlock("docs/operate/connect.md#psql")), /shop[^]*shop/);
     firstNode.signal("SIGKILL");
     await firstNode.ended;
     await run(`pgraft stop --postgres --config ${one.config}`);
     await eventually("pgraft ctl query 'select pg_is_in_recovery()'", /\nf/);
     assertMatch(await ctl("extension add pg_trgm", 1), CATALOG.availabilityUnknown);
-    assertMatch(await run(docBlock("docs/guides/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
-    assertMatch(await run(docBlock("docs/guides/connect.md#psql")), /shop[^]*shop/);
-    await run(docBlock("docs/guides/connect.md#env"));
+    assertMatch(await run(docBlock("docs/operate/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
+    assertMatch(await run(docBlock("docs/operate/connect.md#psql")), /shop[^]*shop/);
+    await run(docBlock("docs/operate/connect.md#env"));
     assertMatch(
       await run("set -a; . ./.env; psql -Atc 'select user'; psql $DATABASE_URL -Atc 'select user'"),
       /^shop\nshop/,
     );
-    await Deno.writeTextFile(join(root, "app.mjs"), docBlock("docs/guides/connect.md#node"));
+    await Deno.writeTextFile(join(root, "app.mjs"), docBlock("docs/operate/connect.md#node"));
     const config = join(REPOSITORY_ROOT, "deno.json");
     assertMatch(await run(`${Deno.execPath()} run -A --config ${config} --env-file=.env app.mjs`), /"shop"/);
     await Deno.writeTextFile(
       join(root, "App.java"),
       `class App { public static void main(String[] args) throws Exception { ${
-        docBlock("docs/guides/connect.md#jdbc")
+        docBlock("docs/operate/connect.md#jdbc")
       } } }`,
     );
     const java =
@@ -173,7 +173,7 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
     );
     await ctl("database drop shop --end-sessions --yes");
     await ctl("database create shop");
-    assertMatch(await run(docBlock("docs/guides/connect.md#drop")), CATALOG.dropUserPlan);
+    assertMatch(await run(docBlock("docs/operate/connect.md#drop")), CATALOG.dropUserPlan);
     await eventually(SLEEPERS, /count +0/);
     assert(!(await run("pgraft ctl user list; pgraft ctl database list")).includes("shop"));
   });

@@ -13,10 +13,10 @@ const TABLES = {
   indexed: "(n int not null unique); alter table indexed replica identity using index indexed_n_key",
 };
 
-Deno.test("the check of docs/start/from-rds.md names each table whose updates or copy would fail", async () => {
+Deno.test("the check of docs/start/migrate.md names each table whose updates or copy would fail", async () => {
   await using source = await SourceServer.start("127.59.9", 1, 25909, "echo 'wal_level = logical' >>postgresql.conf");
   const psql = `psql -XAtq -h ${source.host} -p ${source.port} -U postgres -v ON_ERROR_STOP=1`;
-  const check = (): Promise<string> => source.run(`old() { ${psql}; }\n${docBlock("docs/start/from-rds.md#check")}`);
+  const check = (): Promise<string> => source.run(`old() { ${psql}; }\n${docBlock("docs/start/migrate.md#rds-check")}`);
   await source.query(Object.entries(TABLES).map(([name, rest]) => `create table ${name} ${rest}`).join(";"));
   const named = await check();
 

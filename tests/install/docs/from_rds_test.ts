@@ -90,7 +90,7 @@ async function namesAConflict({ cluster, port, run }: Move): Promise<void> {
     "health names the subscription",
     async () => await countWarningNodes(cluster) === cluster.nodes.length,
   );
-  assertMatch(await run(docBlock("docs/start/from-rds.md#progress"), 1), HEALTH.subscriptionFails);
+  assertMatch(await run(docBlock("docs/start/migrate.md#progress"), 1), HEALTH.subscriptionFails);
   await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
   await untilHolds("the subscription is well again", async () => await countWarningNodes(cluster) === 0);
 }
@@ -150,11 +150,11 @@ async function failsOverWithUnsentRows({ cluster, port }: Move): Promise<void> {
 }
 
 async function cutsOver({ cluster, port, run }: Move, writer: Promise<string>): Promise<void> {
-  assertMatch(await run(docBlock("docs/start/from-rds.md#stop")), /^[1-9]\d* sessions ended/);
+  assertMatch(await run(docBlock("docs/start/migrate.md#rds-stop")), /^[1-9]\d* sessions ended/);
   assertMatch(await writer, /terminating connection|closed/);
-  await run(docBlock("docs/start/from-rds.md#drain"));
-  await run(docBlock("docs/start/from-rds.md#sequences"));
-  const compare = docBlock("docs/start/from-rds.md#compare");
+  await run(docBlock("docs/start/migrate.md#drain"));
+  await run(docBlock("docs/start/migrate.md#sequences"));
+  const compare = docBlock("docs/start/migrate.md#compare");
   assertEquals(await run(compare), "The rows are the same\n");
 
   const { primary } = await cluster.opened();
@@ -164,7 +164,7 @@ async function cutsOver({ cluster, port, run }: Move, writer: Promise<string>): 
   await rowsOf(primary, `update "Odd 'notes'" set t = 'other'`, SHOP);
   assertStringIncludes(await run(compare, 1), "Odd 'notes'");
 
-  await run(docBlock("docs/start/from-rds.md#finish"));
+  await run(docBlock("docs/start/migrate.md#rds-finish"));
   assertEquals(await onSource(port, "select slot_name from pg_replication_slots"), []);
   const next = Number(await onSource(port, "select max(id) + 1 from orders"));
   const insert = "insert into orders (amount) values (0) returning id, nextval('invoices')";
@@ -173,18 +173,18 @@ async function cutsOver({ cluster, port, run }: Move, writer: Promise<string>): 
   assertEquals(invoice, "500");
 
   assertMatch(await writeOrders(port), /read-only/);
-  await run(docBlock("docs/start/from-rds.md#back"));
+  await run(docBlock("docs/start/migrate.md#back"));
   await onSource(port, WRITE);
 }
 
-Deno.test("docs/start/from-rds.md moves every row of a database in use, through a failover (T40)", () =>
+Deno.test("docs/start/migrate.md moves every row of a database in use, through a failover (T40)", () =>
   withPgCluster({}, async (cluster) => {
     const port = await startSource(cluster);
     const run = async (script: string, code = 0): Promise<string> => {
       const { primary } = await cluster.opened();
       const node = cluster.cluster.up().find(({ id }) => id !== primary.id);
       assert(node);
-      const shell = docBlock("docs/start/from-rds.md#shell", {
+      const shell = docBlock("docs/start/migrate.md#shell", {
         "host=shop.example.com port=5432 sslmode=require": `host=127.0.0.1 port=${port}`,
         "pgraft ctl sql": `${PGRAFT_IN_SHELL} ctl sql --api ${ctlSocketOf(cluster, node.id)}`,
       });
@@ -193,19 +193,19 @@ Deno.test("docs/start/from-rds.md moves every row of a database in use, through 
     const move = { cluster, port, run };
     const writer = writeOrders(port);
 
-    const check = docBlock("docs/start/from-rds.md#check");
+    const check = docBlock("docs/start/migrate.md#rds-check");
     assertEquals(await run(check), "no key: visits\n");
     await onSource(port, "alter table visits replica identity full");
     assertEquals(await run(check), "");
-    await run(docBlock("docs/start/from-rds.md#schema"));
+    await run(docBlock("docs/start/migrate.md#schema"));
     await run(
-      docBlock("docs/start/from-rds.md#subscribe", {
+      docBlock("docs/start/migrate.md#subscribe", {
         "grant rds_replication to mover": "alter role mover replication",
       }),
     );
-    const progress = docBlock("docs/start/from-rds.md#progress");
+    const progress = docBlock("docs/start/migrate.md#progress");
     await untilHolds("the tables are copied", async () => HEALTH.healthyAfterLag.test(await run(progress)));
-    await run(docBlock("docs/start/from-rds.md#analyze"));
+    await run(docBlock("docs/start/migrate.md#analyze"));
 
     await namesAConflict(move);
     await subscribeLosers(move);

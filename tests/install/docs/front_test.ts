@@ -23,7 +23,7 @@ async function followsRouter(nodes: readonly DocMachine[], client: DocMachine): 
   for (const node of nodes) {
     await node.run(
       `cat > /etc/keepalived/keepalived.conf <<'EOF'\n${
-        docBlock("docs/guides/router.md#keepalived")
+        docBlock("docs/operate/router.md#keepalived")
       }EOF\nkeepalived --vrrp`,
     );
   }
@@ -53,10 +53,10 @@ async function outlivesReplacement(
   client: DocMachine,
   join: (address: string, by: DocMachine) => Promise<DocMachine>,
 ): Promise<void> {
-  await nodes[0].retry(docBlock("docs/guides/router.md#route-token"));
+  await nodes[0].retry(docBlock("docs/operate/router.md#route-token"));
   await client.run(`umask 077; echo '${await nodes[0].run("cat router.token")}' > router.token
     echo '${await nodes[0].run("cat /etc/pgraft/ca.crt")}' > ca.crt
-    setsid ${docBlock("docs/guides/router.md#alone").trim()} >> /run/pgraft.log 2>&1 &`);
+    setsid ${docBlock("docs/operate/router.md#alone").trim()} >> /run/pgraft.log 2>&1 &`);
   await client.retry(sqlAt("127.0.0.1", "select"));
   await client.run(
     `touch said; tail -f said | psql 'host=127.0.0.1 port=7432 user=app sslmode=require' -Atq > heard 2>&1 &`,

@@ -23,27 +23,27 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
   await t.step("looking at the cluster", () =>
     follow(
       "docs/start/production.md#check",
-      "docs/disasters/troubleshooting.md#first",
-      "docs/disasters/troubleshooting.md#doctor",
-      "docs/disasters/troubleshooting.md#look",
-      "docs/disasters/troubleshooting.md#read",
-      "docs/disasters/troubleshooting.md#report",
-      "docs/guides/sessions.md#dry-run",
-      "docs/guides/upgrade.md#check",
+      "docs/runbooks/troubleshooting.md#first",
+      "docs/runbooks/troubleshooting.md#doctor",
+      "docs/runbooks/troubleshooting.md#look",
+      "docs/runbooks/troubleshooting.md#read",
+      "docs/runbooks/troubleshooting.md#report",
+      "docs/operate/router.md#dry-run",
+      "docs/operate/upgrades.md#check",
     ));
   await t.step("changing settings", () =>
     follow(
-      "docs/guides/router.md#drain",
-      "docs/guides/router.md#setting",
-      "docs/guides/sessions.md#declare",
-      "docs/guides/failover.md#pause",
-      "docs/guides/failover.md#tags",
+      "docs/operate/router.md#drain",
+      "docs/operate/router.md#setting",
+      "docs/operate/router.md#declare",
+      "docs/operate/maintenance.md#pause",
+      "docs/operate/maintenance.md#tags",
     ));
   await t.step("switchovers and restarts", async () => {
-    for (const alternative of docBlock("docs/guides/failover.md#switchover").trim().split("\n")) {
+    for (const alternative of docBlock("docs/operate/maintenance.md#switchover").trim().split("\n")) {
       await run(`${UNTIL_FIRST_IS_PRIMARY}\n${alternative}`);
     }
-    await follow("docs/guides/logical.md#wal-level", "docs/guides/upgrade.md#minor");
+    await follow("docs/operate/connect.md#wal-level", "docs/operate/upgrades.md#minor");
     assertMatch(await run("pgraft ctl config show"), /wal_level\W+logical/);
     await run(UNTIL_FIRST_IS_PRIMARY);
   });

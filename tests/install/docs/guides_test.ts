@@ -6,7 +6,7 @@ import { followGuides } from "./guides.ts";
 
 type Machines = readonly [DocMachine, DocMachine, DocMachine];
 
-const WRITE = docBlock("docs/start/getting-started.md#write");
+const WRITE = docBlock("docs/start/quick-start.md#write");
 /** The variables that the reader's shell keeps. */
 const LOGIN = WRITE.replace(/^psql .*/m, "");
 const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
@@ -14,34 +14,34 @@ const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
 async function setUp({ add }: DocNetwork): Promise<Machines> {
   const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [one, ...others] = machines;
-  const said = await one.run(docBlock("docs/start/linux.md#first"));
+  const said = await one.run(docBlock("docs/start/quick-start.md#first"));
   const tokens = said.match(/pgraft_join_\S+/g) ?? [];
   await one.retry("curl -fsk https://127.0.0.1:8008/readyz");
   for (const [at, machine] of others.entries()) {
-    await machine.run(docBlock("docs/start/linux.md#join", { TOKEN: tokens[at] ?? "" }));
+    await machine.run(docBlock("docs/start/quick-start.md#join", { TOKEN: tokens[at] ?? "" }));
   }
   await one.retry(`${HEALTHY}; test $(pgraft ctl replication status | grep -c streaming) = 2`);
   return machines;
 }
 
 async function getStarted([one, two]: Machines): Promise<void> {
-  assertMatch(await one.run(docBlock("docs/start/getting-started.md#status")), /node3.*streaming/);
+  assertMatch(await one.run(docBlock("docs/start/quick-start.md#status")), /node3.*streaming/);
   await one.run(WRITE);
-  await one.run(docBlock("docs/start/getting-started.md#switchover"));
+  await one.run(docBlock("docs/start/quick-start.md#switchover"));
   await one.retry(HEALTHY);
-  await two.run(docBlock("docs/start/getting-started.md#kill"));
-  assertMatch(await one.run(LOGIN + docBlock("docs/start/getting-started.md#after")), /world[^]*GAP/);
+  await two.run(docBlock("docs/start/quick-start.md#kill"));
+  assertMatch(await one.run(LOGIN + docBlock("docs/start/quick-start.md#after")), /world[^]*GAP/);
   await one.retry(HEALTHY);
 }
 
 async function connect([one]: Machines): Promise<void> {
-  await one.run(LOGIN + docBlock("docs/guides/router.md#connect"));
-  await one.run(docBlock("docs/reference/node.md#psql"));
-  await one.run(docBlock("docs/disasters/leaked-secret.md#rotate-secret"));
-  await one.run(docBlock("docs/guides/security.md#tokens"));
+  await one.run(LOGIN + docBlock("docs/operate/router.md#connect"));
+  await one.run(docBlock("docs/operate/configuration.md#psql"));
+  await one.run(docBlock("docs/runbooks/rotate-credentials.md#rotate-secret"));
+  await one.run(docBlock("docs/operate/security.md#tokens"));
   await one.retry(HEALTHY);
   await one.run(`umask 077; pgraft ctl token create admin --right administer > admin.token
-    ${docBlock("docs/guides/security.md#https")}`);
+    ${docBlock("docs/operate/security.md#https")}`);
 }
 
 Deno.test(

@@ -15,18 +15,18 @@ async function assertPrints(blocks: string[], expected: RegExp): Promise<void> {
   });
 }
 
-Deno.test(`docs/start/one-machine.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
+Deno.test(`docs/operate/configuration.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
   assertPrints([
-    docBlock("docs/start/one-machine.md#from-source"),
-    docBlock("docs/start/one-machine.md#start"),
-    docBlock("docs/start/one-machine.md#connect"),
-    docBlock("docs/start/one-machine.md#fail"),
-    docBlock("docs/start/one-machine.md#stop"),
+    docBlock("docs/operate/configuration.md#from-source"),
+    docBlock("docs/operate/configuration.md#start"),
+    docBlock("docs/operate/configuration.md#connect"),
+    docBlock("docs/operate/configuration.md#fail"),
+    docBlock("docs/operate/configuration.md#stop"),
     "wait",
   ], /INSERT 0 1/));
 
 Deno.test(
-  `the three nodes of docs/reference/node.md share a key (${MACHINES_NEED})`,
+  `the three nodes of docs/operate/configuration.md share a key (${MACHINES_NEED})`,
   { ignore },
-  () => assertPrints([docBlock("docs/reference/node.md#three-nodes")], /^blue$/m),
+  () => assertPrints([docBlock("docs/operate/configuration.md#three-nodes")], /^blue$/m),
 );

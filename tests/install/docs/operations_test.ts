@@ -1,5 +1,5 @@
 /**
- * Follows docs/start/init.md, docs/start/linux.md and docs/guides/operations.md on clusters that `pgraft init` makes.
+ * Follows docs/operate/configuration.md, docs/start/quick-start.md and docs/operate/maintenance.md on clusters that `pgraft init` makes.
  * The blocks that need apt or the real systemd are in tests/install/debian_test.ts.
  *
  * @module
@@ -43,7 +43,7 @@ async function makePrimary(machine: DocMachine, name: string): Promise<void> {
   await machine.retry(`${CURL} localhost/primary || pgraft ctl switchover --yes ${name}`);
 }
 
-async function newToken(member: DocMachine, block = docBlock("docs/guides/operations.md#token")): Promise<string> {
+async function newToken(member: DocMachine, block = docBlock("docs/operate/maintenance.md#token")): Promise<string> {
   return joinTokensIn(await member.retry(block)).join();
 }
 
@@ -55,7 +55,7 @@ async function untilMissed(member: DocMachine, id: number): Promise<void> {
 
 async function replace(member: DocMachine, machine: DocMachine, name: string): Promise<string> {
   return await machine.run(
-    docBlock("docs/disasters/node-lost.md#replace", { TOKEN: await newToken(member), node2: name }),
+    docBlock("docs/runbooks/replace-node.md#replace", { TOKEN: await newToken(member), node2: name }),
   );
 }
 
@@ -70,7 +70,7 @@ async function found(
   for (const machine of machines) await machine.run("echo 10.0.0.1 pg1.example.com db.example.com >> /etc/hosts");
   const tokens = joinTokensIn(await one.run(first));
   for (const [at, machine] of others.entries()) await machine.run(join(tokens[at] ?? ""));
-  assertMatch(await one.retry(docBlock("docs/start/linux.md#login")), /^ app$/m);
+  assertMatch(await one.retry(docBlock("docs/start/quick-start.md#login")), /^ app$/m);
   await one.retry(
     `PGPASSWORD=$(cat /etc/pgraft/first_user.password) psql -h 127.0.0.1 -p 7432 -U app -c "alter role app password 'app'"`,
   );
@@ -87,19 +87,19 @@ Deno.test(
   { ignore },
   (t) =>
     withMachines(async (network) => {
-      const join = (TOKEN: string): string => docBlock("docs/start/linux.md#join", { TOKEN });
-      const [one, two, three] = await found(network, docBlock("docs/start/linux.md#first"), join);
+      const join = (TOKEN: string): string => docBlock("docs/start/quick-start.md#join", { TOKEN });
+      const [one, two, three] = await found(network, docBlock("docs/start/quick-start.md#first"), join);
       const four = await network.add("10.0.0.4");
       const five = await network.add("10.0.0.5");
       const late = await network.add("10.0.0.6");
 
       await step(t, "a node joins", async () => {
-        await four.run(docBlock("docs/guides/operations.md#grow", { TOKEN: await newToken(two) }));
+        await four.run(docBlock("docs/operate/maintenance.md#grow", { TOKEN: await newToken(two) }));
         await commitRow([one, two, three, four], 2);
-        await four.run(docBlock("docs/guides/operations.md#look"));
+        await four.run(docBlock("docs/operate/maintenance.md#look"));
       });
 
-      const token = await newToken(one, docBlock("docs/start/init.md#token"));
+      const token = await newToken(one, docBlock("docs/operate/configuration.md#token"));
       const refusal = (machine: DocMachine, flags: string): Promise<string> =>
         machine.run(`if pgraft init --join ${token} --replace ${flags}; then exit 1; fi`);
 
@@ -139,10 +139,10 @@ Deno.test(
       await step(t, "a node is removed and wiped, and comes back under its name", async () => {
         await makePrimary(three, "node3");
         await untilWhole([one, five, three, four]);
-        await one.run(docBlock("docs/guides/operations.md#remove"));
+        await one.run(docBlock("docs/operate/maintenance.md#remove"));
         await four.retry("test -e /var/lib/pgraft/removed.json");
         assertMatch(await four.run("pgraft ctl status || true"), MEMBERS.removedWithoutRecoverHint);
-        await four.run(`${docBlock("docs/guides/operations.md#wipe")}test ! -e /var/lib/pgraft/pg/PG_VERSION`);
+        await four.run(`${docBlock("docs/operate/maintenance.md#wipe")}test ! -e /var/lib/pgraft/pg/PG_VERSION`);
         await commitRow([one, five, three], 4);
         await replace(one, four, "node4");
         await commitRow([one, five, three, four], 5);
@@ -163,10 +163,10 @@ Deno.test(
   { ignore },
   (t) =>
     withMachines(async (network) => {
-      const first = docBlock("docs/start/linux.md#first", {
-        "sudo pgraft init --address 10.0.0.1\n": docBlock("docs/start/init.md#names"),
+      const first = docBlock("docs/start/quick-start.md#first", {
+        "sudo pgraft init --address 10.0.0.1\n": docBlock("docs/operate/configuration.md#names"),
       });
-      const machines = await found(network, first, (TOKEN) => docBlock("docs/start/linux.md#join", { TOKEN }));
+      const machines = await found(network, first, (TOKEN) => docBlock("docs/start/quick-start.md#join", { TOKEN }));
       const [one, two, three] = machines;
 
       await step(t, "a node that joined has the further name and its machine's name", async () => {
@@ -179,40 +179,40 @@ Deno.test(
 
       await step(t, "a session lives through the reboot of the primary", async () => {
         await makePrimary(two, "node2");
-        await two.retry(docBlock("docs/start/linux.md#row"));
+        await two.retry(docBlock("docs/start/quick-start.md#row"));
         await untilWhole(machines);
-        await two.run(docBlock("docs/guides/operations.md#may-stop"));
+        await two.run(docBlock("docs/operate/maintenance.md#may-stop"));
         await three.run(`{ echo 'select 1;'; until [ -e go ]; do sleep 0.1; done; echo "select 'lived';"; } |
         { ${PSQL} -v ON_ERROR_STOP=1 || true; echo ended; } > session 2>&1 &`);
         await three.retry("grep -x 1 session");
-        await two.run(docBlock("docs/start/linux.md#stop"));
+        await two.run(docBlock("docs/start/quick-start.md#stop"));
         assertEquals(await three.retry("touch go; grep -q ended session; cat session"), "1\nlived\nended");
         await two.run(START);
-        assertMatch(await one.run(docBlock("docs/guides/operations.md#healthy")), HEALTH.healthyLine);
-        await three.run(docBlock("docs/start/linux.md#restart"));
+        assertMatch(await one.run(docBlock("docs/operate/maintenance.md#healthy")), HEALTH.healthyLine);
+        await three.run(docBlock("docs/start/quick-start.md#restart"));
         await commitRow(machines, 2);
       });
 
       await step(t, "all nodes stop, and two of them bring the cluster back", async () => {
         await makePrimary(one, "node1");
         await untilWhole(machines);
-        for (const machine of [three, two, one]) await machine.run(docBlock("docs/guides/operations.md#stop-all"));
-        for (const machine of [two, three]) await machine.run(docBlock("docs/guides/operations.md#start-all"));
+        for (const machine of [three, two, one]) await machine.run(docBlock("docs/operate/maintenance.md#stop-all"));
+        for (const machine of [two, three]) await machine.run(docBlock("docs/operate/maintenance.md#start-all"));
         await two.retry(`${PSQL} -c 'insert into t values (3)'`);
-        await one.run(docBlock("docs/guides/operations.md#start-all"));
+        await one.run(docBlock("docs/operate/maintenance.md#start-all"));
         await commitRow(machines, 3);
       });
 
       await step(t, "all addresses change, and then one", async () => {
-        await one.run(docBlock("docs/guides/operations.md#admit"));
+        await one.run(docBlock("docs/operate/maintenance.md#admit"));
         for (const [at, machine] of machines.entries()) {
-          await machine.run(docBlock("docs/guides/operations.md#move-out"));
+          await machine.run(docBlock("docs/operate/maintenance.md#move-out"));
           await machine.run(`ip addr flush eth0; ip addr add 10.1.0.${at + 1}/24 dev eth0`);
         }
-        for (const machine of machines) await machine.run(docBlock("docs/guides/operations.md#move-in"));
+        for (const machine of machines) await machine.run(docBlock("docs/operate/maintenance.md#move-in"));
         await commitRow(machines, 4);
         await three.run(`ip addr flush eth0; ip addr add 10.1.0.9/24 dev eth0
-        ${docBlock("docs/guides/operations.md#move-one", { "10.0.0.": "10.1.0." })}`);
+        ${docBlock("docs/operate/maintenance.md#move-one", { "10.0.0.": "10.1.0." })}`);
         await commitRow(machines, 5);
         assertEquals((await one.run("pgraft ctl nodes list --json")).match(/10\.0\.0\.\d|10\.1\.0\.3/g), null);
       });
@@ -226,16 +226,16 @@ Deno.test(
     withMachines(async (network) => {
       const certificate = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pg1 \\
       -addext subjectAltName=DNS:pg1.example.com -addext basicConstraints=CA:FALSE -keyout node1.key -out node1.crt
-      ${docBlock("docs/disasters/expired-certificate.md#renew")}`;
-      const first = certificate + docBlock("docs/start/init.md#own-certificate") + START;
-      const machines = await found(network, first, (TOKEN) => docBlock("docs/start/linux.md#join", { TOKEN }));
+      ${docBlock("docs/runbooks/rotate-credentials.md#renew")}`;
+      const first = certificate + docBlock("docs/operate/configuration.md#own-certificate") + START;
+      const machines = await found(network, first, (TOKEN) => docBlock("docs/start/quick-start.md#join", { TOKEN }));
       const [one, two, three] = machines;
 
       await step(t, "the API's own certificate is renewed", async () => {
         await one.run(certificate);
         await one.retry(
           `{ ${
-            docBlock("docs/disasters/expired-certificate.md#presented")
+            docBlock("docs/runbooks/rotate-credentials.md#presented")
           } } | grep $(openssl x509 -noout -serial -in node1.crt)`,
         );
       });
@@ -245,14 +245,14 @@ Deno.test(
         await commitRow(machines, 2);
         for (const lost of [two, three]) await lost.run("ip link set eth0 down");
         await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reached and 2 are needed'");
-        for (const lost of [two, three]) await lost.run(docBlock("docs/disasters/lost-majority.md#bar"));
+        for (const lost of [two, three]) await lost.run(docBlock("docs/runbooks/lost-quorum.md#bar"));
         // The command asks only in a terminal.
         await one.run(
-          `echo node2,node3 | script -qec '${docBlock("docs/disasters/lost-majority.md#recover")}' /dev/null`,
+          `echo node2,node3 | script -qec '${docBlock("docs/runbooks/lost-quorum.md#recover")}' /dev/null`,
         );
         await one.retry(`${PSQL} -c 'insert into t values (3)'`);
-        assertMatch(await one.run(docBlock("docs/disasters/troubleshooting.md#logs")), RECOVER.forced);
-        await one.run(docBlock("docs/disasters/troubleshooting.md#debug"));
+        assertMatch(await one.run(docBlock("docs/runbooks/troubleshooting.md#logs")), RECOVER.forced);
+        await one.run(docBlock("docs/runbooks/troubleshooting.md#debug"));
       });
 
       await step(t, "the lost nodes come back on their machines, and keep their old data aside", async () => {
@@ -267,7 +267,7 @@ Deno.test(
         const four = await network.add("10.0.0.4");
         await four.run(
           `echo ${await one.run("pgraft ctl secret show")} | install -g postgres -m 640 /dev/stdin /etc/pgraft/secret
-        echo '${docBlock("docs/start/init.md#secret-join")}' > /etc/pgraft/pgraft.conf
+        echo '${docBlock("docs/operate/configuration.md#secret-join")}' > /etc/pgraft/pgraft.conf
         ${START}`,
         );
         await commitRow([...machines, four], 5);
@@ -282,7 +282,7 @@ Deno.test(
     withMachines(async ({ add }) => {
       const { run, retry } = await add("10.0.0.1");
       const inBackground = (script: string): Promise<string> => run(`${script.trim()} >> /run/pgraft.log 2>&1 &`);
-      const printed = await inBackground(docBlock("docs/start/init.md#directory"));
+      const printed = await inBackground(docBlock("docs/operate/configuration.md#directory"));
       for (const line of printed.match(/pgraft init .*--join.*/g) ?? []) {
         await inBackground(/pgraft serve.*/.exec(await run(line))?.[0] ?? "false");
       }

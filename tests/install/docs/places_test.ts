@@ -28,11 +28,11 @@ const CLIENTS = {
 };
 
 async function newToken(member: DocMachine): Promise<string> {
-  return joinTokensIn(await member.retry(docBlock("docs/guides/operations.md#token"))).join();
+  return joinTokensIn(await member.retry(docBlock("docs/operate/maintenance.md#token"))).join();
 }
 
 function join(machine: DocMachine, token: string, flags: string): Promise<string> {
-  return machine.run(docBlock("docs/guides/operations.md#grow", { TOKEN: `${token} ${flags}` }));
+  return machine.run(docBlock("docs/operate/maintenance.md#grow", { TOKEN: `${token} ${flags}` }));
 }
 
 function refusal(machine: DocMachine, token: string, flags = ""): Promise<string> {
@@ -44,7 +44,7 @@ async function replace(member: DocMachine, machine: DocMachine, name: string): P
     `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl nodes list | grep ${name}`,
   );
   return await machine.run(
-    docBlock("docs/disasters/node-lost.md#replace", { TOKEN: await newToken(member), node2: name }),
+    docBlock("docs/runbooks/replace-node.md#replace", { TOKEN: await newToken(member), node2: name }),
   );
 }
 
@@ -103,13 +103,15 @@ Deno.test(
       const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
 
       await step(t, "a join without a zone is refused, and its token stays valid", async () => {
-        const printed = await one.run(docBlock("docs/start/linux.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
+        const printed = await one.run(
+          docBlock("docs/start/quick-start.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }),
+        );
         assertMatch(printed, INIT.zoneHint);
         const [second = "", third = ""] = joinTokensIn(printed);
         assertMatch(await refusal(two, second), INIT.zoneRequired);
         await Promise.all([join(two, second, "--node-zone b"), join(three, third, "--node-zone c")]);
         await untilStreaming(one, 2);
-        await one.run(docBlock("docs/guides/layouts.md#survive"));
+        await one.run(docBlock("docs/operate/zones-and-regions.md#survive"));
         assertMatch(await refusal(four, await newToken(one)), /survive=zone.*--node-zone/);
         await untilMetric(two, "survives_zone 1");
         await untilMetric(two, "commits_in_one_zone 0");
@@ -149,7 +151,7 @@ Deno.test(
       const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
 
       await step(t, "a join without a site is refused, and its token stays valid", async () => {
-        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/linux.md#first")));
+        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/quick-start.md#first")));
         await join(two, second, "--node-site west");
         await untilStreaming(one, 1);
         assertMatch(await refusal(three, third), INIT.siteRequired);
@@ -178,7 +180,7 @@ Deno.test(
         }
         await one[Symbol.asyncDispose]();
         const recover = (machine: DocMachine): Promise<string> =>
-          machine.run(`${docBlock("docs/disasters/lost-site.md#recover-site").trim()} --lost node1 || true`);
+          machine.run(`${docBlock("docs/runbooks/lost-quorum.md#recover-site").trim()} --lost node1 || true`);
         const output = await recover(two);
         assertMatch(output.includes(RECOVER.runOnNode3) ? await recover(four) : output, RECOVER.promotesSite);
       });
@@ -196,7 +198,9 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
   await withMachines(async ({ add }) => {
     const [one, two, witness] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
     const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
-    const first = docBlock("docs/start/linux.md#first", { "10.0.0.1": `10.0.0.1 --backup-target ${target.path}` });
+    const first = docBlock("docs/start/quick-start.md#first", {
+      "10.0.0.1": `10.0.0.1 --backup-target ${target.path}`,
+    });
     const [second = "", third = ""] = joinTokensIn(await one.run(first));
     await join(two, second, "");
     await join(witness, third, "--postgresql-managed false");
@@ -207,7 +211,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
         await restartWith(machine, `/^.node.$/a zone = ${zone}`);
         await one.retry(`pgraft ctl health; pgraft ctl status | grep -E 'node. +${zone} '`);
       }
-      await one.run(docBlock("docs/guides/layouts.md#survive"));
+      await one.run(docBlock("docs/operate/zones-and-regions.md#survive"));
       await untilMetric(witness, "survives_zone 1");
       await one.retry("pgraft ctl backup create");
     });
@@ -240,7 +244,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
     await t.step("a restore keeps survive=zone, and says that the nodes need zones", async () => {
       await five.run(`echo '${await one.run("cat /var/lib/pgraft/backup_keys")}' > backup_keys`);
       for (const machine of [one, two, witness, four]) await machine[Symbol.asyncDispose]();
-      const restore = docBlock("docs/disasters/restore.md#restore", {
+      const restore = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
         "s3://backups/shop": target.path,
         "/media/safe": ".",
       });

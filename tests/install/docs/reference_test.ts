@@ -12,39 +12,39 @@ const ignore = !canMakeNetworks();
 
 async function connect({ run, retry }: DocMachine): Promise<void> {
   await retry(routedSql("create database app"));
-  await run(docBlock("docs/reference/node.md#psql"));
-  await run(docBlock("docs/guides/sql.md#files"));
-  await run(`${docBlock("docs/reference/api.md#variables")}
+  await run(docBlock("docs/operate/configuration.md#psql"));
+  await run(docBlock("docs/reference/sql.md#files"));
+  await run(`${docBlock("docs/reference/http-api.md#variables")}
     curl -f -H "$AUTH" "$API/v1/status"`);
 }
 
 async function configure({ run, retry }: DocMachine): Promise<void> {
-  await run(docBlock("docs/guides/configuration.md#versions"));
+  await run(docBlock("docs/operate/configuration.md#versions"));
   await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
-  await run(docBlock("docs/guides/configuration.md#adopt"));
-  await run(docBlock("docs/guides/configuration.md#hba"));
+  await run(docBlock("docs/operate/configuration.md#adopt"));
+  await run(docBlock("docs/operate/configuration.md#hba"));
   await run(
     `echo a-password > shop.password; cat > cluster.yaml <<'END'\n${
-      docBlock("docs/guides/configuration.md#wanted")
+      docBlock("docs/operate/configuration.md#wanted")
     }END`,
   );
-  await run(docBlock("docs/guides/configuration.md#apply", { "cluster.yaml": "cluster.yaml --yes" }));
+  await run(docBlock("docs/operate/configuration.md#apply", { "cluster.yaml": "cluster.yaml --yes" }));
 }
 
 async function useCertificates({ run, retry }: DocMachine): Promise<void> {
-  const certificate = docBlock("docs/guides/security.md#certificate");
-  await run(docBlock("docs/guides/security.md#ca") + certificate);
+  const certificate = docBlock("docs/operate/security.md#certificate");
+  await run(docBlock("docs/operate/security.md#ca") + certificate);
   await run(`systemctl disable --now pgraft
     printf 'tls_%s = /etc/pgraft/%s\n' cert node1.crt key node1.key ca ca.crt >> /etc/pgraft/pgraft.conf
     systemctl enable --now pgraft`);
-  await retry(docBlock("docs/guides/security.md#https"));
+  await retry(docBlock("docs/operate/security.md#https"));
   const readSerial = "openssl x509 -noout -serial -in node1.crt";
   const old = await run(readSerial);
   await run(certificate.replace(/^install .*/m, ""));
   const renewed = await run(readSerial);
   assertNotEquals(renewed, old);
-  await run(docBlock("docs/disasters/expired-certificate.md#renew"));
-  await retry(`{ ${docBlock("docs/disasters/expired-certificate.md#presented")} } | grep ${renewed}`);
+  await run(docBlock("docs/runbooks/rotate-credentials.md#renew"));
+  await retry(`{ ${docBlock("docs/runbooks/rotate-credentials.md#presented")} } | grep ${renewed}`);
 }
 
 Deno.test(
@@ -61,7 +61,7 @@ Deno.test(
     }),
 );
 
-Deno.test("a real cluster accepts the requests of docs/reference/api.md", async () => {
+Deno.test("a real cluster accepts the requests of docs/reference/http-api.md", async () => {
   // Ids, ports, times, salts and indexes differ between runs.
   const request = ({ method, path, body }: ApiExample): string =>
     `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|(?<="branch":")\w+|[\da-f]{16}|\d+/g, "N");

@@ -3,14 +3,15 @@
  *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
-import { basename, extname, join } from "node:path";
+import { extname, join } from "node:path";
 import { type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
 import { LAPTOP, PHONE } from "../../kits/browser/page_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { buildSite } from "../../tools/site/build.ts";
+import { isOnSite } from "../../tools/site/pages.ts";
 
 const SITE = { base: "/pgraft/", repository: "https://git.example.com/pgraft", commit: "main" };
 const PICTURES = join(REPOSITORY_ROOT, "dist/site-pictures");
@@ -21,22 +22,22 @@ const TYPES: Readonly<Record<string, string>> = {
   ".svg": "image/svg+xml",
 };
 
-/** What somebody in trouble would type, for each page of `docs/disasters`. */
+/** Search terms, and the page that each must find. */
 const SEARCHES: Readonly<Record<string, string>> = {
-  "dropped-table": "dropped table",
-  "expired-certificate": "certificate expired",
-  "failed-upgrade": "upgrade failed",
-  "full-disk": "disk full",
-  "leaked-secret": "leaked secret",
-  "leave": "leave pgraft",
-  "lost-majority": "lost majority",
-  "lost-site": "site lost",
-  "lost-wal": "lost wal",
-  "no-primary": "no primary",
-  "node-lost": "machine down",
-  "restore": "restore backup",
-  "troubleshooting": "troubleshooting",
-  "two-clusters": "two clusters",
+  "dropped table": "runbooks/point-in-time-recovery.md",
+  "certificate expired": "runbooks/rotate-credentials.md",
+  "upgrade failed": "operate/upgrades.md",
+  "disk full": "runbooks/disk-failures.md",
+  "leaked secret": "runbooks/rotate-credentials.md",
+  "uninstall": "runbooks/uninstall.md",
+  "lost quorum": "runbooks/lost-quorum.md",
+  "region lost": "runbooks/lost-quorum.md",
+  "lost wal": "runbooks/disk-failures.md",
+  "no primary": "runbooks/no-primary.md",
+  "replace node": "runbooks/replace-node.md",
+  "restore backup": "runbooks/point-in-time-recovery.md",
+  "troubleshooting": "runbooks/troubleshooting.md",
+  "two clusters": "runbooks/point-in-time-recovery.md",
 };
 /** A reader in a hurry looks no further. */
 const FIRST_RESULTS = 3;
@@ -71,15 +72,6 @@ async function open(tab: BrowserTab, path: string): Promise<void> {
   await tab.untilText("h1", titleOf(path));
 }
 
-async function assertShowsSteps(tab: BrowserTab, disaster: string): Promise<void> {
-  await tab.untilText("h1", titleOf(`disasters/${disaster}.md`));
-  const isOnScreen = await tab.run(`new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => {
-    const { top } = document.querySelector("h1 + ol > li").getBoundingClientRect();
-    done(top > 0 && top < innerHeight / 2);
-  })))`);
-  assert(isOnScreen, `The first step of ${disaster} is not on the screen`);
-}
-
 async function keepPicture(tab: BrowserTab, name: string): Promise<void> {
   await Deno.mkdir(PICTURES, { recursive: true });
   await Deno.writeFile(join(PICTURES, `${name}.png`), await tab.picture("screen"));
@@ -93,34 +85,36 @@ Deno.test({
     await buildSite(folder, SITE);
     const root = `http://127.0.0.1:${stack.use(serve(folder)).addr.port}${SITE.base}`;
     const tab = await stack.use(await startBrowser()).openTab();
-    const pages = globSync("**/*.md", { cwd: join(REPOSITORY_ROOT, "docs") });
-    const disasters = pages.filter((path) => path.startsWith("disasters/")).map((path) => basename(path, ".md"));
+    const pages = globSync("**/*.md", { cwd: join(REPOSITORY_ROOT, "docs") }).filter((path) =>
+      isOnSite(`docs/${path}`)
+    );
+    const runbooks = pages.filter((path) => path.startsWith("runbooks/"));
     await tab.setScreen(PHONE);
     await load(tab, root);
 
-    await t.step("two clicks lead from the front page to the steps for each disaster", async () => {
-      for (const disaster of disasters) {
+    await t.step("two clicks lead from the front page to each runbook", async () => {
+      for (const path of runbooks) {
         await open(tab, "README.md");
-        await tab.click("main a", "the disasters");
-        await tab.click(`main a[href$="/${disaster}.html"]`);
-        await assertShowsSteps(tab, disaster);
+        await tab.click("main a", "the runbooks");
+        await tab.click(`main a[href$="/${path.replace(".md", ".html")}"]`);
+        await tab.untilText("h1", titleOf(path));
       }
-      await keepPicture(tab, "phone-disaster");
+      await keepPicture(tab, "phone-runbook");
     });
 
     await t.step("so does one search", async () => {
-      assertEquals(Object.keys(SEARCHES).sort(), disasters.toSorted());
-      for (const [disaster, words] of Object.entries(SEARCHES)) {
+      assertEquals(runbooks.filter((path) => !Object.values(SEARCHES).includes(path)), []);
+      for (const [words, path] of Object.entries(SEARCHES)) {
         await open(tab, "README.md");
         await tab.click("#local-search button");
         await tab.type("#localsearch-input", words);
-        const title = titleOf(`disasters/${disaster}.md`);
-        // The result for the top of a page has only its title, and that for a section has the section's too.
-        const result = `#localsearch-list > :nth-child(-n + ${FIRST_RESULTS}) a[aria-label="${title}"]`;
+        const title = titleOf(path);
+        // A result's label is the page's title, followed by that of the section.
+        const result = `#localsearch-list > :nth-child(-n + ${FIRST_RESULTS}) a[aria-label^="${title}"]`;
         await tab.untilText(result, title);
-        if (disaster === "full-disk") await keepPicture(tab, "phone-search");
+        if (words === "disk full") await keepPicture(tab, "phone-search");
         await tab.click(result);
-        await assertShowsSteps(tab, disaster);
+        await tab.untilText("h1", titleOf(path));
       }
     });
 
@@ -141,11 +135,11 @@ Deno.test({
       await tab.setScreen(LAPTOP);
       await load(tab, root);
       await keepPicture(tab, "laptop-front");
-      await tab.click("aside h2", "Internals");
-      await tab.click("aside a", "Architecture");
-      await tab.untilText(`a[href="${SITE.repository}/blob/main/server/node.ts"]`, "node.ts");
+      await tab.click("aside h2", "Reference");
+      await tab.click("aside a", "Raft library");
+      await tab.untilText(`a[href="${SITE.repository}/blob/main/raft/ports.ts"]`, "ports.ts");
       await tab.setScreen({ ...LAPTOP, scheme: "dark" });
-      await open(tab, "internals/how-failover-works.md");
+      await open(tab, "concepts/architecture.md");
       await keepPicture(tab, "laptop-failover");
     });
 

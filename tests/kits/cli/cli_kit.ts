@@ -102,7 +102,7 @@ export interface RecordedRequest {
 /** Returns the fake node's response to a request. */
 export type FakeResponder = (seen: RecordedRequest, count: number) => Response | Promise<Response>;
 
-/** A fake of the API in docs/reference/api.md. The test chooses the responses. */
+/** A fake of the API in docs/reference/http-api.md. The test chooses the responses. */
 export interface FakeNode extends AsyncDisposable {
   /** `host:port`. */
   readonly api: string;

@@ -35,7 +35,7 @@ export async function secretOf(member: ClusterNode): Promise<string> {
   return (await member.client.read<{ secret: string }>("/v1/secret")).secret;
 }
 
-/** Writes the cluster's current secret to a node's `secret_file`, as docs/guides/security.md describes. */
+/** Writes the cluster's current secret to a node's `secret_file`, as docs/operate/security.md describes. */
 export async function handOutSecret(member: ClusterNode, to = member): Promise<void> {
   await Deno.writeTextFile(to.secretFile, await secretOf(member));
 }

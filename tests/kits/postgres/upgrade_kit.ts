@@ -27,12 +27,12 @@ async function privateCopyOf(from: string): Promise<string> {
 
 /** Spelled out, because a check of the documentation searches the tests for each reference. */
 const BLOCKS = {
-  rehearse: "docs/guides/upgrade.md#rehearse",
-  major: "docs/guides/upgrade.md#major",
-  "keep-old": "docs/guides/upgrade.md#keep-old",
-  status: "docs/guides/upgrade.md#status",
-  rollback: "docs/guides/upgrade.md#rollback",
-  finish: "docs/guides/upgrade.md#finish",
+  rehearse: "docs/operate/upgrades.md#rehearse",
+  major: "docs/operate/upgrades.md#major",
+  "keep-old": "docs/operate/upgrades.md#keep-old",
+  status: "docs/operate/upgrades.md#status",
+  rollback: "docs/operate/upgrades.md#rollback",
+  finish: "docs/operate/upgrades.md#finish",
 };
 
 /** A block of the guide, with the new programs of this machine. */

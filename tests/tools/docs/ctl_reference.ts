@@ -1,4 +1,4 @@
 import { withCtlReference } from "./ctl_sections.ts";
 
-const page = new URL("../../../docs/reference/ctl.md", import.meta.url);
+const page = new URL("../../../docs/reference/cli.md", import.meta.url);
 await Deno.writeTextFile(page, withCtlReference(await Deno.readTextFile(page)));

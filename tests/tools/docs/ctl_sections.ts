@@ -12,7 +12,7 @@ function sectionOf(node: CommandNode): string {
   return `### ${node.definition.path}\n\n\`\`\`text\n${help}\`\`\`\n`;
 }
 
-/** Returns the text of docs/reference/ctl.md with its reference made from the table of commands. */
+/** Returns the text of docs/reference/cli.md with its reference made from the table of commands. */
 export function withCtlReference(page: string): string {
   const nodes = buildCommandTree().list().filter(({ definition: { path, run } }) =>
     path === "ctl" || (path.startsWith("ctl ") && run)

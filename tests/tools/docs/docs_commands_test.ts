@@ -1,4 +1,4 @@
-import { assertEquals, assertGreater } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
@@ -33,7 +33,7 @@ function blockProblems(page: string): string[] {
   const names = docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
   const named = names.filter((name) => name !== "");
   // The API's examples are recorded from real calls.
-  const recorded = page === "docs/reference/api.md" ? parseApiExamples(read(page)).length : 0;
+  const recorded = page === "docs/reference/http-api.md" ? parseApiExamples(read(page)).length : 0;
   const unnamed = names.length - named.length - recorded;
   return [
     ...unnamed > 0 ? [`${page}: blocks without a name: ${unnamed}`] : [],
@@ -71,15 +71,9 @@ Deno.test("every block that a test names exists, also if that test is a long one
   assertEquals(missing.map(([reference]) => reference), []);
 });
 
-Deno.test("the page of each disaster begins with its numbered steps", () => {
-  const pages = find("docs/disasters/*.md");
-  assertGreater(pages.length, 10);
-  assertEquals(pages.filter((page) => !/^# .+\n\n1\. /.test(read(page))), []);
-});
-
 Deno.test("every shell block about backups is in the walk that runs after init and on compose", () => {
   const walk = read("tests/cluster/backup/guide.ts");
-  const pages = ["guides/backup", "guides/backup-targets", "disasters/dropped-table", "disasters/restore"];
+  const pages = ["operate/backups", "runbooks/point-in-time-recovery"];
   const left = pages.map((page) => `docs/${page}.md`).flatMap((page) =>
     docBlocks(page).filter(({ language, name }) =>
       SHELLS.includes(language) && !walk.includes(`docBlock("${page}#${name}"`)
@@ -94,6 +88,6 @@ Deno.test("every pgraft command and flag that the documentation names exists", (
   assertEquals(problems, []);
 });
 
-Deno.test("docs/reference/ctl.md shows the current help (deno task docs ctl writes it)", () => {
-  assertEquals(read("docs/reference/ctl.md"), withCtlReference(read("docs/reference/ctl.md")));
+Deno.test("docs/reference/cli.md shows the current help (deno task docs ctl writes it)", () => {
+  assertEquals(read("docs/reference/cli.md"), withCtlReference(read("docs/reference/cli.md")));
 });

@@ -6,13 +6,12 @@
 import { runNamedProgram } from "../programs.ts";
 
 await runNamedProgram("docs", import.meta.url, {
-  api: ["the routes in docs/reference/api.md, with responses from a local cluster", "./api_reference/main.ts"],
-  ctl: ["the commands in docs/reference/ctl.md", "./ctl_reference.ts"],
+  api: ["the routes in docs/reference/http-api.md, with responses from a local cluster", "./api_reference/main.ts"],
+  ctl: ["the commands in docs/reference/cli.md", "./ctl_reference.ts"],
   film: ["the failover in the README, from a run of the demo", "./film.ts"],
   growth: ["the plot of docs/internals/growth.md, from its table", "./growth.ts"],
   manifest: ["deploy/kubernetes/pgraft.yaml, from the chart; needs helm", "./manifest.ts"],
   monitoring: ["the alert rules, the dashboard and docs/reference/metrics.md", "./monitoring/generate.ts"],
   site: ["the site in dist/site; takes the path below which it is served", "../site/main.ts"],
-  tables: ["rights.md, settings.md and sql.md in docs/reference", "./tables.ts"],
-  words: ["nothing: it counts the words of the pages that are written by hand", "./words.ts"],
+  tables: ["settings.md and sql.md in docs/reference", "./tables.ts"],
 });

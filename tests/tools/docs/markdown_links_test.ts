@@ -1,5 +1,5 @@
 import { assertEquals, assertGreater } from "@std/assert";
-import { existsSync } from "node:fs";
+import { existsSync, globSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { packagedDocuments } from "../../../deploy/packaging/deb.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -11,6 +11,8 @@ const CODE_BLOCK = /^ *```[^]*?^ *```/gm;
 const TARGET = /(?<=\]\(|^\[[^\]\n]+\]: )[^\s)]+/gm;
 /** A link whose text is a file's name, perhaps with folders before it or as code. */
 const FILE_LINK = /\[`?([\w./-]+\.[a-z]+)`?\]\(([^\s)#]*)[^\s)]*\)/g;
+/** A page's path from the root of the repository, with an optional anchor. */
+const PAGE_REFERENCE = /\b(docs\/[\w/-]+\.md)(?:#([\w-]+))?/g;
 
 function* readPages(folder: string): Generator<[string, string]> {
   for (const { name, isDirectory } of Deno.readDirSync(join(REPOSITORY_ROOT, folder))) {
@@ -54,6 +56,25 @@ Deno.test("every relative link and anchor in the Markdown files resolves", () =>
 
   assertGreater(pages.size, 10);
   assertEquals(brokenLinks(pages), []);
+});
+
+Deno.test("every page and anchor named in shipped code, deployment files and alerts exists", () => {
+  const anchors = new Map([...readPages("docs")].map(([path, page]) => [path, anchorsOf(page)]));
+  const patterns = ["{base,cli,deploy,pg,raft,server}/**", "{main.ts,Dockerfile,*.yaml}"];
+  // In a test, the part after "#" names a code block.
+  const files = globSync(patterns, { cwd: REPOSITORY_ROOT }).filter((path) =>
+    !path.endsWith("_test.ts") && statSync(join(REPOSITORY_ROOT, path)).isFile()
+  );
+  const references = files.flatMap((path) => {
+    const matches = Deno.readTextFileSync(join(REPOSITORY_ROOT, path)).matchAll(PAGE_REFERENCE);
+    return [...matches].map(([, page = "", anchor]) => ({ path, page, anchor }));
+  });
+
+  assertGreater(references.length, 10);
+  assertEquals(
+    references.filter(({ page, anchor }) => anchor ? !anchors.get(page)?.has(anchor) : !anchors.has(page)),
+    [],
+  );
 });
 
 /** Finds the links that show the name of one file, and lead to another. */

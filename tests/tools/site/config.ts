@@ -8,10 +8,10 @@ function slugify(heading: string): string {
   return heading.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, "").replaceAll(" ", "-");
 }
 
-/** Ranks the steps for a disaster first, and the long references last. It runs in the browser. */
+/** Ranks the runbooks first, and the long references last. It runs in the browser. */
 function boostDocument(id: string): number {
-  if (id.includes("/disasters/")) return 3;
-  return /\/(reference|internals)\//.test(id) ? 0.5 : 1;
+  if (id.includes("/runbooks/")) return 3;
+  return id.includes("/reference/") ? 0.5 : 1;
 }
 
 export default {
@@ -23,7 +23,7 @@ export default {
   markdown: { anchor: { slugify }, attrs: { disable: true }, html: false },
   themeConfig: {
     sidebar,
-    nav: [{ text: "Something is broken", link: "/disasters/troubleshooting" }],
+    nav: [{ text: "Troubleshooting", link: "/runbooks/troubleshooting" }],
     socialLinks: repository ? [{ icon: "github", link: repository }] : [],
     outline: [2, 3],
     search: { provider: "local", options: { miniSearch: { searchOptions: { boostDocument } } } },

@@ -7,6 +7,8 @@ import { dirname, join, relative } from "node:path";
 
 /** A code block, which stays as it is, or the target of an inline link or of a link definition. */
 const BLOCK_OR_TARGET = /^ *```[^]*?^ *```|(?<=\]\(|^\[[^\]\n]+\]: )([^\s)]+)/gm;
+/** These pages are only in the repository. */
+const CONTRIBUTOR_PAGES = /^docs\/(?:internals\/|releasing\.md$)/;
 
 export interface SidebarGroup {
   readonly text: string;
@@ -16,7 +18,7 @@ export interface SidebarGroup {
 
 /** Whether the site has this file of the repository. */
 export function isOnSite(path: string): boolean {
-  return /^docs\/.*\.(?:md|png|svg)$/.test(path);
+  return /^docs\/.*\.(?:md|png|svg)$/.test(path) && !CONTRIBUTOR_PAGES.test(path);
 }
 
 /** Where a file of `docs` is among the generator's pages. */
@@ -45,8 +47,8 @@ export function sidebarOf(frontPage: string): SidebarGroup[] {
     items: [...section.matchAll(/^- \[([^\]]+)\]\((\w[\w/-]*)\.md\)/gm)].map(([, text = "", page]) => ({
       text: text.replaceAll("`", ""),
       link: `/${page}`,
-    })),
-  }));
+    })).filter(({ link }) => isOnSite(`docs${link}.md`)),
+  })).filter(({ items }) => items.length > 0);
 }
 
 /** Lists the links between built pages that lead to no page, or to no anchor. The keys are the paths of the URLs. */

@@ -2,14 +2,16 @@ import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { brokenSiteLinks, sidebarOf, sitePage } from "./pages.ts";
+import { brokenSiteLinks, isOnSite, sidebarOf, sitePage } from "./pages.ts";
 
 Deno.test("sitePage() leads links to source files to the repository, and leaves code alone", () => {
-  const page = (text: string): string => sitePage("docs/guides/a.md", text, (path) => `https://host/${path}`);
+  const page = (text: string): string => sitePage("docs/operate/a.md", text, (path) => `https://host/${path}`);
   assertEquals(
     page("[a](../../pg/a.ts#L1) [b](../../SECURITY.md)"),
     "[a](https://host/pg/a.ts#L1) [b](https://host/SECURITY.md)",
   );
+  assertEquals(page("[a](../internals/a.md#b)"), "[a](https://host/docs/internals/a.md#b)");
+  assertEquals(page("[a](../releasing.md)"), "[a](https://host/docs/releasing.md)");
   assertEquals(page("[a]: ../examples/a.ts"), "[a]: https://host/docs/examples/a.ts");
   assertEquals(page("[a](../README.md) [b](b.md#c) [c](#d)"), "[a](./../index.md) [b](./b.md#c) [c](#d)");
   assertEquals(page("```js\nlist[0](a.ts)\n```"), "```js\nlist[0](a.ts)\n```");
@@ -24,9 +26,11 @@ Deno.test("brokenSiteLinks() finds a missing page and a missing anchor", () => {
   assertEquals(brokenSiteLinks(pages), ["/b/index.html: ./a.html#y", "/b/index.html: ./c.html", "/b/index.html: #x"]);
 });
 
-Deno.test("the sidebar has every page once", () => {
+Deno.test("the sidebar has every page of the site once, and no empty group", () => {
   const cwd = join(REPOSITORY_ROOT, "docs");
   const groups = sidebarOf(Deno.readTextFileSync(join(cwd, "README.md")));
   const listed = groups.flatMap(({ items }) => items.map(({ link }) => `${link.slice(1)}.md`));
-  assertEquals([...listed, "README.md"].sort(), globSync("**/*.md", { cwd }).sort());
+  const pages = globSync("**/*.md", { cwd }).filter((path) => isOnSite(`docs/${path}`));
+  assertEquals([...listed, "README.md"].sort(), pages.sort());
+  assertEquals(groups.filter(({ items }) => items.length === 0), []);
 });

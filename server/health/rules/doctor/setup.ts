@@ -75,7 +75,7 @@ function* checkTls({ name, runs, withoutTls = [] }: MemberFacts): Drafts {
     severity: "warning",
     code: "no_tls",
     title: `other machines reach ${name} without TLS`,
-    text: `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/guides/security.md, then:`,
+    text: `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/operate/security.md, then:`,
     command: commandsFor({ name, runs }).restart,
   };
 }

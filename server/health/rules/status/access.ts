@@ -26,7 +26,7 @@ function* checkRouterAccess({ unroutable }: Facts): Drafts {
     code: "hba_routers",
     title: `routers reject the clients of pg_hba rule ${rule.name}`,
     text:
-      "The rules must also admit each router, with the same method. Replace trust and ident with passwords; client certificates need passthrough. See docs/guides/router.md",
+      "The rules must also admit each router, with the same method. Replace trust and ident with passwords; client certificates need passthrough. See docs/operate/router.md",
     command: rule.commands.join(" && ") || "pgraft ctl hba list",
   };
 }

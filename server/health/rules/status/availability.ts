@@ -40,7 +40,7 @@ function removedFinding(facts: Facts): Draft {
     code: "no_majority",
     title: "this node is no member any more",
     text: facts.hasUnsavedCommits
-      ? "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back"
+      ? "Delete nothing here: docs/runbooks/lost-quorum.md says how to save its commits and bring it back"
       : "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
     command: "pgraft ctl --api MEMBER status",
   };

@@ -1,5 +1,5 @@
 /**
- * A reader of a directory target that follows docs/reference/backup-format.md, and uses no code of pgraft. If a test
+ * A reader of a directory target that follows docs/internals/backup-format.md, and uses no code of pgraft. If a test
  * with it fails after a change of the format, change the page first, and then this.
  */
 import { Buffer } from "node:buffer";

@@ -1,5 +1,5 @@
 /**
- * Regenerates the route reference in `docs/reference/api.md`, with responses from a local cluster of three nodes.
+ * Regenerates the route reference in `docs/reference/http-api.md`, with responses from a local cluster of three nodes.
  *
  * @module
  */

@@ -17,7 +17,7 @@ function closed(schema: JsonSchema): JsonSchema {
   );
 }
 
-Deno.test("docs/reference/api.md has an example for every route", () => {
+Deno.test("docs/reference/http-api.md has an example for every route", () => {
   const shown = EXAMPLES.map(({ method, path }) => routeOfRequest(method, path));
   const missing = API_ROUTE_TABLE.filter((route) => !shown.includes(route));
   assertEquals(
@@ -27,7 +27,7 @@ Deno.test("docs/reference/api.md has an example for every route", () => {
   );
 });
 
-Deno.test("each response in docs/reference/api.md fits its schema and has no undescribed field", () => {
+Deno.test("each response in docs/reference/http-api.md fits its schema and has no undescribed field", () => {
   const violations = EXAMPLES.flatMap(({ method, path, response }) => {
     const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
     assert(spec, `${method} ${path} has no described response`);
@@ -38,7 +38,7 @@ Deno.test("each response in docs/reference/api.md fits its schema and has no und
   assertEquals(violations, []);
 });
 
-Deno.test("docs/reference/api.md shows the current rights and fields", () => {
+Deno.test("docs/reference/http-api.md shows the current rights and fields", () => {
   const sections = (text: string): string[] => text.replaceAll(/\s+/g, " ").trim().split("### ");
   assertEquals(sections(REFERENCE), sections(formatApiReference(EXAMPLES)), "run deno task docs api");
 });

@@ -69,7 +69,7 @@ Deno.test({
   name: "each alert fires on its condition, and not next to it (needs promtool)",
   ignore: !hasPrometheus(),
   async fn(): Promise<void> {
-    await outputOfScript(docBlock("docs/guides/monitoring.md#check"));
+    await outputOfScript(docBlock("docs/operate/monitoring.md#check"));
     const directory = await Deno.makeTempDir();
     try {
       const suite = {

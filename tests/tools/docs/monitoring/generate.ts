@@ -29,7 +29,7 @@ function rulesYaml(): string {
         annotations:
           summary: ${JSON.stringify(`{{ or $labels.member $labels.instance $labels.job "pgraft" }}: ${rule.summary}`)}
           description: ${JSON.stringify(rule.advice)}`);
-  return `# pgraft's alerts. See docs/guides/monitoring.md.
+  return `# pgraft's alerts. See docs/operate/monitoring.md.
 # "deno task docs monitoring" writes this file from tests/tools/docs/monitoring/alerts.ts.
 groups:
   - name: pgraft
