@@ -1,5 +1,6 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
+import { saveDocOutput } from "./doc_output.ts";
 
 /** Where distributions put programs that an ordinary user's PATH lacks. */
 const FURTHER_FOLDERS = ["/usr/sbin", "/sbin", "/usr/local/pgsql/bin"];
@@ -65,7 +66,9 @@ export async function tryTool(
   const { code, stdout, stderr } = await new Deno.Command(program, { args, stdin: "null", signal, ...options })
     .output();
   const decoder = new TextDecoder();
-  return { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+  const result = { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+  await saveDocOutput(args, code, result.stdout + result.stderr);
+  return result;
 }
 
 /** Runs a program and returns its trimmed output. Throws with all its output if it fails. */

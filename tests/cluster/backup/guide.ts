@@ -5,6 +5,7 @@
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
+import { saveDocOutput } from "../../kits/doc_output.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
@@ -92,15 +93,15 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
   await asApp(site, "create table orders as select generate_series(1, 7) as id");
   for (
     const block of [
-      docBlock("docs/runbooks/point-in-time-recovery.md#rescue-table"),
-      docBlock("docs/runbooks/point-in-time-recovery.md#rescue"),
+      () => docBlock("docs/runbooks/point-in-time-recovery.md#rescue-table"),
+      (time: string) => docBlock("docs/runbooks/point-in-time-recovery.md#rescue", { "14:05:30": time }),
     ]
   ) {
     const before = await untilSound(site);
     await asApp(site, "drop table orders");
     await untilSound(site);
     await site.onMember(`said=$(mktemp)
-      ${block.replace("14:05:30", before).trim()} >$said 2>&1 &
+      ${block(before).trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
       until grep -q 'It is open' $said; do kill -0 $!; sleep 0.2; done
       ${docBlock("docs/runbooks/point-in-time-recovery.md#copy-back")}`);
@@ -146,6 +147,16 @@ async function losesEverything(site: GuideSetup): Promise<void> {
   assertEquals(await site.onMember("pgraft ctl kv get greeting"), "hello");
 }
 
+/** A site rewrites the paths in a script, after which its shell no longer recognizes the block. */
+function savingOutput(site: GuideSetup): GuideSetup {
+  const saving = (where: "onMember" | "elsewhere") => async (script: string): Promise<string> => {
+    const output = await site[where](script);
+    await saveDocOutput([script], 0, output);
+    return output;
+  };
+  return { ...site, onMember: saving("onMember"), elsewhere: saving("elsewhere") };
+}
+
 /** Begins with a cluster that has no target, and leaves a restored one. */
 export async function followBackupGuide(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   await eventually(
@@ -162,6 +173,6 @@ export async function followBackupGuide(t: Deno.TestContext, site: GuideSetup): 
       ["all is destroyed and restored, and the application finds its ledger", losesEverything],
     ] as const
   ) {
-    if (!await t.step(name, () => step(site))) throw new Error(`Not tried: what follows "${name}"`);
+    if (!await t.step(name, () => step(savingOutput(site)))) throw new Error(`Not tried: what follows "${name}"`);
   }
 }

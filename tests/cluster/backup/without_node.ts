@@ -2,6 +2,7 @@ import { assertEquals } from "@std/assert";
 import { dirname, join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { saveDocOutput } from "../../kits/doc_output.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, type TestTarget } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
@@ -25,6 +26,7 @@ export async function runWithoutNode(target: TestTarget, script: string, code = 
     signal: AbortSignal.timeout(BACKUP_WAIT_MS),
   }).output();
   const text = new TextDecoder().decode(ended.stdout);
+  await saveDocOutput([script], ended.code, text);
   assertEquals(ended.code, code, text);
   return text;
 }

@@ -1,5 +1,6 @@
 import { dirname } from "node:path";
 import { NetworkNamespace } from "../base/network.ts";
+import { saveDocOutput } from "../doc_output.ts";
 import { type ManagedProcess, PGRAFT_IN_SHELL, startProcess, until } from "../nodes/mod.ts";
 
 /**
@@ -80,7 +81,9 @@ async function enter(name: string, args: readonly string[]): Promise<string> {
   // At a raised priority, the nodes would starve the scripts on a busy machine.
   const env = { PATH, PGRAFT_NODE_NICE: "0", PGUSER: "postgres", PGCONNECT_TIMEOUT: "30" };
   await using process = startProcess({ name, command: "nsenter", args, env });
-  if ((await process.ended).success) return process.output().trim();
+  const { code, success } = await process.ended;
+  await saveDocOutput(args, code, process.output());
+  if (success) return process.output().trim();
   throw new Error(`Failed on ${name}:\n${args.at(-1)}\n${process.output()}`);
 }
 

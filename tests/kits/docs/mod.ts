@@ -6,6 +6,7 @@
  * @module
  */
 import { join } from "node:path";
+import { trackDocBlock } from "../doc_output.ts";
 import { REPOSITORY_ROOT } from "../repository.ts";
 export { REPOSITORY_ROOT } from "../repository.ts";
 
@@ -44,8 +45,10 @@ export function docBlock(reference: string, replacements: Readonly<Record<string
   const [page = "", name] = reference.split("#");
   const block = docBlocks(page).find((block) => block.name === name);
   if (!block) throw new Error(`${page} has no block named ${name}`);
-  return Object.entries(replacements).reduce((text, [from, to]) => {
+  const replaced = Object.entries(replacements).reduce((text, [from, to]) => {
     if (!text.includes(from)) throw new Error(`${reference} lacks "${from}"`);
     return text.replaceAll(from, () => to);
   }, block.text);
+  trackDocBlock(reference, replaced);
+  return replaced;
 }

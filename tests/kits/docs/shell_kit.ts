@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { readCommandLine } from "../../../base/mod.ts";
+import { saveDocOutput } from "../doc_output.ts";
 import { type ClusterNode, PGRAFT_IN_SHELL, quoteForShell } from "../nodes/mod.ts";
 import { TEST_PASSWORD } from "../postgres/mod.ts";
 import { tryTool } from "../programs.ts";
@@ -23,6 +24,7 @@ export async function runBesideNode(node: ClusterNode, script: string, code = 0)
     env: { PGPASSWORD: TEST_PASSWORD, SCRIPT: `sudo() { "$@"; }\n${pgraft}\n${script}` },
     signal: AbortSignal.timeout(SCRIPT_TIMEOUT_MS),
   });
+  await saveDocOutput([script], ended.code, ended.stdout);
   assertEquals(ended.code, code, ended.stdout);
   return ended.stdout;
 }

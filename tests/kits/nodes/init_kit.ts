@@ -2,6 +2,7 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
+import { saveDocOutput } from "../doc_output.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { PGRAFT_IN_SHELL } from "./program.ts";
 import { until } from "./until.ts";
@@ -71,7 +72,9 @@ export async function openInitShell(): Promise<InitShell> {
   const run = async (script: string, expectedCode = 0): Promise<string> => {
     await using shell = start(script);
     await until(shell.status, { what: `${script} ends`, timeoutMs: 180_000 });
-    assertEquals((await shell.ended).code, expectedCode, shell.output());
+    const { code } = await shell.ended;
+    await saveDocOutput([script], code, shell.output());
+    assertEquals(code, expectedCode, shell.output());
     return shell.output();
   };
   const nodes: ManagedProcess[] = [];

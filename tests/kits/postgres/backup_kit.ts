@@ -4,6 +4,7 @@ import { listNames, present, readCommandLine } from "../../../base/mod.ts";
 import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../cli/cli_kit.ts";
+import { saveDocOutput } from "../doc_output.ts";
 import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { LedgerRow } from "./ledger.ts";
@@ -142,7 +143,9 @@ export function startWithNodeFlags(flags: readonly string[], line: string): Mana
 export async function runWithNodeFlags(flags: readonly string[], line: string, code = 0): Promise<string> {
   await using process = startWithNodeFlags(flags, line);
   await until(process.status, { what: `${line} ends`, timeoutMs: 3 * BACKUP_WAIT_MS });
-  assertEquals((await process.ended).code, code, process.output());
+  const ended = await process.ended;
+  await saveDocOutput([line], ended.code, process.output());
+  assertEquals(ended.code, code, process.output());
   return process.output();
 }
 
