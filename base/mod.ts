@@ -14,6 +14,7 @@ export * from "./event_stream.ts";
 export * from "./formats.ts";
 export * from "./json.ts";
 export * from "./library_lists.ts";
+export * from "./log.ts";
 export * from "./lsn.ts";
 export * from "./member_names.ts";
 export * from "./net/address.ts";

@@ -20,7 +20,6 @@ import { SCHEDULE } from "./ha/requests/schedule.ts";
 import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { defineHaMetrics } from "./ha/status/metrics.ts";
-import { RAFT_ROLE_LABELS } from "./health/events/diff.ts";
 import { Health } from "./health/service/health.ts";
 import { serviceStatus } from "./health/service/probes.ts";
 import { WEBHOOK } from "./health/webhook/state.ts";
@@ -138,12 +137,16 @@ export class Node {
     await refuseForeignStore(join(dataDir, RAFT_DIRECTORY), { clusterId: config.cluster.name, nodeId: config.node.id });
 
     const renewalFailure = await tryToRenewCertificate(config);
-    if (renewalFailure !== null) LOG.warning(renewalFailure);
+    if (renewalFailure !== null) {
+      LOG.warning("certificate_renewal_failed", "Could not renew the node certificate", { reason: renewalFailure });
+    }
     // Closes the credentials if a step fails before the node takes ownership of them.
     await using opened = new AsyncDisposableStack();
     const credentials = opened.use(await openCredentials(config));
     const postgres = await findPostgres(config, () => createDataDirectory(dataDir));
-    const store = createFileLogStore(join(dataDir, RAFT_DIRECTORY), { warn: (message) => LOG.warning(message) });
+    const store = createFileLogStore(join(dataDir, RAFT_DIRECTORY), {
+      warn: (message) => LOG.warning("raft_storage_warning", "Raft storage reported a problem", { reason: message }),
+    });
 
     const node = new Node({ config, version, credentials, host, store }, postgres);
     node.local.scope.use(opened.move());
@@ -197,7 +200,7 @@ export class Node {
     // Report a port conflict before other members rely on this node.
     await this.#routing.start();
     const { host, port } = await serveApi(node, this.routes);
-    LOG.info("Serving the API", { address: `${host}:${port}` });
+    LOG.info("api_listening", "API is listening", { address: `${host}:${port}` });
     background.spawn(() => runUpkeep(this.#members));
     background.spawn(() => health.run());
     background.spawn(() => health.webhook.run());
@@ -242,8 +245,8 @@ export class Node {
       const { term, leaderId, role } = leadership;
       metrics.observeLeader(leadership);
       if (leaderId !== last.leaderId || role !== last.role) {
-        const leader = leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`;
-        LOG.info(`This node is ${RAFT_ROLE_LABELS[role]}, ${leader}`, { term });
+        const leader = leaderId === 0 ? null : this.local.nameOf(leaderId);
+        LOG.info("raft_role_changed", "Raft role or leader changed", { role, leader, term });
       }
 
       last = { leaderId, role };

@@ -41,8 +41,11 @@ export function createReloadHandler({ config, load, settings }: ReloadOptions): 
   async function reload(): Promise<ReloadOutcome> {
     const loaded = await load();
     if (!loaded.ok) {
-      const why = loaded.errors.map(formatConfigProblem).join("; ");
-      LOG.error(`The configuration was read again and is wrong, so nothing changes: ${why}`);
+      for (const problem of loaded.errors) {
+        LOG.error("config_invalid", "Configuration is invalid, no changes were applied", {
+          reason: formatConfigProblem(problem),
+        });
+      }
       return { kind: "failed" };
     }
 
@@ -51,16 +54,12 @@ export function createReloadHandler({ config, load, settings }: ReloadOptions): 
     const { level } = loaded.config.log;
     effective = { ...effective, log: { ...effective.log, level } };
     settings.reload(loaded.config);
-    LOG.info(
-      changed.length === 0
-        ? "The configuration was read again: nothing has changed"
-        : "The configuration was read again",
-      {
-        in_force: listField(applied),
-        needs_restart: listField(needsRestart),
-        needs_ctl_config_set: listField(needsConfigSet),
-      },
-    );
+    LOG.info("config_reloaded", "Reloaded the configuration", {
+      changes: changed.length,
+      applied: listField(applied),
+      needs_restart: listField(needsRestart),
+      needs_ctl_config_set: listField(needsConfigSet),
+    });
     return { kind: "read", changed, applied };
   }
 
@@ -100,7 +99,7 @@ function serializeReloads(reload: () => Promise<ReloadOutcome>): () => Promise<R
 
   return () => {
     queued ??= latest.then(startQueued).catch((error): ReloadOutcome => {
-      LOG.error(`The configuration can't be read again: ${messageOf(error)}`);
+      LOG.error("config_reload_failed", "Could not reload the configuration", { reason: messageOf(error) });
       return { kind: "failed" };
     });
     latest = queued;

@@ -60,14 +60,18 @@ export async function runNode(
     output: logFile ?? Deno.stderr,
   });
   resources.defer(() => logging.dispose());
-  for (const warning of warnings) LOG.warning(formatConfigProblem(warning));
+  for (const warning of warnings) {
+    LOG.warning("config_warning", "Configuration has a problem", { reason: formatConfigProblem(warning) });
+  }
   raisePriority(config.node.nice);
 
   // Signal handlers outlive each node, so they reload through this variable. `runOnce()` sets it while a node runs.
   let reloadConfig = NO_HOST.reloadConfig;
   using signals = new ProcessSignals(async () => {
     // SIGHUP also announces a log rotation. A failure to reopen the file must not prevent the reload.
-    await logFile?.reopen().catch((error) => LOG.error(`The log file cannot be opened again: ${messageOf(error)}`));
+    await logFile?.reopen().catch((error) =>
+      LOG.error("log_reopen_failed", "Could not reopen the log file", { reason: messageOf(error) })
+    );
     await reloadConfig();
   });
   const host: NodeHost = {
@@ -90,7 +94,7 @@ export async function runNode(
   } catch (error) {
     // The process was told to exit while it waited for the directory's lock.
     if (error instanceof Deno.errors.Busy && signals.exiting.aborted) return 0;
-    LOG.fatal(`The node can't run: ${messageOf(error)}`);
+    LOG.fatal("node_start_failed", "Could not start the node", { reason: messageOf(error) });
     return 1;
   }
 }
@@ -145,13 +149,13 @@ async function runOnce(
   ]);
   if (event.kind === "ended") {
     if (event.error === null) return "stopped";
-    LOG.fatal(`The node has ended: ${messageOf(event.error)}`);
+    LOG.fatal("node_failed", "Node stopped because of an error", { reason: messageOf(event.error) });
     return "failed";
   }
 
   const { request } = event;
   const status = request === "suspend" ? "Stopping until a local command has finished" : "Stopping";
-  LOG.info(status);
+  LOG.info("node_stopping", "Stopping the node", { request });
   service?.show(status);
 
   // A local command stops PostgreSQL itself if it needs to, and must not cause a switchover.

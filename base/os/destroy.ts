@@ -8,6 +8,7 @@
  *
  * @module
  */
+import type { EventLog } from "../log.ts";
 import { formatLsn, type Lsn } from "../lsn.ts";
 import { removeIfExists } from "./files.ts";
 
@@ -44,7 +45,7 @@ export type Expendable =
   /** It is not known to be safe, but an operator has requested it with this command. */
   | { readonly kind: "operator"; readonly command: string };
 
-type DestructionLog = (level: "debug" | "info", message: string) => void;
+type DestructionLog = EventLog<"debug" | "info">;
 
 /** Reasons that occur in normal operation, and are logged only at debug level. */
 const ROUTINE: readonly Expendable["kind"][] = ["scratch", "no_records", "superseded", "given_up", "unwanted"];
@@ -59,10 +60,10 @@ export function logDestructionTo(sink: DestructionLog | null): void {
 /**
  * Logs a destructive action with its reason, and then runs it. In that order, the entry survives a crash in between.
  *
- * @param what The action, as the start of a sentence: `Deleting "/data/pg.pgraft-old"`.
+ * @param what The action, as a log message: `Deleting "/data/pg.pgraft-old"`.
  */
 export function destroy<T>(what: string, reason: Expendable, act: () => Promise<T>): Promise<T> {
-  log?.(ROUTINE.includes(reason.kind) ? "debug" : "info", `${what}, because ${describe(reason)}`);
+  log?.(ROUTINE.includes(reason.kind) ? "debug" : "info", "destructive_action", what, { reason: describe(reason) });
   return act();
 }
 

@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { describeLogEvent } from "../log.ts";
 import { destroy, destroyPath, logDestructionTo } from "./destroy.ts";
 import { pathExists } from "./files.ts";
 
@@ -7,7 +8,7 @@ const assertWording = wordingOf(import.meta.url);
 
 function captureLog(): Disposable & { readonly lines: string[] } {
   const lines: string[] = [];
-  logDestructionTo((level, message) => lines.push(`${level}: ${message}`));
+  logDestructionTo((level, _code, message, fields) => lines.push(`${level}: ${describeLogEvent(message, fields)}`));
   return { lines, [Symbol.dispose]: () => logDestructionTo(null) };
 }
 

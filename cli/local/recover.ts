@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { logDestructionTo, messageOf, Scope } from "../../base/mod.ts";
+import { describeLogEvent, logDestructionTo, messageOf, Scope } from "../../base/mod.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { CA_NOT_REPLACED } from "../ctl/secret_notes.ts";
 import { type CliCommand, defineCommand, type Outcome } from "../framework/command.ts";
@@ -55,8 +55,8 @@ function describeRecovery(site: string | null, { wasRunning }: { readonly wasRun
 /** Runs `work`, and prints what it deletes or moves aside. That usually goes to the node's log, which is not open. */
 async function withDeletionsPrinted(io: Io, work: () => Promise<void>): Promise<void> {
   await using scope = new Scope();
-  logDestructionTo((level, line) => {
-    if (level === "info") scope.spawn(() => io.err(formatLines(line)));
+  logDestructionTo((level, _code, message, fields) => {
+    if (level === "info") scope.spawn(() => io.err(formatLines(describeLogEvent(message, fields))));
   });
   scope.defer(() => logDestructionTo(null));
   await work();

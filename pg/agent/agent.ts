@@ -219,7 +219,9 @@ export class Agent {
         try {
           await this.#components.membership.register();
         } catch (error) {
-          ctx.log("info", `Could not register yet: ${messageOf(error)}`);
+          ctx.log("info", "registration_pending", "Could not register this node, will retry", {
+            reason: messageOf(error),
+          });
         }
       }
       await ctx.pause(delayToNextTick(ctx.nowMs, REGISTER_INTERVAL_MS));

@@ -85,7 +85,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
 
     // Client access.
     case "close":
-      if (step.why) ctx.log("warning", `Closing PostgreSQL to clients: ${step.why}`);
+      if (step.why) ctx.log("warning", "rejecting_connections", "Rejecting client connections", { reason: step.why });
       return await server.close();
     case "admit_repair":
       return await files.admitRepair();

@@ -98,7 +98,10 @@ export class PlanRun {
       const awaitsRetry = this.components.jobs.isBootstrapFailed || this.view.takeover.openFailure !== null;
       if (ctx.job || awaitsRetry) return;
     } else {
-      ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
+      ctx.log("debug", "step_completed", "Step completed", {
+        step: step.kind,
+        duration_ms: Math.round(ctx.nowMs - startedAtMs),
+      });
     }
     // A job's outcome is known only when it ends.
     if (!isJobStep(step)) ctx.failures.stepSucceeded();

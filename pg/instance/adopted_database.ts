@@ -54,10 +54,10 @@ export class AdoptedDatabase {
       // This is only a warning, so a database that cannot be opened is skipped.
       const output = await this.#runSingleUser([IS_PUBLIC_WRITABLE], name).catch(nullIf(InstanceError));
       if (!output?.includes('open = "t"')) continue;
-      this.data.options.log(
-        "warning",
-        `Everybody may create in the schema public of the database "${name}", and a superuser who is there may run it unawares: REVOKE CREATE ON SCHEMA public FROM PUBLIC`,
-      );
+      this.data.options.log("warning", "public_schema_writable", "All roles can create objects in schema public", {
+        database: name,
+        hint: "Run REVOKE CREATE ON SCHEMA public FROM PUBLIC.",
+      });
     }
   }
 

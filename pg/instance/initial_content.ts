@@ -111,7 +111,7 @@ async function runProgram(
     PGUSER: options.superuser,
     PGDATABASE: database ?? "postgres",
   };
-  options.log("info", "Running first_program", { program });
+  options.log("info", "init_program_started", "Running the initialization program", { program });
   const result = await runCommand("/usr/bin/env", [program], { env, timeoutMs: SQL_TIMEOUT_MS, signal });
   if (result.code === 0) return;
   throw commandFailed(`"${program}"`, { ...result, stdout: "" }, `Correct it: ${RETRY_HINT}`);

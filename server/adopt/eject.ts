@@ -7,7 +7,7 @@
  * @module
  */
 import { join } from "node:path";
-import { formatHostPort, messageOf, nullIfSystemError, pathExists } from "../../base/mod.ts";
+import { formatHostPort, messageOf, nullIfSystemError, pathExists, plainTextLog } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { checkEjection, DataDir, ejectDataDir, Instance, whyUnfinished } from "../../pg/instance/mod.ts";
 import { findDataBinaries } from "../ha/postgres/binaries.ts";
@@ -54,7 +54,9 @@ export async function ejectLocalNode(
 
   const warnings: string[] = [];
   const binaries = await findDataBinaries(config, () => Promise.resolve());
-  const data = await DataDir.open(instanceOptions(config, { binaries, log: (_level, text) => warnings.push(text) }));
+  const data = await DataDir.open(
+    instanceOptions(config, { binaries, log: plainTextLog((text) => warnings.push(text)) }),
+  );
   if (stage === "done") return await describeResult(data, warnings);
 
   const instance = new Instance(data);

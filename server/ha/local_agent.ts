@@ -16,7 +16,7 @@ import {
   startAgent,
 } from "../../pg/agent/mod.ts";
 import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
-import type { Binaries, InstanceLog } from "../../pg/instance/mod.ts";
+import type { Binaries } from "../../pg/instance/mod.ts";
 import type { AgentReport, RoleChange, RouterReport } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { initialSharedSettings } from "../platform/config/shared_settings.ts";
@@ -30,7 +30,7 @@ import type { DatabaseCheck } from "./postgres/database_check.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";
 import { RoleHook } from "./postgres/role_hook.ts";
-import { describeMachine, formatTuned, tuneUnsetParameters } from "./postgres/tuning.ts";
+import { describeMachine, tuneUnsetParameters } from "./postgres/tuning.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
@@ -100,7 +100,7 @@ export class LocalAgent {
     const { id, clock, config } = node;
     const { cluster, postgresql } = config;
 
-    const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
+    const { log } = LOG;
     node.scope.spawn(() => keepMembersResolved(node));
     const hook = new RoleHook(node, log);
     const tuning = postgresql.tune ? { tune: () => tuneNewCluster(node.config, local.binaries) } : {};
@@ -248,8 +248,10 @@ async function tuneNewCluster(
 ): Promise<Pick<ConfigVersion, "parameters" | "tuned">> {
   const machine = await measureMachine(config, binaries);
   const tuned = tuneUnsetParameters(machine, config.postgresql.parameters);
-  LOG.info(`PostgreSQL is sized to ${describeMachine(machine)}`);
-  for (const parameter of tuned) LOG.info(formatTuned(parameter));
+  LOG.info("tuning_started", "Tuning PostgreSQL for this machine", { resources: describeMachine(machine) });
+  for (const { name, value, reason } of tuned) {
+    LOG.info("parameter_tuned", "Tuned parameter", { parameter: name, value, reason });
+  }
   return {
     parameters: Object.fromEntries(tuned.map(({ name, value }) => [name, value])),
     tuned: tuned.map(({ name }) => name),

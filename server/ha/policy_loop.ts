@@ -11,14 +11,20 @@
  */
 import { messageOf, type NameOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
-import { type ClusterCommand, type ClusterState, failoverDeadlines, failoverTimeoutMs } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterCommand,
+  type ClusterState,
+  failoverDeadlines,
+  failoverTimeoutMs,
+  primaryId,
+} from "../../pg/cluster/mod.ts";
 import { decide, type Decision, isStopPrepared, type Observations, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { describeEpochEnd } from "./messages/history.ts";
-import { explainFinding } from "./messages/policy.ts";
+import { explainFinding, type Explanation } from "./messages/policy.ts";
 import { policyPollIntervalMs } from "./policy_interval.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
@@ -55,7 +61,7 @@ export class PolicyLoop {
         if (await this.#mayDecide()) await this.#decide();
       } catch (error) {
         // Failover must outlive any error, such as a lost leadership. The next round decides afresh.
-        LOG.info("A decision was not committed", { reason: messageOf(error) });
+        LOG.info("decision_not_committed", "Could not commit a cluster state change", { reason: messageOf(error) });
       }
       if (!signal.aborted) await this.#waker.sleep(this.#sleepMs());
     }
@@ -124,9 +130,10 @@ export class PolicyLoop {
     if (!command) return;
 
     const state = this.node.state(CLUSTER);
-    const why = findings.map((finding) => explainFinding(state, finding).text).join("; ");
+    const explanations = findings.map((finding) => explainFinding(state, finding));
+    const why = explanations.map(({ text }) => text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
-    if (key !== this.#lastLogged) logDecision(command, why, this.node.nameOf);
+    if (key !== this.#lastLogged) logDecision(command, state, explanations, this.node.nameOf);
     this.#lastLogged = key;
 
     // Never forward: the decision rests on this leader's observations.
@@ -134,7 +141,9 @@ export class PolicyLoop {
       timeoutMs: PROPOSE_TIMEOUT_MS,
       forward: false,
     });
-    if (result.kind === "refused") LOG.info(`The state machine refused a policy decision: ${result.why}`);
+    if (result.kind === "refused") {
+      LOG.info("decision_rejected", "Cluster state change was rejected", { reason: result.why });
+    }
     // The next step may be due already, so skip the sleep.
     this.#waker.wake();
   }
@@ -150,20 +159,46 @@ function phaseKey(state: ClusterState, observations: Observations): string {
 }
 
 /** Only a change of primary that nobody has asked for is a warning. */
-function logDecision(command: ClusterCommand, why: string, nameOf: NameOf): void {
+function logDecision(
+  command: ClusterCommand,
+  state: ClusterState,
+  explanations: readonly Explanation[],
+  nameOf: NameOf,
+): void {
+  const nameIfAny = (id?: number | null): string | undefined => id ? nameOf(id) : undefined;
+  let details = explanations;
   switch (command.type) {
-    case "attempt":
-      if (command.reason === "switchover" || command.reason === "upgrade") {
-        return LOG.info(`Changing the primary: ${describeEpochEnd(command.detail, nameOf)}`);
+    case "attempt": {
+      const { reason: cause, detail, epoch } = command;
+      const fields = { primary: nameIfAny(primaryId(state)), cause, reason: describeEpochEnd(detail, nameOf), epoch };
+      if (cause === "switchover" || cause === "upgrade") {
+        return LOG.info("primary_change_started", "Starting a planned change of primary", fields);
       }
-      return LOG.warning(`Changing the primary: ${why}`);
+      LOG.warning("failover_started", "Starting failover", fields);
+      details = explanations.filter(({ code }) => code !== cause);
+      break;
+    }
     case "grant":
-      return LOG.info(`Choosing the next primary: ${why}`);
+      LOG.info("primary_selected", `Selected ${nameOf(command.winner.id)} as the new primary`, {
+        epoch: command.epoch,
+      });
+      break;
     case "catch_up":
-      return LOG.info(`Preparing the next primary: ${why}`);
+      LOG.info("candidate_preparing", "Preparing a standby for promotion", {
+        candidate: nameIfAny(command.catchUp?.target.id),
+        epoch: command.epoch,
+      });
+      break;
     case "cancel_switchover":
-      return LOG.info("Giving up the switchover: its target is gone, or was not ready in time");
+      return LOG.info("switchover_canceled", "Canceling switchover: target is unreachable or was not ready in time");
     default:
-      return LOG.debug(`Proposing ${command.type}: ${why}`);
+      return LOG.debug(`Proposing ${command.type}`, { reasons: explanations.map(({ text }) => text) });
+  }
+  for (const { code, member, text } of details) {
+    LOG.info("primary_change_finding", "Reason for the decision", {
+      finding: code,
+      affected_node: nameIfAny(member),
+      detail: text,
+    });
   }
 }

@@ -80,7 +80,7 @@ export async function admit(
   // The secret may have been rotated during that commit.
   if (members.secret.accepted() !== secret) throw invalidToken();
 
-  LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
+  LOG.info("join_token_used", "Join token was used", { new_node: nodeId, address: raftAddress });
 
   const { postgresql, raft } = node.config;
   const admission: Admission = {

@@ -143,13 +143,15 @@ export class LocalMembership {
     const removal: Removal = { incarnation };
     this.#node.background.spawn(() =>
       writePrivateFile(path, `${JSON.stringify(removal)}\n`)
-        .catch((error) => LOG.warning("Could not save this node's removal to disk", { reason: messageOf(error) }))
+        .catch((error) =>
+          LOG.warning("removal_save_failed", "Could not save this node's removal to disk", { reason: messageOf(error) })
+        )
     );
   }
 
   #enterRemoved(): void {
     this.#node.lifecycle.enter("removed", NODE_REMOVED_MESSAGE);
-    LOG.warning(NODE_REMOVED_MESSAGE);
+    LOG.warning("node_removed", "This node is no longer part of the cluster", { detail: NODE_REMOVED_MESSAGE });
   }
 
   #isListed(): boolean {
@@ -162,7 +164,7 @@ export class LocalMembership {
     const node = this.#node;
     const { config, clock, signal } = node;
     node.lifecycle.enter("joining", node.waitingFor);
-    LOG.info("Joining a cluster", { cluster: node.clusterName });
+    LOG.info("join_started", "Joining the cluster", { cluster: node.clusterName });
     const addresses = [
       ...config.cluster.join.map(formatHostPort),
       ...otherInitialMembers(config).map(({ address }) => address),
@@ -188,7 +190,7 @@ export class LocalMembership {
     if (this.#logged.has(waitingFor)) return;
     if (this.#logged.size === MAX_LOGGED_MESSAGES) this.#logged.clear();
     this.#logged.add(waitingFor);
-    LOG.info(waitingFor);
+    LOG.info("membership_pending", "Waiting for cluster membership", { detail: waitingFor });
   }
 }
 

@@ -84,7 +84,10 @@ function nameToPublish(node: LocalNode): string {
   const others = node.otherMembers().map(({ id }) => table.get(id)).filter((info) => info !== undefined);
   const conflict = checkNameConflict(node.name, others);
   if (conflict === null) return node.name;
-  LOG.warning(conflict, { listedAs: node.nameOf(node.id) });
+  LOG.warning("node_name_conflict", "Node name is already in use", {
+    detail: conflict,
+    listed_as: node.nameOf(node.id),
+  });
   return node.nameOf(node.id);
 }
 
@@ -105,7 +108,7 @@ async function findMovedMembers(members: Members): Promise<void> {
         const { incarnation } = await members.queryBootstrap({ id, address });
         if (incarnation !== member.incarnation) return;
         peers.learnMove(member, address);
-        LOG.info("Found a member at a new address", { peer: id, address });
+        LOG.info("peer_address_changed", "Found a peer at a new address", { peer: id, address });
       } catch (error) {
         LOG.debug("A member is not at its address in cluster.members", { peer: id, reason: messageOf(error) });
       }
@@ -125,7 +128,7 @@ async function announceAddress(members: Members): Promise<void> {
   const newLeaderAddress = peers.movedTo(raft.leadership().leaderId);
   if (newLeaderAddress === null) await members.executeOnLeader(members.joinRequest(), NO_CALL_DEADLINE);
   else await members.requestJoin(newLeaderAddress);
-  LOG.info("Published this node's new address", { address });
+  LOG.info("node_address_published", "Published this node's new address", { address });
 }
 
 /** Detects how the node is deployed. `PG_MAJOR` identifies pgraft's image; any other container counts as manual. */

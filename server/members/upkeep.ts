@@ -20,20 +20,22 @@ const LOG = logger("node");
 /** Runs the checks until the node stops. A problem is logged when it appears, and not again while it lasts. */
 export async function runUpkeep(members: Members): Promise<void> {
   const { config, clock, signal } = members.node;
-  let previousProblems: string[] = [];
+  let previousProblems: (string | null)[] = [];
   let intervalMs = FIRST_INTERVAL_MS;
   while (true) {
     await pause(clock, intervalMs, signal);
     if (signal.aborted) return;
 
     const renewalFailure = await tryToRenewCertificate(config);
-    const problems = await findClockSkews(members);
-    if (renewalFailure !== null) problems.unshift(renewalFailure);
-    for (const problem of problems) {
-      if (!previousProblems.includes(problem)) LOG.warning(problem);
+    if (renewalFailure !== null && !previousProblems.includes(renewalFailure)) {
+      LOG.warning("certificate_renewal_failed", "Could not renew the node certificate", { reason: renewalFailure });
+    }
+    const skews = await findClockSkews(members);
+    for (const detail of skews) {
+      if (!previousProblems.includes(detail)) LOG.warning("clock_skew_detected", "Clock skew detected", { detail });
     }
 
-    previousProblems = problems;
+    previousProblems = [renewalFailure, ...skews];
     intervalMs = Math.min(2 * intervalMs, LONGEST_INTERVAL_MS);
   }
 }

@@ -46,7 +46,8 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
       recorders.get(route)?.(method, status, tookMs);
     },
     audit,
-    onError: (error, requestId) => LOG.error("A request failed", { requestId, reason: messageOf(error) }),
+    onError: (error, requestId) =>
+      LOG.error("api_request_failed", "API request failed", { request_id: requestId, reason: messageOf(error) }),
     nowMs: node.clock.nowMs,
   });
 }

@@ -144,8 +144,8 @@ export class LocalNode {
       observer: withSnapshotEvents(this.metrics.observer, this.journal),
       onDiskFull: (isFull) => {
         this.#isDiskFull = isFull;
-        if (isFull) LOG.error("The disk is full: writes wait until there is space, reads go on");
-        else LOG.info("The disk has space again");
+        if (isFull) LOG.error("raft_disk_full", "Disk is full, Raft writes are suspended");
+        else LOG.info("raft_disk_recovered", "Disk space is available, Raft writes resumed");
       },
     });
     this.internal = proposerOf(this.raft, this.machine);

@@ -203,7 +203,8 @@ export class Router {
   setDrained(isDrained: boolean): Promise<RouterJson> {
     this.#isDrained = isDrained;
     this.#pool?.sendTo(LISTENING_LOOP, { kind: "drain", isDrained });
-    LOG.info(isDrained ? "The router is drained and accepts no new sessions" : "The router accepts sessions again");
+    if (isDrained) LOG.info("router_drained", "Router is rejecting new connections");
+    else LOG.info("router_resumed", "Router is accepting connections again");
     return this.#collectStats();
   }
 
@@ -247,7 +248,9 @@ export class Router {
     let wasHung = false;
     const timer = every(clock, electionTimeoutMs / REFRESHES_PER_TIMEOUT, () => {
       const { isHung } = this;
-      if (isHung && !wasHung) LOG.error(HUNG);
+      if (isHung && !wasHung) {
+        LOG.error("router_thread_hung", "Router thread is not responding", { hint: "Restart pgraft on this node." });
+      }
       wasHung = isHung;
       this.refreshRoutes();
       if (this.#lease.isRequested) scope.spawn(() => this.#lease.renew());
@@ -262,7 +265,10 @@ export class Router {
     this.#pool = pool;
     this.#sentTable = "";
     this.#sentSettings = null;
-    LOG.info("The router listens", { readWrite: ports.read_write, readOnly: ports.read_only });
+    LOG.info("router_listening", "Router is listening", {
+      read_write_port: ports.read_write,
+      read_only_port: ports.read_only,
+    });
     pool.sendTo(LISTENING_LOOP, { kind: "drain", isDrained: this.#isDrained });
     this.#sendCertificates();
     this.refreshRoutes();
@@ -276,13 +282,15 @@ export class Router {
       // There is no pool after a failed restart, which is then retried after the delay.
       const why = await this.#pool?.ended;
       if (this.#pool && !signal.aborted) {
-        LOG.error("The router stopped unexpectedly and is restarting", { reason: why });
+        LOG.error("router_crashed", "Router stopped unexpectedly, restarting", { reason: why });
       }
       this.#pool = null;
       this.#progress.clear();
       await pause(this.options.clock, RESTART_MS, signal);
       if (signal.aborted) return;
-      await this.#startThreads().catch((error) => LOG.error(messageOf(error)));
+      await this.#startThreads().catch((error) =>
+        LOG.error("router_restart_failed", "Could not restart the router", { reason: messageOf(error) })
+      );
     }
   }
 
@@ -306,7 +314,7 @@ export class Router {
           this.#answer(event.question).then((answer) => pool.sendTo(loop, { kind: "answer", id: event.id, answer }))
         );
       case "log":
-        return LOG[event.level](event.message, event.fields);
+        return LOG.log(event.level, event.code, event.message, event.fields);
     }
   }
 

@@ -83,7 +83,11 @@ function standaloneRouterRoutes(routing: Routing): Route[] {
       const answer = await requireAttached(routing).source.answer(body);
       // A router gets a role's password hash only for a valid login response. A wrong one may be a password guess.
       if (body.kind === "verifier" && answer === PROOF_REJECTED) {
-        AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
+        AUDIT.warning("router_password_rejected", "Password authentication through a standalone router failed", {
+          caller,
+          from,
+          role: body.user,
+        });
       }
       return jsonResponse({ answer });
     }),

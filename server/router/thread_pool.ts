@@ -103,7 +103,11 @@ export class ThreadPool {
     this.#isGrowing = true;
     this.#scope.spawn(() =>
       this.#startThread({ ...this.settings, listen: { read_write: null, read_only: null } })
-        .catch((error) => LOG.warning("The router could not start another thread", { reason: messageOf(error) }))
+        .catch((error) =>
+          LOG.warning("router_thread_start_failed", "Could not start an additional router thread", {
+            reason: messageOf(error),
+          })
+        )
         .finally(() => {
           this.#isGrowing = false;
         })

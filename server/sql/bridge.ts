@@ -87,7 +87,7 @@ async function serve(connection: ClientConnection, options: SessionOptions): Pro
   } catch (error) {
     // Disconnects are normal. Log only protocol errors and timeouts.
     if (error instanceof ClientProtocolError) {
-      LOG.info("The SQL listener disconnected a client", { reason: messageOf(error) });
+      LOG.info("sql_client_disconnected", "SQL listener disconnected a client", { reason: messageOf(error) });
     }
   } finally {
     counts.connections -= 1;

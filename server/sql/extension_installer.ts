@@ -67,7 +67,9 @@ export class ExtensionInstaller {
       this.#ensuredEpoch = epoch;
       this.#consecutiveFailures = 0;
     } catch (error) {
-      LOG.warning("Could not install the extension; retrying", { reason: messageOf(error) });
+      LOG.warning("extension_install_failed", "Could not install the extension, will retry", {
+        reason: messageOf(error),
+      });
       this.#consecutiveFailures += 1;
       this.#tasks.after(backoffMs(this.#consecutiveFailures, RETRY), this.#ensureExtensions);
     }
@@ -92,8 +94,8 @@ async function createPgraftExtension(instance: Instance): Promise<void> {
   if (action !== "created") return;
 
   const fields: Record<string, unknown> = { version, form, database: CONTROL_DATABASE };
-  if (files.kind === "not_writable") fields.why = files.why;
-  LOG.info("The extension was created", fields);
+  if (files.kind === "not_writable") fields.reason = files.why;
+  LOG.info("extension_created", "Created the extension", fields);
 }
 
 async function createPgStatStatements(instance: Instance): Promise<void> {
@@ -106,10 +108,12 @@ async function createPgStatStatements(instance: Instance): Promise<void> {
 function logUnwritableFiles({ directory, version }: ExtensionFilesResult): void {
   const hint = `as root, run pgraft ctl functions files ${directory}`;
   if (version === null) {
-    LOG.info(`The functions are made as plain SQL: this node may not put the extension's files in place; ${hint}`);
+    LOG.info("extension_files_missing", "Extension files are not installed, creating plain SQL functions", { hint });
   } else {
-    LOG.warning(
-      `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${hint}`,
-    );
+    LOG.warning("extension_files_outdated", "Could not update the extension files", {
+      installed_version: version,
+      expected_version: EXTENSION_VERSION,
+      hint,
+    });
   }
 }

@@ -70,7 +70,9 @@ export async function runQuery(query: QueryContext, body: RawText): Promise<Outc
     const problem = problemOfCall(problemOf(error, isMutating), deadline);
     const fields = toSqlError(problem, isMutating);
     if (call) auditCall(query, call, fields.sqlState, startedAtMs);
-    if (problem.code === "internal") LOG.error("A call failed", { reason: messageOf(error) });
+    if (problem.code === "internal") {
+      LOG.error("sql_call_failed", "SQL function call failed", { reason: messageOf(error) });
+    }
     return { kind: "failed", fields };
   }
 }
@@ -91,7 +93,10 @@ async function runStatement(
       const json = await executeCall(context, statement, deadline);
       if (traces()) {
         const ms = Number((context.node.clock.nowMs() - startedAtMs).toFixed(3));
-        LOG.info("Answered a call", { operation: statement.operation, ms });
+        LOG.info("sql_call_completed", "SQL function call completed", {
+          operation: statement.operation,
+          duration_ms: ms,
+        });
       }
       const messages = rowDescription(["answer"]) + dataRow([json]) + commandComplete("SELECT 1");
       return { kind: "done", messages, encoding: null };

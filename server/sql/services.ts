@@ -7,7 +7,9 @@
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/config/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
+import type { FindingJson } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
+import { logFindings } from "../health/findings/log.ts";
 import type { Health } from "../health/service/health.ts";
 import type { WatchHub } from "../kv/watch_hub.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -47,7 +49,7 @@ export class SqlServices {
       members: health.members,
       settings: this.settings,
       hub,
-      health: new HealthMonitor(health, (result, hasChanged) => this.#onHealthCheck(result, hasChanged)),
+      health: new HealthMonitor(health, (...result) => this.#onHealthCheck(...result)),
       pending: new Set(),
       counts: { puts: 0, deletes: 0, gets: 0, failedAppends: 0, connections: 0 },
       stopNode: () => setTimeout(stopNode, STOP_DELAY_MS),
@@ -84,15 +86,15 @@ export class SqlServices {
     this.#installer?.onServerRunning();
   }
 
-  #onHealthCheck(health: ClusterHealth, hasChanged: boolean): void {
+  #onHealthCheck(health: ClusterHealth, hasChanged: boolean, findings: readonly FindingJson[]): void {
     const { node } = this.#ha;
     // A change of the members does not show in the state that `onClusterChange` compares.
     if (node.hasJoined) this.settings.onClusterChange();
 
-    const why = [...health.errors, ...health.warnings].join("; ");
-    const isNewProblem = hasChanged && why !== "";
+    const isNewProblem = hasChanged && health.errors.length + health.warnings.length > 0;
     if (node.config.bridge.healthVerbose || isNewProblem) {
-      LOG.info(`The cluster's health is ${health.overall_status}`, why ? { why } : {});
+      LOG.info("cluster_health", "Checked cluster health", { status: health.overall_status });
+      logFindings(LOG.log, findings);
     }
   }
 }

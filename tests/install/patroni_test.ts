@@ -82,7 +82,10 @@ async function assertPgraftRuns(site: Site): Promise<void> {
   }
   const list = await operate(site, docBlock("docs/start/migrate.md#list"));
   assertMatch(list, /primary/);
-  await onAll(site, "! journalctl -u pgraft | grep -E 'Cloning|wait for a restart'");
+  await onAll(
+    site,
+    "! journalctl -u pgraft | grep -E 'code=clone_started|code=parameters_need_restart|wait for a restart'",
+  );
   assertMatch(await operate(site, "sudo pgraft ctl nodes tags 2"), /clonefrom\W+(true|yes)/);
 }
 

@@ -8,7 +8,7 @@ const REASON = { kind: "scratch" } as const;
 /** Makes the first deletion after that of a `pg_wal` fail, as a crash would. */
 function crashAfterWal(): Disposable {
   let isWalGone = false;
-  logDestructionTo((_level, message) => {
+  logDestructionTo((_level, _code, message) => {
     if (isWalGone) throw new Error("Crashed");
     isWalGone = message.includes("/pg_wal");
   });

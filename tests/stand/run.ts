@@ -40,7 +40,7 @@ export async function isolateStand(options: LabOptions): Promise<void> {
 /** Prints the picture and the end of each node's log. */
 export async function printStandEvidence(stand: Stand, lines: number): Promise<void> {
   for (const { id, node } of stand.machines) {
-    const all = (await node.readLog()).filter((line) => !/refused a client| audit: /.test(line));
+    const all = (await node.readLog()).filter((line) => !/code=router_client_rejected| audit: /.test(line));
     await stand.printLine(`Node ${id} logged:\n${all.slice(-lines).join("\n")}`);
     const server = await Deno.readTextFile(`${node.directory}/run/server.log`).catch(messageOf);
     const notable = server.split("\n").filter((line) => !/read-only transaction|STATEMENT:|pg_hba.conf/.test(line));

@@ -3,7 +3,7 @@
  *
  * - `snapshots/` has the exact texts that unit tests produce. After changing a message, run
  *   `deno task test --quick --update-snapshots` and review the diff.
- * - `patterns/` names the messages that other tests must recognize and that have no code, such as log lines.
+ * - `patterns/` names the messages and log events that other tests must recognize.
  *
  * @module
  */

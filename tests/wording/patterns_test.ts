@@ -36,9 +36,9 @@ async function loadPatterns(): Promise<Map<string, string>> {
   return patterns;
 }
 
-/** Returns each pair of adjacent words, in lower case. Node names do not count as words. */
+/** Returns each pair of adjacent words, in lower case. Node and field names do not count as words. */
 function wordPairs(text: string): string[] {
-  const literal = text.toLowerCase().replaceAll(/\\[a-z]|\bnode\b/g, "#");
+  const literal = text.toLowerCase().replaceAll(/\\[a-z]|\bnode\b|\w+=/g, "#");
   return Array.from(literal.matchAll(/\b[a-z]+ (?=([a-z]+)\b)/g), ([first, second]) => first + second);
 }
 

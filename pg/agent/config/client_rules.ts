@@ -126,8 +126,11 @@ export class ClientRules {
     if (isRepeated) return;
 
     this.#mustReload = true;
-    const effect = fault.blocksAllClients ? "No client can log in" : "The previous rules stay in force";
-    log("error", `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`);
+    log("error", "hba_rule_invalid", "Could not apply a pg_hba rule", {
+      reason: fault.why,
+      blocks_all_clients: fault.blocksAllClients,
+      hint: "Correct the rule with pgraft ctl config set.",
+    });
   }
 
   /** What is wrong with this node's rules, or null. */
@@ -168,6 +171,8 @@ function warnOfIgnoredRules({ log, options: { hba } }: Context, wanted: HbaRuleS
   // The container image writes its default rules into the file at each start, with this prefix.
   const hasOperatorRules = hba.some(({ name }) => !name.startsWith("image_"));
   if (hasOperatorRules && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
-    log("warning", "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show");
+    log("warning", "local_hba_ignored", "Ignoring [postgresql.hba], which differs from the cluster configuration", {
+      hint: "See pgraft ctl config show.",
+    });
   }
 }

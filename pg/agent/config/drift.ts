@@ -51,9 +51,12 @@ export class DriftTracker {
   /** Warns of each difference. Call it before rewriting the files, because `recordWrite()` discards them. */
   logChanges(): void {
     for (const { name, expected, actual } of this.#changes) {
-      this.ctx.log("warning", `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`, {
-        from: formatLsn(this.#lastCorrectLsn),
-        to: formatLsn(this.#lastObservedLsn),
+      this.ctx.log("warning", "parameter_change_reverted", "Reverting a change to a parameter that pgraft manages", {
+        parameter: name,
+        actual,
+        expected,
+        from_lsn: formatLsn(this.#lastCorrectLsn),
+        to_lsn: formatLsn(this.#lastObservedLsn),
       });
     }
   }

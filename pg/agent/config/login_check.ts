@@ -75,7 +75,7 @@ export class LoginChecker {
       // A check that could not run says nothing about clients, whatever the cause.
       const isUnanswered = hasCode(error, "locked") || hasCode(error, "timeout");
       this.#status = { ...this.#status, isUnanswered };
-      log("debug", `Could not check that clients can log in: ${messageOf(error)}`);
+      log("debug", "login_check_failed", "Could not check that clients can log in", { reason: messageOf(error) });
       return { mustReload: false };
     }
   }
@@ -85,10 +85,10 @@ export class LoginChecker {
     const { log } = this.ctx;
     const previous = this.#status;
     if (parseError !== null && previous.parseError === null) {
-      log("error", `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+      log("error", "hba_file_invalid", "PostgreSQL could not parse pg_hba.conf", { reason: parseError });
     }
     if (login.kind === "refused" && previous.result.kind !== "refused") {
-      log("error", `Clients cannot log in. ${login.why}`);
+      log("error", "client_logins_rejected", "Clients cannot log in", { reason: login.why });
     }
     this.#status = { result: login, parseError, isUnanswered: false };
 

@@ -86,8 +86,9 @@ export class ClusterParameters {
     if (differing.length > 0) {
       log(
         "warning",
-        `[postgresql.parameters] differs from the cluster's configuration, which counts: ${differing.join(", ")}; ` +
-          "see pgraft ctl config show",
+        "local_parameters_ignored",
+        "Ignoring values in [postgresql.parameters] that differ from the cluster configuration",
+        { parameters: differing, hint: "See pgraft ctl config show." },
       );
     }
   }
@@ -115,7 +116,7 @@ export class ClusterParameters {
 
     if (!isUp || !mustReload) return;
     await pg.reload();
-    log("info", `Configuration ${newest.version} is in force`);
+    log("info", "config_applied", "Applied the cluster configuration", { version: newest.version });
   }
 
   /** Writes a version, and returns whether the file has changed. */
@@ -174,7 +175,11 @@ export class ClusterParameters {
     this.#fault =
       `PostgreSQL does not start with configuration ${this.#version} and has that of ${fallback.version}: ${why}`;
     this.#recordFatalValues(this.#fault);
-    this.ctx.log("warning", this.#fault);
+    this.ctx.log("warning", "config_fallback", "Could not start PostgreSQL, falling back to an earlier configuration", {
+      version: this.#version,
+      fallback_version: fallback.version,
+      reason: why,
+    });
     return true;
   }
 

@@ -51,10 +51,14 @@ export class PendingSettings {
       if (status.fault !== null) this.onFault(status.fault);
 
       const names = status.pendingRestart.join(", ");
-      if (names !== "" && names !== before) log("info", `Settings that wait for a restart: ${names}`);
+      if (names !== "" && names !== before) {
+        log("info", "parameters_need_restart", "Parameter changes require a restart", {
+          parameters: status.pendingRestart,
+        });
+      }
     } catch (error) {
       // The status is informational, and must not fail the step that asked for it.
-      log("info", `Could not query PostgreSQL's settings: ${messageOf(error)}`);
+      log("info", "settings_query_failed", "Could not query PostgreSQL settings", { reason: messageOf(error) });
     }
   }
 

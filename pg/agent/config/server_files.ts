@@ -163,7 +163,9 @@ export class ServerFiles {
     await this.apply({ hba: "repair", roles: await this.#roleNames.list() });
     this.ctx.log(
       "warning",
-      "This primary stays closed until it can open. pgraft's OS user may log in as any role on its socket",
+      "repair_access_enabled",
+      "Primary cannot accept clients, allowing local logins for repair",
+      { detail: "pgraft's OS user can log in as any role on the Unix socket." },
     );
   }
 
@@ -190,7 +192,9 @@ export class ServerFiles {
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
   async reloadSettings(): Promise<void> {
     const fault = await this.ctx.pg.reloadSettings();
-    if (fault !== null && fault !== this.#hbaFault) this.ctx.log("warning", fault);
+    if (fault !== null && fault !== this.#hbaFault) {
+      this.ctx.log("warning", "hba_reload_failed", "Could not reload pg_hba.conf", { reason: fault });
+    }
     this.#hbaFault = fault;
   }
 

@@ -164,11 +164,12 @@ export class Context {
   }
 
   /** Logs an error that does not fail a step. */
-  readonly warn = (error: unknown): void => this.log("warning", messageOf(error));
+  readonly warn = (error: unknown): void =>
+    this.log("warning", "background_task_failed", "Background task failed", { reason: messageOf(error) });
 
   /** Logs an error that the caller tolerates. As a rejection handler, it yields undefined. */
   readonly debug = (error: unknown): void => {
-    this.log("debug", messageOf(error));
+    this.log("debug", "error_ignored", "Ignoring an error", { reason: messageOf(error) });
   };
 
   /** Waits for a time, or until the agent stops. */

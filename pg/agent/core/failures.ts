@@ -4,7 +4,7 @@
  * @module
  */
 import type { InstanceLog } from "../../instance/mod.ts";
-import type { ErrorsView } from "../../policy/mod.ts";
+import type { ErrorsView, Job } from "../../policy/mod.ts";
 
 /** The consecutive failures of steps and jobs. An error that repeats is logged only once. */
 export class Failures {
@@ -23,8 +23,10 @@ export class Failures {
   }
 
   /** Counts a failed step or job. */
-  record(message: string, logLine = message): void {
-    if (message !== this.#lastError) this.log("warning", logLine);
+  record(message: string, operation?: Job["kind"]): void {
+    if (message !== this.#lastError) {
+      this.log("warning", "operation_failed", "Operation failed, will retry", { operation, reason: message });
+    }
     this.#count += 1;
     this.#lastError = message;
   }
@@ -32,7 +34,9 @@ export class Failures {
   /** Records the errors of one plan's upkeep. They are not counted, so they cause no backoff. */
   upkeepEnded(errors: readonly string[]): void {
     for (const message of new Set(errors)) {
-      if (!this.#upkeepErrors.includes(message)) this.log("warning", message);
+      if (!this.#upkeepErrors.includes(message)) {
+        this.log("warning", "background_task_failed", "Background task failed", { reason: message });
+      }
     }
     this.#upkeepErrors = errors;
   }

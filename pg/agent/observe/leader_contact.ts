@@ -67,7 +67,7 @@ export class LeaderContact {
         // Any failure means "no contact", and a later observation retries. Only the first one is logged.
         if (this.#standing !== "unconfirmed") return;
         this.#standing = "leaderless";
-        ctx.log("info", `Waiting for a leader: ${messageOf(error)}`);
+        ctx.log("info", "waiting_for_leader", "Waiting for a Raft leader", { reason: messageOf(error) });
       }
     });
   }

@@ -26,7 +26,7 @@ export class DatabaseBootstrap {
       throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
     }
 
-    log("info", "Making a new database with initdb");
+    log("info", "initdb_started", "Creating the database with initdb");
     const firstContent = await options.firstContent();
     // After a crash, this marks the directory as this node's unfinished work.
     await store.update({ incarnation: null, bootstrapAttempt });
@@ -40,7 +40,7 @@ export class DatabaseBootstrap {
     const data = await pg.data.inspect();
     if (data.kind !== "present") throw new Error("There is nothing to adopt");
 
-    log("info", `Adopting the database ${data.systemId}`, { attempt });
+    log("info", "adoption_started", "Adopting the existing database", { system_id: data.systemId, attempt });
     const resumes = store.saved.adopted === data.systemId;
     // Record the adoption first, so that it resumes after a crash.
     await store.update({ incarnation: null, adopted: data.systemId });
@@ -80,6 +80,6 @@ export class DatabaseBootstrap {
       isAdopted,
       atMs: ports.wallMs(),
     });
-    if (result.kind === "done") log("info", `Created the database ${systemId}`);
+    if (result.kind === "done") log("info", "database_created", "Created the database", { system_id: systemId });
   }
 }

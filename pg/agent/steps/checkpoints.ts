@@ -58,7 +58,9 @@ export class Checkpoints {
       });
       this.#preparedSwitchover = switchover;
     } catch (error) {
-      log("warning", `Cancelling the switchover after a failed checkpoint: ${messageOf(error)}`);
+      log("warning", "switchover_checkpoint_failed", "Canceling switchover: checkpoint failed", {
+        reason: messageOf(error),
+      });
       await ports.propose({ type: "cancel_switchover", epoch: store.saved.epoch, number: switchover }).catch(warn);
     }
     this.#preparingSwitchover = 0;
@@ -90,7 +92,9 @@ export class Checkpoints {
       this.#checkpointEpoch = epoch;
       ctx.waker.wake();
     } catch (error) {
-      ctx.log("info", `The checkpoint after the promotion failed and will be retried: ${messageOf(error)}`);
+      ctx.log("info", "promotion_checkpoint_failed", "Checkpoint after promotion failed, will retry", {
+        reason: messageOf(error),
+      });
     }
   }
 }

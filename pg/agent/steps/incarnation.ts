@@ -21,6 +21,6 @@ export async function assignIncarnation({ pg, store, options }: Context, patch: 
 /** Renames a data directory that does not belong to the cluster, which leaves the node without data (R34). */
 export async function moveDataAside({ pg, log, ports, store }: Context, why: string): Promise<void> {
   const path = await pg.data.moveAside(`aside-${ports.wallMs()}`);
-  log("warning", `${why}; the data directory is kept as ${path}`);
+  log("warning", "data_directory_moved_aside", "Moved the data directory aside", { path, reason: why });
   await store.update({ ...NO_INCARNATION, rewound: 0, bootstrapAttempt: 0 });
 }

@@ -158,7 +158,7 @@ export class Jobs {
       const node = argumentFor(this.ctx.state, options.id);
       message += `. The next source is tried after a pause, or at once after pgraft ctl nodes reinit ${node}`;
     }
-    failures.record(message, `The ${kind} failed: ${message}`);
+    failures.record(message, kind);
     this.rejoin.apply({ kind: "job_failed", error: message });
   }
 
@@ -177,7 +177,7 @@ export class Jobs {
 
   /** Aborts a stalled clone or rewind. The job ends asynchronously, and owns the data directory until then. */
   abort(): void {
-    this.ctx.log("warning", `Ending a ${this.ctx.job?.kind} that has stalled`);
+    this.ctx.log("warning", "operation_stalled", "Aborting a stalled operation", { operation: this.ctx.job?.kind });
     this.#abort.abort();
   }
 }

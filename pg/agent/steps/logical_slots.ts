@@ -65,7 +65,7 @@ export class LogicalSlotSync {
       // A former primary's own slots would prevent the synchronization of the new primary's slots.
       for (const name of supersededSlots(state, view, facts)) {
         await pg.slots.dropSlot(name);
-        log("info", `Dropped the logical slot ${name} of the former primary`);
+        log("info", "logical_slot_dropped", "Dropped a logical replication slot of the former primary", { slot: name });
       }
       const slots = wantedSlotSettings(state, view, facts);
       const isSame = written.syncs === slots.syncs && written.sendsFeedback === slots.sendsFeedback &&
@@ -75,7 +75,11 @@ export class LogicalSlotSync {
       this.#lastError = null;
     } catch (error) {
       const fault = messageOf(error);
-      if (fault !== this.#lastError) log("warning", `Logical slots may not survive a failover: ${fault}`);
+      if (fault !== this.#lastError) {
+        log("warning", "logical_slot_sync_failed", "Could not prepare logical replication slots for failover", {
+          reason: fault,
+        });
+      }
       this.#lastError = fault;
     }
   }

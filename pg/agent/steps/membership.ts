@@ -78,7 +78,9 @@ export class Membership {
   /** Waits for an announcement. Neither an error nor a missing quorum may prevent the shutdown. */
   #awaitBestEffort(announcement: Promise<unknown>, timeoutMs: number): Promise<unknown> {
     const { log, clock } = this.ctx;
-    const settled = announcement.catch((error) => log("info", `Could not announce the shutdown: ${messageOf(error)}`));
+    const settled = announcement.catch((error) =>
+      log("info", "shutdown_announcement_failed", "Could not announce the shutdown", { reason: messageOf(error) })
+    );
     return withTimeout(settled, { clock, timeoutMs });
   }
 }

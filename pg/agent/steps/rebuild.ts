@@ -80,7 +80,7 @@ export class Rebuild {
     await store.update({ upstream, ...reinitProgress(requested, { isCloned: false }) });
     await ports.saveUnarchivedWal();
 
-    log("info", `Cloning from ${sourceName}`);
+    log("info", "clone_started", `Cloning from ${sourceName}`);
     this.rejoin.apply({ kind: "clone_began", standby: source === primary ? null : source });
     await pg.rejoin.clone({
       source: address,
@@ -101,7 +101,7 @@ export class Rebuild {
     const progress = reinitProgress(requested, { isCloned: true });
     await assignIncarnation(this.ctx, { epoch, rewound: 0, bootstrapAttempt: 0, ...progress });
     this.parts.starts.forgetCrashes();
-    log("info", `Cloned from ${sourceName}`);
+    log("info", "clone_completed", `Cloned from ${sourceName}`);
   }
 
   /** Chooses the node to clone from. Each failure moves on to the next, in case the source is at fault (R29). */
@@ -150,7 +150,7 @@ export class Rebuild {
   async rewind({ epoch, source, lost }: StepOf<"rewind">, signal: AbortSignal): Promise<void> {
     const { pg, log, store } = this.ctx;
     const address = this.ctx.addressOf(source);
-    log("info", `Rewinding to ${this.ctx.nameOf(source)}`);
+    log("info", "rewind_started", `Rewinding to follow ${this.ctx.nameOf(source)}`);
     await pg.stop("fast");
     this.parts.server.forget();
     await this.#reportDiscardedWal(epoch, lost);
@@ -171,13 +171,13 @@ export class Rebuild {
     }
     if (result.kind === "failed") {
       this.rejoin.apply({ kind: "rewind_impossible" });
-      return log("warning", `The rewind failed, a clone follows: ${result.why}`);
+      return log("warning", "rewind_failed", "Rewind failed, cloning instead", { reason: result.why });
     }
 
     await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await store.update({ epoch, upstream: null, rewound: epoch });
-    log("info", `Rewound to ${this.ctx.nameOf(source)}`);
+    log("info", "rewind_completed", `Rewound to follow ${this.ctx.nameOf(source)}`);
   }
 
   /**
@@ -189,7 +189,12 @@ export class Rebuild {
       await this.parts.files.write({ upstream: null });
       return true;
     } catch (error) {
-      this.ctx.log("warning", `Could not clear primary_conninfo, continuing with the clone: ${messageOf(error)}`);
+      this.ctx.log(
+        "warning",
+        "primary_conninfo_not_cleared",
+        "Could not clear primary_conninfo, continuing with the clone",
+        { reason: messageOf(error) },
+      );
       return false;
     }
   }
@@ -201,13 +206,9 @@ export class Rebuild {
     // The counts stay null if they cannot be determined. An unknown number of commits is treated as a possible loss.
     const count = { bytes: null, commits: null, ...await pg.wal.countDiscardedWal(sinceLsn) };
     if (mayBeAcknowledged && count.commits !== 0) {
-      log(
-        "warning",
-        "Possibly lost: discarding WAL that the new primary does not have, and whose commits may have been acknowledged",
-        count,
-      );
+      log("warning", "commits_possibly_lost", "Discarding diverged WAL that may contain acknowledged commits", count);
     } else {
-      log("info", "Discarding WAL whose commits were never acknowledged", count);
+      log("info", "diverged_wal_discarded", "Discarding diverged WAL that contains no acknowledged commits", count);
     }
     await ports.propose({ type: "gave_up", id, epoch, ...count, mayBeAcknowledged });
   }

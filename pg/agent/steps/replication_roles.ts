@@ -17,9 +17,6 @@ export async function setReplicationRoles({ ctx, files }: ServerParts, members: 
   await files.reconcileLogin();
   const impostors = await pg.logins.setReplicationRoles(members, { timeoutMs: LOGINS_TIMEOUT_MS });
   for (const role of impostors) {
-    log(
-      "error",
-      `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/operate/security.md`,
-    );
+    log("error", "standby_impersonated", "Revoked REPLICATION from a role that impersonated a standby", { role });
   }
 }

@@ -69,7 +69,7 @@ export class ServerControl {
     const { pg, log, ports, server } = this.#ctx;
     const { upgrade } = this.#ctx.state;
     if (mode === "fast") await this.awaitHeldReaders();
-    log("info", `Stopping PostgreSQL (${mode}): ${why}`);
+    log("info", "postgres_stopping", "Stopping PostgreSQL", { mode, reason: why });
     this.#blockers = [];
     const { slotReaderPids, consumerPids } = this.#observer.cache.logical;
     const onBlocked = (titles: readonly string[]): void => {
@@ -139,7 +139,10 @@ export class ServerControl {
     await this.#files.apply({ hba: "open" });
     this.#files.recordLoaded({ hba: "open" });
     const { server, saved, log } = this.#ctx;
-    log("info", `Accepting clients as ${server?.kind === "primary" ? "primary" : "standby"}`, { epoch: saved.epoch });
+    log("info", "accepting_connections", "Accepting client connections", {
+      role: server?.kind === "primary" ? "primary" : "standby",
+      epoch: saved.epoch,
+    });
   }
 
   /**

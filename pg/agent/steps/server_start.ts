@@ -78,7 +78,9 @@ export class ServerStarter {
 
     const mode = this.#starts.chooseStandbyMode();
     const isWarm = mode === "warm";
-    if (isWarm) ctx.log("warning", "Trying without hot standby, after starts that failed");
+    if (isWarm) {
+      ctx.log("warning", "hot_standby_disabled", "Starting without hot standby after repeated startup failures");
+    }
     // A server that lacks WAL cannot finish starting until a later step supplies it.
     const lacksWal = (): boolean => ctx.server?.kind === "starting" && ctx.server.end?.isShort === true;
     const isDone = (): boolean => ctx.isUp || lacksWal();
@@ -115,14 +117,14 @@ export class ServerStarter {
     // The server may come up although its start reports an error, as on a full disk.
     files.recordLoaded(rendered);
     await store.update({ upstream: null });
-    log("info", `Starting PostgreSQL as a ${rule ? "primary" : "standby"}, not yet open to clients`);
+    log("info", "postgres_starting", "Starting PostgreSQL", { role: rule ? "primary" : "standby" });
     this.#parameters.beginStart();
     try {
       await start();
     } catch (error) {
       if (hasCode(error, "start_failed")) await this.#handleFailedStart(messageOf(error));
       if (!hasCode(error, "timeout")) throw error;
-      log("info", "PostgreSQL is still starting");
+      log("info", "postgres_start_slow", "PostgreSQL is still starting");
     }
 
     // The previous server may have exited without `stop()`, and nothing that was known about it applies to this one.

@@ -54,7 +54,9 @@ export class Streaming {
   async follow(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
     await this.#stream(upstream);
-    this.#ctx.log("info", `Following ${this.#ctx.nameOf(upstream.id)}`, { epoch: upstream.epoch });
+    this.#ctx.log("info", "replication_started", `Replicating from ${this.#ctx.nameOf(upstream.id)}`, {
+      epoch: upstream.epoch,
+    });
   }
 
   /** Streams the WAL that a rewound data directory needs to become consistent, without confirming commits (R29). */
@@ -63,7 +65,11 @@ export class Streaming {
     // This epoch gives an `application_name` that is never synchronous. No commit may depend on data that would be
     // useless if the primary were lost now.
     await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
-    this.#ctx.log("info", `Recovering from ${this.#ctx.nameOf(upstream.id)}`);
+    this.#ctx.log(
+      "info",
+      "recovery_streaming_started",
+      `Streaming WAL from ${this.#ctx.nameOf(upstream.id)} to finish recovery`,
+    );
   }
 
   /** Points PostgreSQL at an upstream, which the caller must already have saved. */
@@ -95,7 +101,7 @@ export class Streaming {
     if (server?.kind !== "standby") return;
     const sessions = server.isReplayBlocked ? await pg.sessions.terminateReplayBlockers(SHORT_QUERY) : 0;
     if (sessions > 0) {
-      log("warning", "Terminated the sessions that blocked replay, because this standby is needed", { sessions });
+      log("warning", "replay_blockers_terminated", "Terminated sessions that blocked WAL replay", { sessions });
     }
     const isLong = sessions > 0 || server.endLsn - server.replayLsn > LONG_REPLAY_BYTES;
     await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
@@ -104,7 +110,7 @@ export class Streaming {
   /** Resumes a replay that was paused manually, which blocks any change of upstream (R12, T37). */
   async resumeReplay(): Promise<void> {
     const { pg, log } = this.#ctx;
-    log("info", "Resuming the replay that somebody has paused");
+    log("info", "replay_resumed", "Resuming WAL replay that was paused manually");
     await pg.query("select pg_catalog.pg_wal_replay_resume()", [], SHORT_QUERY);
   }
 }

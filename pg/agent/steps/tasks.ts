@@ -95,7 +95,7 @@ export class OperatorTasks {
       if (safety !== "safe") return { done: false, why: MAY_HAVE_OWN_WAL };
     }
 
-    log("info", `An operator asks for a ${kind}`);
+    log("info", "operator_task_started", "Running a task requested by an operator", { task: kind });
     this.#startedTask = number;
     return await this.#execute(task);
   }

@@ -90,7 +90,7 @@ export class Upgrading {
   /** Logs a failure, and returns whether it was committed too. A removal of files is retried a few times first. */
   async #reportFailure(work: UpgradeWork, upgrade: Upgrade, message: string): Promise<boolean> {
     const { log, debug, state, options } = this.ctx;
-    log("warning", `A step of the major upgrade has failed: ${message}`, { step: work });
+    log("warning", "upgrade_step_failed", "Major upgrade step failed", { step: work, reason: message });
     if (work === "discard" || work === "drop_former") {
       this.#failedRemovals += 1;
       if (this.#failedRemovals < MAX_REMOVALS) return false;
@@ -156,7 +156,7 @@ export class Upgrading {
     const cleanEnd = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
     await this.#propose(upgrade, { step: "stopped", end: cleanEnd });
     await ports.archiveFinalWal();
-    log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
+    log("info", "pg_upgrade_started", "Running pg_upgrade", { new_major: to.major });
     return await this.ctx.upgrade.run(upgrade, signal);
   }
 
@@ -181,7 +181,7 @@ export class Upgrading {
     await store.update({ epoch });
     await this.ctx.upgrade.swap();
     this.server.forget();
-    log("info", "The upgraded data is in place");
+    log("info", "upgraded_data_activated", "Switched to the upgraded data directory");
   }
 
   /** Switches to the binaries of another major version. */
@@ -189,7 +189,7 @@ export class Upgrading {
     const { log } = this.ctx;
     await this.ctx.upgrade.usePrograms(programs);
     this.starts.forgetFailedStarts();
-    log("info", `Using the programs of PostgreSQL ${programs.major}`);
+    log("info", "postgres_binaries_changed", "Switched PostgreSQL binaries", { major: programs.major });
   }
 }
 

@@ -50,7 +50,9 @@ export class WalFetcher {
     const startMs = this.ctx.nowMs;
     const { activity } = this.rejoin.state;
     const last = activity.kind === "fetching" ? activity : null;
-    if (!last) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
+    if (!last) {
+      log("info", "archive_fetch_started", "Fetching WAL from the archive because the upstream server has removed it");
+    }
     // The end is used only to show progress, so the requested range will do if the upstream has not reported.
     const upstreamPosition = upstream && ports.reportOf(upstream.id)?.position;
     const endLsn = upstreamPosition ? Math.max(toLsn, upstreamPosition.lsn) : toLsn;
@@ -69,7 +71,9 @@ export class WalFetcher {
 
     if (files.length === 0) {
       this.rejoin.apply({ kind: "archive_failed", epoch: store.saved.epoch });
-      log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
+      log("warning", "archive_fetch_failed", "Could not fetch required WAL from the archive, cloning instead", {
+        lsn: formatLsn(fromLsn),
+      });
       return;
     }
     for (const file of files) await pg.wal.putWalFile(file);
@@ -103,11 +107,10 @@ export class WalFetcher {
     // Discard any observation that began before the last file was written. It would seal with too low a position.
     this.ctx.dataChanged();
     this.rejoin.apply({ kind: "caught_up", catchUp, lsn: endLsn });
-    log(
-      "info",
-      `Took WAL from ${this.ctx.nameOf(catchUp.source.id)}, ` +
-        `up to ${formatLsn(endLsn)} of ${formatLsn(catchUp.lsn)}`,
-    );
+    log("info", "wal_fetched", `Fetched WAL from ${this.ctx.nameOf(catchUp.source.id)}`, {
+      end_lsn: formatLsn(endLsn),
+      target_lsn: formatLsn(catchUp.lsn),
+    });
   }
 
   /** Copies the archived segment that contains `lsn`, for a rewind. Returns false if it can't. */

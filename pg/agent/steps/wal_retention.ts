@@ -19,7 +19,7 @@ export async function retainWal(ctx: Context, epoch: Epoch): Promise<void> {
     if (positions.size > 0) await pg.slots.advanceSlots(positions);
     await pg.fitRetention(neededBytes(ctx));
   } catch (error) {
-    log("debug", `Could not adjust the retention of WAL: ${messageOf(error)}`);
+    log("debug", "wal_retention_failed", "Could not adjust WAL retention", { reason: messageOf(error) });
   }
 }
 

@@ -90,7 +90,7 @@ export class Barrier {
     this.server.recordBarrier(rule);
     this.#observer.probe.writes.recordBarrier();
     this.#passedAtMs = clock.nowMs();
-    log("info", "A test commit is confirmed", { rule: rule.number });
+    log("info", "test_commit_confirmed", "Test commit was confirmed", { rule: rule.number });
   }
 
   /** Verifies that commits wait for standbys, by watching one block under the placeholder. Then applies `rule` (T8). */
@@ -113,7 +113,7 @@ export class Barrier {
     }
 
     this.#files.confirmStandbyList();
-    log("info", "Checked that commits wait for standbys");
+    log("info", "synchronous_commit_verified", "Verified that commits wait for synchronous standbys");
     await this.syncStandbys.applyRule(rule);
   }
 

@@ -49,7 +49,7 @@ export async function announceOpening(
 
   await pg.requestReload();
   files.recordLoaded({ hba: "open" });
-  log("info", "Accepting clients as primary", { epoch: store.saved.epoch });
+  log("info", "accepting_connections", "Accepting client connections", { role: "primary", epoch: store.saved.epoch });
 }
 
 /** How long writes were down before an opening, for the history; null if that is unknown. */

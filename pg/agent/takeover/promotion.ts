@@ -87,7 +87,7 @@ export class Promotion {
 
     this.failures.clear();
     this.#starts.recordPromotion("succeeded");
-    log("info", `Promoted to timeline ${timeline}`);
+    log("info", "promotion_completed", "Promoted to primary", { timeline });
   }
 
   /**
@@ -119,10 +119,12 @@ export class Promotion {
   async #promoteWithRestart(timeline: Timeline, toLower: readonly string[]): Promise<void> {
     const { pg, log } = this.#ctx;
     const { epoch } = this.#ctx.saved;
-    const names = toLower.join(", ");
     const lowers = toLower.length > 0;
-    if (lowers) log("info", `Restarting PostgreSQL during the promotion to lower ${names}`);
-    else log("info", "Restarting PostgreSQL during the promotion, without hot standby");
+    if (lowers) {
+      log("info", "promotion_restart", "Restarting PostgreSQL during promotion to lower parameters", {
+        parameters: toLower,
+      });
+    } else log("info", "promotion_restart", "Restarting PostgreSQL during promotion without hot standby");
 
     try {
       await this.#observer.duringRestart(() =>
@@ -132,7 +134,7 @@ export class Promotion {
       if (!lowers) throw error;
       // The next try keeps the higher values, so that the lower ones cannot prevent the promotion.
       this.#loweringFailedEpoch = epoch;
-      const fault = `${names} could not be lowered: ${messageOf(error)}`;
+      const fault = `${toLower.join(", ")} could not be lowered: ${messageOf(error)}`;
       this.#parameters.recordFault(fault);
       throw new Error(fault, { cause: error });
     }

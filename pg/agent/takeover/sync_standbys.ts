@@ -52,7 +52,11 @@ export class SyncStandbys {
     if (rule) await this.#terminateOldSenders(rule);
     // Recorded last, so that no barrier starts while an old walsender is left. Number 0 stands for the placeholder.
     files.recordLoaded({ rule: rule?.number ?? 0 });
-    if (rule && changed) log("info", `Commits wait for ${describeWait(this.#ctx.state, rule)}`);
+    if (rule && changed) {
+      log("info", "synchronous_standbys_changed", "Synchronous standbys changed", {
+        standbys: describeWait(this.#ctx.state, rule),
+      });
+    }
   }
 
   /**
@@ -70,7 +74,9 @@ export class SyncStandbys {
     ]);
     if (names === "") this.#files.distrustStandbyList();
     this.#files.recordLoaded({ rule: rule.number });
-    log("info", `Commits will wait for ${describeWait(this.#ctx.state, rule)}`);
+    log("info", "synchronous_standbys_prepared", "Configured synchronous standbys for promotion", {
+      standbys: describeWait(this.#ctx.state, rule),
+    });
   }
 
   /**

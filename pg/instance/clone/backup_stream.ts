@@ -32,11 +32,15 @@ export function streamBackup(data: DataDir, connections: Connections): ReadableS
   };
 
   const abandonReader = (controller: ReadableStreamDefaultController<Uint8Array<ArrayBuffer>>): void => {
-    data.options.log("warning", `A copy for another node was given up: nobody has read for ${READER_TIMEOUT_MS} ms`);
+    data.options.log("warning", "clone_send_timed_out", "Timed out sending a base backup to another node", {
+      timeout_ms: READER_TIMEOUT_MS,
+    });
     // A normal close is safe: a receiver that resumes rejects the backup, because the end frame is missing.
     controller.close();
     // deno-lint-ignore house/owned-work -- The reader owned this stream, and is gone.
-    endBackup().catch((error) => data.options.log("debug", messageOf(error)));
+    endBackup().catch((error) =>
+      data.options.log("debug", "backup_stop_failed", "Could not stop the base backup", { reason: messageOf(error) })
+    );
   };
 
   return new ReadableStream({
@@ -68,7 +72,7 @@ export async function* backupFrames(
     yield* sendBackup(data, session, isSparse);
   } catch (error) {
     const why = messageOf(error);
-    data.options.log("warning", `A copy for another node failed: ${why}`);
+    data.options.log("warning", "clone_send_failed", "Could not send a base backup to another node", { reason: why });
     yield encodeBackup({ type: "failed", why });
   } finally {
     // The server ends a backup and drops its slot with the session that began it.

@@ -59,7 +59,11 @@ export class CertificateCopies {
       if (!hasPreviousCopies) throw error;
       const fault = messageOf(error);
       // Log each distinct problem once, not at every refresh.
-      if (fault !== this.#fault) log("error", `${fault}. The ones before stay in use`);
+      if (fault !== this.#fault) {
+        log("error", "certificate_reload_failed", "Could not reload certificates, keeping the previous ones", {
+          reason: fault,
+        });
+      }
       this.#fault = fault;
       return false;
     }

@@ -207,12 +207,18 @@ export class ConfigFiles {
       for (const { line, why, name } of lines) {
         // Drop an unknown user parameter, or pgraft would write it again.
         const isUserParameter = name !== null && this.parameters.remove(name);
-        this.#options.log(
-          "warning",
-          isUserParameter
-            ? `PostgreSQL does not know the parameter "${name}", which is left out: correct it in [postgresql.parameters], or with pgraft ctl config set`
-            : `Line ${line} of "${file}" kept PostgreSQL from all of its settings (${why}), and is a comment now: correct it`,
-        );
+        if (isUserParameter) {
+          this.#options.log("warning", "unknown_parameter_ignored", "Ignoring an unrecognized parameter", {
+            parameter: name,
+            hint: "Correct it in [postgresql.parameters], or with pgraft ctl config set.",
+          });
+        } else {
+          this.#options.log("warning", "config_line_disabled", "Commented out an invalid configuration line", {
+            file,
+            line,
+            reason: why,
+          });
+        }
       }
     }
   }

@@ -253,7 +253,15 @@ export class DataDir {
     // The WAL goes first, because only the symlink in the directory tells where it is.
     await this.walDisk.remove(directory, reason);
     const locationsInUse = directory === this.path ? [] : await tablespaceLocations(this.path);
-    await removeWithTablespaces(directory, reason, locationsInUse, (message) => this.options.log("warning", message));
+    await removeWithTablespaces(
+      directory,
+      reason,
+      locationsInUse,
+      (message) =>
+        this.options.log("warning", "tablespace_not_removed", "Old tablespace files were not removed", {
+          reason: message,
+        }),
+    );
   }
 
   /**

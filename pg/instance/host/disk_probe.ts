@@ -23,7 +23,7 @@ export async function writeToEachDisk(dataDir: string, log: InstanceLog): Promis
   const onError = (error: unknown): void => {
     const message = `Could not write to a disk of "${dataDir}": ${messageOf(error)}`;
     if (DISK_FAULT_CODES.includes(nativeCodeOf(error))) faults.push(message);
-    else log("debug", message);
+    else log("debug", "disk_probe_failed", "Disk probe failed", { reason: message });
   };
 
   await writeAndSync(join(dataDir, PROBE_FILE)).catch(onError);

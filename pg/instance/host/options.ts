@@ -3,16 +3,12 @@
  *
  * @module
  */
-import type { HostPort } from "../../../base/mod.ts";
+import type { EventLog, HostPort } from "../../../base/mod.ts";
 import type { NamedHbaRule } from "../../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 
 /** Writes a structured entry to the agent's log. */
-export type InstanceLog = (
-  level: "debug" | "info" | "warning" | "error",
-  message: string,
-  fields?: Readonly<Record<string, unknown>>,
-) => void;
+export type InstanceLog = EventLog<"debug" | "info" | "warning" | "error">;
 
 /** The settings of an instance. */
 export interface InstanceOptions {

@@ -27,6 +27,7 @@ import {
 } from "../../../base/mod.ts";
 import { createPrivateDir, parseMountPoints, renameDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
+import type { InstanceLog } from "./options.ts";
 
 /** The name of a directory that pgraft has created in `wal_dir`. No other is ever removed. */
 const MANAGED_NAME = /^pgraft-wal-[0-9a-f]{8}$/;
@@ -34,13 +35,11 @@ const CURRENT = "pg_wal";
 const NEXT = "pg_wal.pgraft-new";
 const FORMER = "pg_wal.pgraft-old";
 
-type Log = (level: "info" | "warning", message: string) => void;
-
 /** Creates, moves and removes the WAL directories of one instance. */
 export class WalDisk {
   readonly #root: string | null;
 
-  constructor(private readonly dataDir: string, walDir: string | null, private readonly log: Log) {
+  constructor(private readonly dataDir: string, walDir: string | null, private readonly log: InstanceLog) {
     this.#root = walDir;
   }
 
@@ -98,7 +97,7 @@ export class WalDisk {
       await createPrivateDir(target ?? next);
       await syncPath(dirname(target ?? next));
       if (await pathExists(current)) {
-        this.log("info", `Moving the WAL to ${target ?? current}`);
+        this.log("info", "wal_move_started", "Moving the WAL directory", { destination: target ?? current });
         await copyDurably(current, next);
         // Synchronous, so that this process does nothing else while there is no pg_wal.
         Deno.renameSync(current, join(directory, FORMER));
@@ -139,7 +138,9 @@ export class WalDisk {
       const sharesLiveWal = target !== null && path !== live && target === await linkTarget(live);
       if (target !== null && !sharesLiveWal) {
         if (MANAGED_NAME.test(basename(target))) await destroyPath(target, reason);
-        else this.log("warning", `The former WAL files stay in "${target}", as pgraft did not make that directory`);
+        else {this.log("warning", "old_wal_not_removed", "Keeping an old WAL directory that pgraft did not create", {
+            path: target,
+          });}
       }
       await destroyPath(path, reason);
     }
@@ -156,7 +157,9 @@ export class WalDisk {
     }
 
     for (const name of orphans) {
-      this.log("warning", `No data directory of this node links to the WAL in "${join(this.#root, name)}"`);
+      this.log("warning", "wal_directory_orphaned", "WAL directory is not used by this node", {
+        path: join(this.#root, name),
+      });
     }
   }
 }

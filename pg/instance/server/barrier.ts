@@ -9,7 +9,7 @@
  *
  * @module
  */
-import { endOf, type Lsn, parseLsn, present } from "../../../base/mod.ts";
+import { endOf, type Lsn, messageOf, parseLsn, present } from "../../../base/mod.ts";
 import type { InstanceLog } from "../host/options.ts";
 import { pollFor, type Timeout } from "../host/polling.ts";
 import type { Connections } from "./connection.ts";
@@ -126,6 +126,11 @@ export class BarrierWriter {
    */
   async #terminate(pid: number): Promise<void> {
     await this.connections.run("work", "select pg_catalog.pg_terminate_backend($1::int)", [pid], TERMINATE_TIMEOUT_MS)
-      .catch((error) => this.log("warning", "A waiting commit of pgraft's own could not be ended", { pid, error }));
+      .catch((error) =>
+        this.log("warning", "test_commit_termination_failed", "Could not terminate a waiting test commit", {
+          pid,
+          reason: messageOf(error),
+        })
+      );
   }
 }

@@ -30,8 +30,8 @@ export async function withFreeSlot<T>(
       const pids = pidsIn(dataDir).filter((pid) => AUTHENTICATING.test(titleOf(pid)));
       if (pids.length === 0) throw error;
       for (const pid of pids) sendSignal(pid, "SIGTERM");
-      log("warning", "PostgreSQL had no free connection slot: unauthenticated connections were terminated", {
-        logins: pids.length,
+      log("warning", "connection_slots_exhausted", "Terminated unauthenticated connections to free connection slots", {
+        connections: pids.length,
       });
       await pause(CLOCK, BACKEND_EXIT_MS);
     }

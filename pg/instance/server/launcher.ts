@@ -49,7 +49,7 @@ export class Launcher {
 
     // A failed move leaves the WAL intact, and is no reason to keep the server down.
     await data.walDisk.place().catch((error) =>
-      data.options.log("warning", `The WAL stays where it is until the next start: ${messageOf(error)}`)
+      data.options.log("warning", "wal_move_failed", "Could not move the WAL directory", { reason: messageOf(error) })
     );
     await this.files.writeClosed();
 

@@ -140,7 +140,9 @@ export class MemberLogins {
         const isFormerMember = name !== group && !wanted.has(name);
         if (!isFormerMember) continue;
         // Best effort: the role is already disabled, and cannot be dropped if it owns objects.
-        await run(`DROP ROLE ${quoteIdentifier(name)}`).catch((error) => this.#options.log("debug", messageOf(error)));
+        await run(`DROP ROLE ${quoteIdentifier(name)}`).catch((error) =>
+          this.#options.log("debug", "role_drop_failed", "Could not drop a role", { reason: messageOf(error) })
+        );
       }
       return impersonators;
     });

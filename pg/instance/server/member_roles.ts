@@ -103,7 +103,10 @@ async function createOrRepairRole(
   if (isForeign) {
     const newName = `pgraft_left_${randomId()}`;
     await run(`ALTER ROLE ${quoted} WITH ${LOGIN_DISABLED}; ALTER ROLE ${quoted} RENAME TO ${newName}`);
-    options.log("info", `The role ${name} was not made by pgraft, so it was disabled and renamed to ${newName}`);
+    options.log("info", "conflicting_role_renamed", "Disabled and renamed a role that pgraft did not create", {
+      role: name,
+      new_name: newName,
+    });
   }
   if (!role || isForeign) await run(`CREATE ROLE ${quoted} IN ROLE ${quoteIdentifier(group)}`);
   await run(`GRANT ${quoteIdentifier(group)} TO ${quoted}`);

@@ -48,7 +48,10 @@ export class ServerLog {
       if (files > 1) await archiveLog(path, files);
     } catch (error) {
       // Truncate it whatever went wrong, because an unbounded log would fill the data disk.
-      this.#options.log("warning", `What "${path}" held is given up, it could not be put aside: ${messageOf(error)}`);
+      this.#options.log("warning", "server_log_rotation_failed", "Could not rotate the PostgreSQL log, truncating it", {
+        path,
+        reason: messageOf(error),
+      });
     }
     await Deno.truncate(path, 0);
     if (path === this.path) this.#markOffset = 0;

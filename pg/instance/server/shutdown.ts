@@ -94,7 +94,7 @@ export async function shutDownServer(
     await terminateExternalSenders(data);
     const titles = listBlockers(data);
     if (titles.length > 0) {
-      data.options.log("warning", "Processes block the fast shutdown; stopping PostgreSQL immediately", {
+      data.options.log("warning", "fast_shutdown_blocked", "Fast shutdown is blocked, using immediate shutdown", {
         processes: titles.length,
         first: titles[0],
       });
@@ -138,7 +138,12 @@ function pidsTitled({ path, options }: DataDir, kind: string): number[] {
 async function terminateExternalSenders(data: DataDir): Promise<void> {
   const list = (): number[] => pidsTitled(data, "walsender").filter((pid) => isBlocker(data, titleOf(pid)));
   for (const pid of list()) {
-    data.options.log("warning", "The shutdown no longer waits for a replication client", { client: titleOf(pid) });
+    data.options.log(
+      "warning",
+      "replication_client_terminated",
+      "Terminating a replication client that blocks shutdown",
+      { client: titleOf(pid) },
+    );
   }
 
   // A timeout is not an error here, because the caller checks which processes remain.

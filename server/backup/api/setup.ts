@@ -119,7 +119,10 @@ export class BackupSettings {
 
     const { archive } = node.state(ARCHIVE);
     const version = await commitWithCredentials(ha, call, change, checked);
-    LOG.info("The backup settings are changed", { target: repository, keys: change.changes.map(({ name }) => name) });
+    LOG.info("backup_settings_changed", "Backup settings changed", {
+      repository,
+      settings: change.changes.map(({ name }) => name),
+    });
 
     if (repository === BACKUPS_OFF) {
       // The archive ends when no node reports a repository, and a node that is down can't withdraw its own report.

@@ -145,7 +145,9 @@ export class RepositoryTrials {
       const { why } = await this.#call.ask(id, { setup, probe: "", step: { ended, next } });
       if (why !== null) throw new Error(why);
     } catch (error) {
-      LOG.warning("The former backup target was not told that its archive has ended", { why: messageOf(error) });
+      LOG.warning("archive_end_not_recorded", "Could not mark the archive in the previous backup repository as ended", {
+        reason: messageOf(error),
+      });
     }
   }
 

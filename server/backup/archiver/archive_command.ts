@@ -164,7 +164,9 @@ export class ArchiveCommandFeeder {
     await this.#markDone(file.name);
     if (file.markRejected(stats, clock.nowMs()) === "retry") return;
     this.#inherited.delete(file.name);
-    LOG.warning("archive_command refuses a file of the former primary", { file: file.name });
+    LOG.warning("archive_command_file_rejected", "archive_command rejected a WAL file of the former primary", {
+      file: file.name,
+    });
   }
 
   /** Queues the files that are due, and gives up on those that have been missing for too long. */
@@ -180,7 +182,9 @@ export class ArchiveCommandFeeder {
         file.markQueued(stats);
       } else if (file.markMissing(clock.nowMs()) === "give_up") {
         this.#inherited.delete(file.name);
-        LOG.error("The archive of archive_command has a gap", { file: file.name });
+        LOG.error("archive_command_wal_missing", "WAL file for archive_command is missing on all nodes", {
+          file: file.name,
+        });
       }
     }
   }

@@ -88,6 +88,6 @@ export class Archiver {
     const recordedFailure = archive.trouble;
     if (why === recordedFailure) return;
     await this.context.member.propose({ type: "trouble", epoch: archive.epoch, why });
-    LOG.error("WAL is not archived", { why });
+    LOG.error("wal_archiving_failed", "WAL archiving failed", { reason: why });
   }
 }

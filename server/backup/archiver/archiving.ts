@@ -115,7 +115,9 @@ export class Archiving {
     const { node, local } = this.#member;
     const { dataDir } = await temporaryDestinationOf(node.config, local, "test");
     await removeTemporaryInstance(dataDir).catch((error) =>
-      LOG.warning("The copy of an earlier test restore could not be removed", { why: messageOf(error) })
+      LOG.warning("test_restore_cleanup_failed", "Could not remove the files of an earlier test restore", {
+        reason: messageOf(error),
+      })
     );
     this.#hasCleanedScratch = true;
   }

@@ -45,5 +45,5 @@ export async function advanceFormerArchiveExpiry(
   // Deletions in an unmounted directory appear to succeed, so check the mount before forgetting the archive.
   await repository.confirm();
   await member.propose({ type: "forget", epoch, archive: old.id });
-  LOG.info("An archive from before a major upgrade has expired", { archive: old.id });
+  LOG.info("archive_expired", "Archive of a previous major version expired", { archive: old.id });
 }

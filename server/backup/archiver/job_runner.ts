@@ -103,11 +103,11 @@ export async function runAssignedJob(
     const repository = await monitor.require(archive);
     const outcome = await supervise({ member, job, archive, takeKvSnapshot, repository });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
-    LOG.info(outcome.text);
+    LOG.info("backup_job_completed", "Backup job completed", { job: id, detail: outcome.text });
   } catch (error) {
     // A stopping node can't record the failure. The scheduler does, or this node after its restart.
     if (member.node.signal.aborted) return;
-    LOG.warning("A backup job has failed", { job: id, why: messageOf(error) });
+    LOG.warning("backup_job_failed", "Backup job failed", { job: id, reason: messageOf(error) });
     await failJob(member, id, error).catch(logAtDebug("The failure of a job was not recorded"));
 
     // The primary removes a failed job's objects, but may have done so before our last uploads arrived.

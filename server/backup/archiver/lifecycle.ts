@@ -67,9 +67,9 @@ async function beginArchive(
   };
   await member.propose({ type: "begin", epoch, history: timedHistory(member, serving), identity });
   if (previous?.closedBy === "lost_claim") {
-    LOG.warning("Another cluster has claimed the archive", { archive: previous.id });
+    LOG.warning("archive_claim_lost", "Another cluster has taken over the archive", { archive: previous.id });
   }
-  LOG.info("A new archive has begun", { target, archive: id });
+  LOG.info("archive_started", "Started a new archive", { repository: target, archive: id });
 }
 
 /** Skips the WAL up to `toLsn`. Nothing after the gap can be restored until the next base backup. */
@@ -80,7 +80,11 @@ export async function declareGap(
   why: string,
 ): Promise<void> {
   await member.propose({ type: "gap", epoch, archive: id, toLsn, why });
-  LOG.error("The archive has a gap", { from: formatLsn(position.lsn), to: formatLsn(toLsn), why });
+  LOG.error("archive_wal_missing", "WAL is missing from the archive", {
+    from_lsn: formatLsn(position.lsn),
+    to_lsn: formatLsn(toLsn),
+    reason: why,
+  });
 }
 
 /**

@@ -160,7 +160,9 @@ export class RepositoryMaintenance {
     for (const { id } of member.state().former) {
       if (!existingIds.includes(id)) await member.propose({ type: "forget", epoch, archive: id });
     }
-    for (const { why } of result.missing) LOG.error("The backup target has lost an object", { why });
+    for (const { why } of result.missing) {
+      LOG.error("repository_object_missing", "Object is missing from the backup repository", { reason: why });
+    }
 
     const job = this.jobAwaitingAudit(archive);
     if (job) this.#auditedJobId = job.id;

@@ -44,6 +44,6 @@ export class PositionCommitter {
   async #commit(archive: WalArchive, position: ArchivedPosition): Promise<void> {
     await this.member.propose({ type: "advance", epoch: archive.epoch, archive: archive.id, to: position });
     const wasFailing = archive.trouble !== null;
-    if (wasFailing) LOG.info("WAL is archived again");
+    if (wasFailing) LOG.info("wal_archiving_resumed", "WAL archiving resumed");
   }
 }

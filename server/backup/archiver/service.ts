@@ -98,7 +98,9 @@ export class BackupService {
     },
     saveUnarchivedWal: () =>
       this.#backlog.saveBeforeClone().catch((error) =>
-        LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })
+        LOG.warning("unarchived_wal_not_saved", "Could not save unarchived WAL before cloning", {
+          reason: messageOf(error),
+        })
       ),
   };
 
@@ -120,7 +122,7 @@ export class BackupService {
       });
       if (!finished) throw new Error("the repository did not respond in time");
     } catch (error) {
-      LOG.warning("The last WAL was not archived", { why: messageOf(error) });
+      LOG.warning("final_wal_not_archived", "Could not archive the final WAL", { reason: messageOf(error) });
     }
   }
 
@@ -167,10 +169,11 @@ export class BackupService {
         if (node.stage === "running") isWaitingForPostgres = await step() === "not_serving";
         failures = 0;
       } catch (error) {
-        const fields = { task, why: messageOf(error) };
+        const fields = { task, reason: messageOf(error) };
         failures += 1;
-        if (failures === WARN_AFTER_FAILURES) LOG.warning("A task of the backup service keeps failing", fields);
-        else LOG.debug("A task of the backup service is tried again", fields);
+        if (failures === WARN_AFTER_FAILURES) {
+          LOG.warning("backup_task_failing", "Background backup task failed repeatedly", fields);
+        } else LOG.debug("A task of the backup service is tried again", fields);
       }
 
       const needsTimer = failures > 0 || isWaitingForPostgres || this.#isArchivingEnabled(this.#member.state());

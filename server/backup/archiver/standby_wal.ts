@@ -80,7 +80,7 @@ export class StandbyWalSource {
     } catch (error) {
       // Damaged WAL counts as absent. Other errors, such as an outage, are worth waiting out.
       if (!(error instanceof ArchiveDamage)) throw error;
-      LOG.warning("Archived WAL can't be used", { why: error.message });
+      LOG.warning("archived_wal_corrupt", "Archived WAL is corrupt", { reason: error.message });
       return [];
     }
   }

@@ -95,7 +95,7 @@ async function writeMarker(member: BackupMember, access: RepositoryAccess): Prom
     await createRepositoryMarker(access, clusterName);
   } else if (marker === archive?.marker) {
     await createRepositoryMarker(access, clusterName, archive);
-    LOG.warning("The backup target had lost its marker, which is written again");
+    LOG.warning("repository_marker_recreated", "Recreated the missing marker file of the backup repository");
   }
 }
 

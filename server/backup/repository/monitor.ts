@@ -192,7 +192,9 @@ export class RepositoryMonitor {
     } catch (error) {
       signal.throwIfAborted();
       const why = messageOf(error);
-      if (this.#report?.kind !== "unusable") LOG.error("The backup target can't be used", { why });
+      if (this.#report?.kind !== "unusable") {
+        LOG.error("repository_unavailable", "Backup repository is unavailable", { reason: why });
+      }
       // A full repository fails the probe, but must stay open so that expired backups can be deleted from it.
       const repository = error instanceof UnsuitableRepository ? null : opened;
       return { report: { kind: "unusable", target, ...configured, why }, repository };

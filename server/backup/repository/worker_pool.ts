@@ -144,9 +144,8 @@ export class WorkerPool {
     // Warn only once when several tasks see the same failure, and never re-enable a closed pool.
     if (this.#clock.nowMs() < this.#disabledUntilMs) return;
     this.#disabledUntilMs = this.#clock.nowMs() + RESTART_AFTER_MS;
-    LOG.warning(
-      "No backup worker starts, so this process does that work on one core. Let its user read the program, or restart after an upgrade",
-      { why },
-    );
+    LOG.warning("backup_worker_start_failed", "Could not start a backup worker, using the main process", {
+      reason: why,
+    });
   }
 }

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { plainTextLog } from "../../../base/mod.ts";
 import type { BackupKey, RestorePlan } from "../../../pg/backup/archive/mod.ts";
 import {
   type BackupManifest,
@@ -62,7 +63,7 @@ async function setUpInstance(
   const renewalProblem = await tryToRenewCertificate(config);
   if (renewalProblem !== null) onProgress(renewalProblem);
 
-  const options = instanceOptions(config, { binaries, log: (_level, message) => onProgress(message) });
+  const options = instanceOptions(config, { binaries, log: plainTextLog(onProgress) });
   return { instance: await createInstance(options), binaries };
 }
 

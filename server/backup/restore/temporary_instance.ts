@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { formatLsn } from "../../../base/mod.ts";
+import { formatLsn, plainTextLog } from "../../../base/mod.ts";
 import { findTableDrops, type RestoreTarget, type TableDrop } from "../../../pg/backup/archive/mod.ts";
 import {
   type BackupManifest,
@@ -97,7 +97,7 @@ export class TemporaryInstance implements AsyncDisposable {
     const binaries = await binariesOfMajor(config, major);
 
     // Unlike createInstance(), this writes none of the running node's files.
-    const data = await DataDir.open(instanceOptions(config, { binaries, log: (_level, text) => onProgress(text) }));
+    const data = await DataDir.open(instanceOptions(config, { binaries, log: plainTextLog(onProgress) }));
     const withScratchDir = { ...config, backup: { ...backup, scratchDir: dir ?? backup.scratchDir } };
     const destination = {
       ...await temporaryDestinationOf(withScratchDir, { instance: { data }, binaries }, "preview"),

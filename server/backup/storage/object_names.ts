@@ -86,8 +86,8 @@ export function withOwnObjects(store: ObjectStore, repository: string): ObjectSt
       if (foreign === undefined) return names;
       if (performance.now() - reportedMs > REPORT_INTERVAL_MS) {
         reportedMs = performance.now();
-        LOG.warning("The backup target has an object that is not pgraft's; it is ignored. Find out who put it there", {
-          target: repository,
+        LOG.warning("repository_object_unknown", "Ignoring an unknown object in the backup repository", {
+          repository,
           folder,
           name: printable(foreign),
         });

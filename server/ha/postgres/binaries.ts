@@ -118,7 +118,7 @@ export async function resolveNodeBinaries(
   const embedded = await download(installed.reason, {
     major,
     directory,
-    onProgress: (line) => LOG.info(line),
+    onProgress: (line) => LOG.info("postgres_download_progress", "Downloading PostgreSQL", { detail: line }),
   });
   return await findBinaries(embedded.binDir);
 }

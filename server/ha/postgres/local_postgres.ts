@@ -12,7 +12,6 @@ import {
   createInstance,
   endOfLifeWarning,
   type Instance,
-  type InstanceLog,
   linkTarget,
 } from "../../../pg/instance/mod.ts";
 import { MajorUpgrade } from "../../../pg/upgrade/mod.ts";
@@ -63,13 +62,17 @@ export async function findPostgres(
   const binaries = await findDataBinaries(config, makeDirectory);
   refuseSyncRace(binaries.version, cluster.synchronousMode);
   const endOfLife = endOfLifeWarning(binaries.major);
-  if (endOfLife !== null) LOG.warning(endOfLife);
+  if (endOfLife !== null) {
+    LOG.warning("postgres_end_of_life", "PostgreSQL version has reached end of life", { detail: endOfLife });
+  }
 
   await makeDirectory();
-  const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
+  const { log } = LOG;
   const options = instanceOptions(config, { binaries, log });
   if (!options.tls && !isLoopback(postgresql.advertise.host)) {
-    LOG.warning("Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]");
+    LOG.warning("replication_without_tls", "TLS is not configured for replication", {
+      hint: "Set tls_cert, tls_key and tls_ca in [postgresql].",
+    });
   }
 
   // Check the data directory. On a new node it must be empty, or hold the database that is to be adopted.
@@ -96,6 +99,8 @@ export async function findPostgres(
 /** Warns of a `pg_wal` symlink that `wal_dir` does not describe, and that a clone would therefore not recreate. */
 async function warnOfLinkedWal({ data }: Instance): Promise<void> {
   if (await data.walDisk.isPlaced() && await linkTarget(data.file("pg_wal"))) {
-    LOG.warning("pg_wal is a link, but a clone would put the WAL on the data's disk: set wal_dir in [postgresql]");
+    LOG.warning("wal_symlink_unmanaged", "pg_wal is a symbolic link that a clone would not preserve", {
+      hint: "Set wal_dir in [postgresql].",
+    });
   }
 }

@@ -102,9 +102,14 @@ export class RoleHook implements AsyncDisposable {
 
   #logResult(command: string, change: RoleChange): void {
     const { role, state, exitCode, tookMs, said } = change;
-    const fields = said === "" ? { tookMs } : { tookMs, said };
-    if (state === "done" && exitCode === 0) this.log("info", `on_role_change for ${role} is done`, fields);
-    else this.log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
+    const fields = { role, duration_ms: tookMs, stderr: said || undefined };
+    if (state === "done" && exitCode === 0) {
+      this.log("info", "role_hook_completed", "on_role_change command completed", fields);
+    } else {this.log("warning", "role_hook_failed", "on_role_change command failed", {
+        ...fields,
+        command,
+        reason: describeHookFailure(change),
+      });}
   }
 
   /**

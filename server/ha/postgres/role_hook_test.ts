@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { describeLogEvent } from "../../../base/mod.ts";
 import type { AgentReport, RoleChange } from "../../../pg/policy/mod.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -65,7 +66,10 @@ async function withScript(run: (kit: Kit) => Promise<void>): Promise<void> {
         await Deno.chmod(command, 0o755);
         const { local } = await idleNode(["--node-id=7", "--cluster-members=7@127.0.0.1:7400"]);
         Object.assign(local.config.postgresql, { onRoleChange: command, onRoleChangeTimeoutMs: timeoutMs });
-        return new RoleHook(local, (level, message) => log.push(`${level}: ${message}`));
+        return new RoleHook(
+          local,
+          (level, code, _message, fields) => log.push(`${level}: ${describeLogEvent(code, fields)}`),
+        );
       },
       written: async () =>
         (await Deno.readTextFile(join(directory, "out")).catch(() => "")).split("\n").filter((line) => line !== ""),
@@ -139,7 +143,7 @@ Deno.test("the command's outcome is recorded: an exit, a kill with its children 
     assert(atMs >= beforeMs);
     const failure = describeHookFailure({ exitCode, said, atMs, ...rest });
     await assertWording(t, failure);
-    assert(kit.log.some((line) => /^warning: .*on_role_change/.test(line) && line.includes(failure)));
+    assert(kit.log.some((line) => /^warning: role_hook_failed/.test(line) && line.includes(failure)));
     await failing[Symbol.asyncDispose]();
 
     const slow = await kit.hook('sleep 3600 & echo "$!" >> out; wait', 200);

@@ -100,5 +100,5 @@ async function saveProgress(
   progress: Partial<JobProgress>,
 ): Promise<void> {
   await node.internal.propose(SCHEDULE, { type: "update", id, revision, progress }, { forward: false });
-  if (progress.state === "failed") LOG.warning("A job has failed", { job: id, why: progress.text });
+  if (progress.state === "failed") LOG.warning("job_failed", "Job failed", { job: id, reason: progress.text });
 }

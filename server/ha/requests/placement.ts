@@ -78,7 +78,7 @@ export class Placement {
     if (kind === "promote") await raft.promoteMember(id, "voter", MEMBERSHIP_CHANGE);
     else if (kind === "demote") await raft.demoteMember(id, MEMBERSHIP_CHANGE);
     else await raft.transferLeadership(id, MEMBERSHIP_CHANGE);
-    LOG.info("The votes follow the primary's site", { step: kind, peer: id });
+    LOG.info("raft_roles_adjusted", "Adjusted Raft roles to match the primary's site", { step: kind, peer: id });
     return true;
   }
 
@@ -101,7 +101,7 @@ export class Placement {
     // Double the delay now, in case the switchover fails. A success resets it.
     this.#readySinceMs = null;
     this.#delayMs = Math.min(2 * this.#delayMs, RETURN_DELAY.maxMs);
-    LOG.info(`Switching over to ${ha.node.nameOf(target)}, which is in the preferred zone`);
+    LOG.info("preferred_zone_switchover", `Switching over to ${ha.node.nameOf(target)} in the preferred zone`);
     await switchOver(ha.asLeaderOf(ha.node.raft.leadership().term), target, currentPrimary(ha.state())?.id);
     this.#delayMs = RETURN_DELAY.firstMs;
   }

@@ -13,7 +13,7 @@ import type { EventDraft } from "../../platform/observe/event_journal.ts";
 import { clusterEvents, event } from "./cluster_diff.ts";
 
 /** How events and log lines name a Raft role. */
-export const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
+const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
   follower: "a follower",
   pre_candidate: "asking for an election",
   candidate: "a candidate",

@@ -29,6 +29,7 @@ import { Findings, withFindings, withMeasurements } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
 import { findingsToAnnounce } from "../webhook/notifications.ts";
+import { logFindings } from "./log.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -753,4 +754,19 @@ Deno.test("a version that all members refuse is one finding, and so one message"
   const config = { version: 2, pending_restart: [], pending_primary: [], fault: "no such tablespace" };
   const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
   assertEquals(findingsToAnnounce(findings).map(({ code }) => code), ["config"]);
+});
+
+Deno.test("a finding and each of its consequences are logged as separate events", () => {
+  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_silent") });
+  const [root] = findings;
+  assert(root && root.consequences.length > 0);
+  const events: unknown[] = [];
+  logFindings((_level, code, _message, fields) => {
+    events.push([code, fields?.affected_node ?? null, fields?.caused_by]);
+    assert(fields?.detail !== root.text);
+  }, [root]);
+  assertEquals(events, [
+    [root.code, root.member, undefined],
+    ...root.consequences.map(({ code, member }) => [code, member, root.code]),
+  ]);
 });

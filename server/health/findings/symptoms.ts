@@ -45,10 +45,7 @@ export function groupByCause(causesOf: ReadonlyMap<SymptomJson, readonly Cause[]
 /** Builds a finding that names its consequences, and has the highest severity among them and itself. */
 function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson {
   const [worst = root] = [root, ...consequences].sort(worstFirst);
-  const titles = consequences.map((symptom) =>
-    isWriteOutage(symptom) ? `${symptom.title} (see ${symptom.command})` : symptom.title
-  );
-  const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
+  const text = root.text + describeConsequences(consequences);
   const { is_work, ...fields } = root;
   const finding = { ...fields, severity: worst.severity, text, consequences };
 
@@ -56,6 +53,18 @@ function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson 
   // could otherwise be shown as expected indefinitely.
   const isPlanned = is_work && !consequences.some(isUnplannedOutage);
   return isPlanned ? { ...finding, is_work: true } : finding;
+}
+
+function describeConsequences(consequences: readonly SymptomJson[]): string {
+  const titles = consequences.map((symptom) =>
+    isWriteOutage(symptom) ? `${symptom.title} (see ${symptom.command})` : symptom.title
+  );
+  return titles.length === 0 ? "" : `. Consequences: ${titles.join("; ")}`;
+}
+
+/** Returns a finding's text without the list of its consequences. */
+export function ownTextOf({ text, consequences }: FindingJson): string {
+  return text.replace(describeConsequences(consequences), "");
 }
 
 /** The findings and their consequences. */

@@ -113,7 +113,9 @@ export class Outbox {
 
     // A failure that repeats is logged and stored only once.
     if (result.reason === failure) return;
-    LOG.warning("The webhook fails, and the message is sent again later", { reason: result.reason });
+    LOG.warning("webhook_delivery_failed", "Could not deliver a webhook notification, will retry", {
+      reason: result.reason,
+    });
     await this.change({ type: "tried", id: message.id, failure: result.reason });
   }
 

@@ -147,7 +147,7 @@ export class Webhook {
     this.#waker.wake();
     // A full disk must not keep the message about it from being sent.
     await writePrivateFile(this.#path, JSON.stringify(this.#localState)).catch((error) =>
-      LOG.warning("Could not save the webhook to disk", { reason: messageOf(error) })
+      LOG.warning("webhook_save_failed", "Could not save the webhook to disk", { reason: messageOf(error) })
     );
   }
 }

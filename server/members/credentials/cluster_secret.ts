@@ -76,6 +76,6 @@ export class ClusterSecret {
     const unknownTo = departures.map(({ incarnation }) => incarnation);
     const secret = await generateNextSecret(config, this.stored());
     await internal.proposeStep(CLUSTER_SECRET, { type: "rotate", secret, unknownTo }, deadline);
-    LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
+    LOG.info("cluster_secret_rotated", "Rotated the cluster secret");
   }
 }

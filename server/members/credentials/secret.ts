@@ -51,7 +51,10 @@ export async function readLocalSecret({ cluster, node }: NodeConfig): Promise<st
   const path = join(node.dataDir, GENERATED_SECRET_FILE);
   if (await readTextFileIfExists(path) === null) {
     await writePrivateFile(path, `${generateClusterSecret()}\n`);
-    LOG.info("Made the cluster's secret; nodes that join need a copy of it", { path });
+    LOG.info("cluster_secret_created", "Generated the cluster secret", {
+      path,
+      hint: "Copy this file to nodes that join the cluster.",
+    });
   }
   return await readSecretFile(path);
 }

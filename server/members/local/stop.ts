@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { plainTextLog } from "../../../base/mod.ts";
 import { createInstance, type Instance } from "../../../pg/instance/mod.ts";
 import { findDataBinaries } from "../../ha/postgres/binaries.ts";
 import { instanceOptions } from "../../ha/postgres/options.ts";
@@ -49,7 +50,7 @@ export async function stopLocalPostgres(config: NodeConfig): Promise<StoppedPost
   if (!config.postgresql.managed) return { instance: null, messages };
 
   const binaries = await findDataBinaries(config, () => Promise.resolve());
-  const options = instanceOptions(config, { binaries, log: (_level, message) => messages.push(message) });
+  const options = instanceOptions(config, { binaries, log: plainTextLog((message) => messages.push(message)) });
   const instance = await createInstance(options);
   if (instance.processes.isOccupied()) await instance.stop("fast");
   return { instance, messages };

@@ -5,7 +5,7 @@
  * @module
  */
 import { join } from "node:path";
-import { destroyPath, logDestructionTo, pathExists, writePrivateFile } from "../../../base/mod.ts";
+import { describeLogEvent, destroyPath, logDestructionTo, pathExists, writePrivateFile } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../../platform/config/backup_setup.ts";
 import { AUTO_TLS_DIRECTORY } from "../../platform/config/derived_defaults.ts";
@@ -84,8 +84,8 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
 
   // Collect the deletion log for the command's output. The handler is process-wide, and is not restored.
   const deletions: string[] = [];
-  logDestructionTo((level, message) => {
-    if (level === "info") deletions.push(message);
+  logDestructionTo((level, _code, message, fields) => {
+    if (level === "info") deletions.push(describeLogEvent(message, fields));
   });
   const reason = { kind: "operator", command: "pgraft wipe on a removed node" } as const;
   await instance?.data.removeData(reason);

@@ -53,7 +53,7 @@ export async function serveSocket(
   };
 
   const server = await open();
-  LOG.info("Serving the API to local operators", { socket: path });
+  LOG.info("api_socket_listening", "API is listening on a Unix socket", { socket: path });
   return new RestartingServer(server, { path, abort, open });
 }
 

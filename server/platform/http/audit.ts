@@ -186,18 +186,20 @@ export class AuditTrail {
     if (kind !== "data") this.#retain(entry, request ?? "");
 
     // The log omits fields that are undefined.
-    LOG[isDenied ? "warning" : "info"](
-      kind === "read" ? "A reading call was answered" : "A changing call was answered",
+    LOG.log(
+      isDenied ? "warning" : "info",
+      kind === "read" ? "audit_read" : "audit_write",
+      kind === "read" ? "Read request" : "Write request",
       {
         caller,
         from,
         call: isAnonymous ? call.slice(0, MAX_ANONYMOUS_CHARS) : call,
         request: request ?? undefined,
-        dryRun: isDryRun || undefined,
+        dry_run: isDryRun || undefined,
         outcome,
-        ms: Number(entry.tookMs.toFixed(3)),
-        requestId: entry.requestId ?? undefined,
-        notLogged: notLogged || undefined,
+        duration_ms: Number(entry.tookMs.toFixed(3)),
+        request_id: entry.requestId ?? undefined,
+        suppressed: notLogged || undefined,
       },
     );
   }

@@ -96,5 +96,5 @@ Deno.test("callers without a token can't fill the log, and hide no call of other
   assertEquals(lines.length, 12);
   assertEquals(lines.filter((line) => line.length > 500), []);
   assertEquals(lines[10]?.includes("/v1/switchover"), true);
-  assertEquals(lines[11]?.includes("notLogged=90"), true);
+  assertEquals(lines[11]?.includes("suppressed=90"), true);
 });

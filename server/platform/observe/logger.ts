@@ -3,14 +3,27 @@
  *
  * @module
  */
-import { getLogger, type Logger } from "@logtape/logtape";
-import { messageOf } from "../../../base/mod.ts";
+import { getLogger } from "@logtape/logtape";
+import { type EventLog, type LogCode, type LogFields, messageOf } from "../../../base/mod.ts";
 
 /** The parent of all pgraft categories. */
 export const ROOT_CATEGORY = "pgraft";
 
 /** The severity of an event, in ascending order. */
 export type LogLevel = "debug" | "info" | "warning" | "error" | "fatal";
+
+type LogMethod = (code: LogCode, message: string, fields?: LogFields) => void;
+
+/** Writes the events of one component. Every event at `info` or above has a code. */
+export interface Logger {
+  readonly debug: (message: string, fields?: LogFields) => void;
+  readonly info: LogMethod;
+  readonly warning: LogMethod;
+  readonly error: LogMethod;
+  readonly fatal: LogMethod;
+  /** Takes the level as an argument. Pass it to code that logs through a callback. */
+  readonly log: EventLog<LogLevel>;
+}
 
 /**
  * Creates a logger. Its events are discarded until logging is configured. An event is a message with fields, whose
@@ -19,7 +32,17 @@ export type LogLevel = "debug" | "info" | "warning" | "error" | "fatal";
  * @param category The component, from general to specific: `raft`, or `["raft", "peers"]`.
  */
 export function logger(category: string | readonly string[]): Logger {
-  return getLogger([ROOT_CATEGORY, category].flat());
+  const target = getLogger([ROOT_CATEGORY, category].flat());
+  // Fields are written in order, so the code comes first.
+  const log: Logger["log"] = (level, code, message, fields) => target[level](message, Object.assign({ code }, fields));
+  return {
+    debug: (message, fields) => target.debug(message, fields),
+    info: (...event) => log("info", ...event),
+    warning: (...event) => log("warning", ...event),
+    error: (...event) => log("error", ...event),
+    fatal: (...event) => log("fatal", ...event),
+    log,
+  };
 }
 
 /** Returns a rejection handler for a failure that needs no attention, because the work is retried or optional. */

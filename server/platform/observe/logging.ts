@@ -36,7 +36,7 @@ export interface RecentLogEvent {
   readonly level: string;
   /** The logger's category. */
   readonly source: string;
-  /** The message with its fields, secrets redacted. */
+  /** The message with its code and fields, secrets redacted. */
   readonly message: string;
 }
 
@@ -59,7 +59,7 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
   const formatLine = format === "json" ? jsonLine : textLine;
   const writer = new LineWriter(output, systemClock(), (count) => formatLine(node, lostLinesRecord(count)));
   // The base library has no logger of its own for its reports of destructive operations.
-  logDestructionTo((level, message) => logger("data")[level](message));
+  logDestructionTo(logger("data").log);
 
   const recent: RecentLogEvent[] = [];
   let sequence = 0;
@@ -113,9 +113,9 @@ function lostLinesRecord(count: number): LogRecord {
     category: [ROOT_CATEGORY, "logging"],
     level: "warning",
     message: [],
-    rawMessage: "Lines of the log were lost: it was not read in time",
+    rawMessage: "Dropped log lines because the output was too slow",
     timestamp: Date.now(),
-    properties: { count },
+    properties: { code: "log_lines_dropped", count },
   };
 }
 
@@ -148,7 +148,7 @@ function bodyOf(record: LogRecord): string {
   return escapeUnprintable(messageText(record) + fields.join(""));
 }
 
-/** Formats an event as `TIME LEVEL NODE CATEGORY: MESSAGE key=value`. */
+/** Formats an event as `TIME LEVEL NODE CATEGORY: MESSAGE code=CODE key=value`. */
 function textLine({ name }: LoggingOptions["node"], record: LogRecord): string {
   const time = new Date(record.timestamp).toISOString();
   const level = record.level.toUpperCase().padEnd(7);

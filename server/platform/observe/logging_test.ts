@@ -48,19 +48,25 @@ function untimed(line: string | undefined): string {
 
 Deno.test("a line of text has level, node, category, message and fields", async () => {
   const lines = await linesOf({ format: "text" }, () => {
-    const log = logger(["raft", "peers"]).with({ peer: 2 });
-    log.info("A peer has connected", { term: 3, address: "127.0.0.1:7402" });
-    log.warning("Slow", { why: "a b", none: undefined, list: [1, "x"] });
+    const log = logger(["raft", "peers"]);
+    log.info("some_event", "A peer has connected", { peer: 2, term: 3, address: "127.0.0.1:7402" });
+    log.warning("some_event", "Slow", { reason: "a b", none: undefined, list: [1, "x"] });
   });
   assertEquals(lines.map(untimed), [
-    "INFO    node1 raft.peers: A peer has connected peer=2 term=3 address=127.0.0.1:7402",
-    'WARNING node1 raft.peers: Slow peer=2 why="a b" list=[1,"x"]',
+    "INFO    node1 raft.peers: A peer has connected code=some_event peer=2 term=3 address=127.0.0.1:7402",
+    'WARNING node1 raft.peers: Slow code=some_event reason="a b" list=[1,"x"]',
   ]);
 });
 
 Deno.test("a line of JSON has the same as fields, whose names do not hide its own", async () => {
   const lines = await linesOf({ format: "json" }, () => {
-    logger("raft").error("Failed", { term: 3, peer: 2, level: "high", node: 9, error: new TypeError("No") });
+    logger("raft").error("some_event", "Failed", {
+      term: 3,
+      peer: 2,
+      level: "high",
+      node: 9,
+      error: new TypeError("No"),
+    });
   });
   assertEquals(lines.length, 1);
   const { time, error, ...rest } = JSON.parse(lines[0] ?? "");
@@ -71,6 +77,7 @@ Deno.test("a line of JSON has the same as fields, whose names do not hide its ow
     node_name: "node1",
     category: "raft",
     message: "Failed",
+    code: "some_event",
     term: 3,
     peer: 2,
     level_: "high",
@@ -81,18 +88,23 @@ Deno.test("a line of JSON has the same as fields, whose names do not hide its ow
 });
 
 Deno.test("events below the level are not written", async () => {
-  const seen: boolean[] = [];
   const lines = await linesOf({ level: "warning" }, () => {
     const log = logger("raft");
     log.debug("No");
-    log.info("No");
-    log.warning("Yes");
-    log.error("Yes");
-    log.fatal("Yes");
-    seen.push(log.isEnabledFor("info"), log.isEnabledFor("warning"));
+    log.info("some_event", "No");
+    log.warning("some_event", "Yes");
+    log.error("some_event", "Yes");
+    log.fatal("some_event", "Yes");
   });
   assertEquals(lines.map((line) => untimed(line).split(" ")[0]), ["WARNING", "ERROR", "FATAL"]);
-  assertEquals(seen, [false, true]);
+});
+
+Deno.test("the events kept for ctl logs have their code, and a debug event needs none", async () => {
+  await linesOf({ level: "debug" }, (logging) => {
+    logger("a").log("info", "some_event", "One", { term: 3 });
+    logger("a").debug("Two");
+    assertEquals(logging.recent().map(({ message }) => message), ["One code=some_event term=3", "Two"]);
+  });
 });
 
 const HOSTILE = "a\nb\r\u001b[2J\u009b\u202e\u2028\u0000\u{e0001}\ud800c";
@@ -101,7 +113,7 @@ for (const format of ["text", "json"] as const) {
   Deno.test(`an event stays on one line of ${format}, whatever it holds`, async () => {
     const node = { id: 1, name: `n${HOSTILE}` };
     const lines = await linesOf({ format, node }, () => {
-      logger(["raft", HOSTILE]).fatal(HOSTILE, {
+      logger(["raft", HOSTILE]).fatal("some_event", HOSTILE, {
         value: HOSTILE,
         [HOSTILE]: { [HOSTILE]: [HOSTILE] },
         error: new Error(HOSTILE),
@@ -117,8 +129,9 @@ for (const format of ["text", "json"] as const) {
   Deno.test(`no secret is written as ${format}`, async () => {
     const hidden = "hunter2hunter2hunter2";
     const lines = await linesOf({ format }, () => {
-      const log = logger("api").with({ authorization: `Bearer ${hidden}` });
-      log.error(`Refused: password=${hidden}`, {
+      const log = logger("api");
+      log.error("some_event", `Refused: password=${hidden}`, {
+        authorization: `Bearer ${hidden}`,
         secret: hidden,
         api_token: { value: hidden },
         request: { headers: new Map([["Cookie", hidden]]), token: [hidden] },
@@ -133,14 +146,14 @@ for (const format of ["text", "json"] as const) {
 
 Deno.test("braces in a message are not placeholders", async () => {
   const lines = await linesOf({}, () => {
-    logger("api").info('Got {"a": {term}} and {}', { term: 3 });
+    logger("api").info("some_event", 'Got {"a": {term}} and {}', { term: 3 });
   });
-  assertEquals(lines.map(untimed), ['INFO    node1 api: Got {"a": {term}} and {} term=3']);
+  assertEquals(lines.map(untimed), ['INFO    node1 api: Got {"a": {term}} and {} code=some_event term=3']);
 });
 
 Deno.test("configureLogging() refuses a second log, and takes one after the first's end", async () => {
   const again = await linesOf({}, () => {
-    logger("a").info("One");
+    logger("a").info("some_event", "One");
     assertThrows(
       () => configureLogging({ level: "info", format: "text", node: { id: 1, name: "n" } }),
       Error,
@@ -148,13 +161,13 @@ Deno.test("configureLogging() refuses a second log, and takes one after the firs
     );
   });
   assertEquals(again.length, 1);
-  assertEquals((await linesOf({}, () => logger("a").info("Two"))).length, 1);
+  assertEquals((await linesOf({}, () => logger("a").info("some_event", "Two"))).length, 1);
 });
 
 Deno.test("a logger's events go nowhere once the log has ended", async () => {
   const log = logger("late");
-  const lines = await linesOf({}, () => log.info("In time"));
-  log.info("Too late");
+  const lines = await linesOf({}, () => log.info("some_event", "In time"));
+  log.info("some_event", "Too late");
   assertEquals(lines.length, 1);
 });
 

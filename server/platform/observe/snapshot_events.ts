@@ -22,7 +22,10 @@ export function withSnapshotEvents(observer: DriverObserver, journal: EventJourn
     snapshotUnreadable: (index, error) => {
       const text = `The snapshot at entry ${index} can't be read for a member that needs it: ` +
         `${messageOf(error)}; another one is taken in its place. Check this node's disk`;
-      LOG.error(text);
+      LOG.error("raft_snapshot_unreadable", "Could not read a Raft snapshot, taking a new one", {
+        index,
+        reason: messageOf(error),
+      });
       journal.record({ kind: "snapshot", text, fields: { what: "unreadable", index } });
     },
     snapshotInstalled: (sizeBytes) => {

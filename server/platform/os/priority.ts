@@ -20,12 +20,13 @@ export function raisePriority(nice: number): void {
   if (failure !== null) {
     // In a CPU cgroup of its own, PostgreSQL runs with a higher nice value instead, which needs no privilege.
     const lowersPostgres = normalNice() > 0;
-    if (lowersPostgres) return LOG.info("This node may not raise its scheduling priority, so it lowers PostgreSQL's");
-    return LOG.info(
-      "This node may not raise its scheduling priority, so PostgreSQL's sessions can delay it: " +
-        "grant it CAP_SYS_NICE, or set nice = 0 in [node]",
-      { why: failure },
-    );
+    if (lowersPostgres) {
+      return LOG.info("priority_not_raised", "Could not raise scheduling priority, lowering PostgreSQL's instead");
+    }
+    return LOG.info("priority_not_raised", "Could not raise scheduling priority", {
+      reason: failure,
+      hint: "Add the capability CAP_SYS_NICE, or set nice = 0 in [node].",
+    });
   }
 
   // On Linux, each thread has its own nice value. Failures are ignored: the call above has shown that the change is

@@ -157,9 +157,12 @@ export class Peers {
       onRefused: (peer, reason) => {
         if (reason === "removed") return this.on.removed();
         // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
-        if (reason !== "unknown_member") LOG.warning("A peer refused this node's connection", { peer, reason });
+        if (reason !== "unknown_member") {
+          LOG.warning("peer_connection_rejected", "Peer rejected this node's connection", { peer, reason });
+        }
       },
-      onProblem: (peer, message) => LOG.info(message, { peer }),
+      onProblem: (peer, message) =>
+        LOG.info("peer_connection_failed", "Connection to a peer failed", { peer, reason: message }),
       onNote: (peer, data) => {
         const [name, value] = decodeJson<[string, never]>(data);
         // A note of an unknown kind is ignored, which is safe because any note may be lost.
@@ -317,7 +320,7 @@ export class Peers {
       try {
         const list = await this.#queryMembers(member, null, { timeoutMs: SEARCH_INTERVAL_MS, signal });
         if (list.index <= index) continue;
-        LOG.info("A peer reported a newer member list", {
+        LOG.info("member_list_outdated", "Peer reported a newer member list", {
           peer: member.id,
           members: list.members.map(({ id }) => id).join(", "),
         });

@@ -52,9 +52,9 @@ export async function openCredentials(config: NodeConfig): Promise<Credentials> 
   const tokens = new FileWatcher(
     await readTokens(config.api),
     () => readTokens(config.api),
-    (reason) => LOG.error(`${reason}; the tokens read before stay in use`),
+    (reason) => LOG.error("token_reload_failed", "Could not reload API tokens, keeping the previous ones", { reason }),
   );
-  tokens.onChange(() => LOG.info("New tokens are in use; the old ones are no longer accepted"));
+  tokens.onChange(() => LOG.info("tokens_reloaded", "Reloaded API tokens"));
   const hasTokenFile = Boolean(config.api.tokenFile ?? config.api.routeTokenFile);
   if (hasTokenFile) tokens.start();
   opened.defer(() => tokens.stop());

@@ -27,7 +27,11 @@ export function logTlsFailures(listenerName: string, clock: Clock): (reason: str
       return;
     }
 
-    LOG.info(`An incoming TLS handshake for ${listenerName} failed`, { reason, more: suppressed || undefined });
+    LOG.info("tls_handshake_failed", "Incoming TLS handshake failed", {
+      listener: listenerName,
+      reason,
+      suppressed: suppressed || undefined,
+    });
     loggedAtMs = nowMs;
     suppressed = 0;
   };

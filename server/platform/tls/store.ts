@@ -45,7 +45,9 @@ export async function openTlsStore(
     // A certificate outside its validity period does not prevent the start. Peers and clients will reject it, but the
     // node must serve what it can, and keep running to load the renewal.
     if (!(error instanceof ValidityError)) throw error;
-    LOG.error("Starting with a certificate that others will reject", { reason: error.message });
+    LOG.error("certificate_not_valid", "Starting with a certificate outside its validity period", {
+      reason: error.message,
+    });
   });
 
   let expiry = firstExpiry(initial);
@@ -59,14 +61,16 @@ export async function openTlsStore(
   const watcher: FileWatcher<TlsMaterial> = new FileWatcher(
     initial,
     reload,
-    (reason) => LOG.error(`${reason}; until then the certificates read before stay in use`),
+    (reason) =>
+      LOG.error("certificate_reload_failed", "Could not reload certificates, keeping the previous ones", { reason }),
   );
   watcher.onChange(() => {
     const leaf = leafCertificate(watcher.current().cert);
     expiry = firstExpiry(watcher.current());
-    LOG.info(`New certificates for ${listenerName} are in use`, {
+    LOG.info("certificates_reloaded", "Reloaded certificates", {
+      listener: listenerName,
       subject: subjectOf(leaf),
-      until: new Date(leaf.validTo).toISOString(),
+      expires_at: new Date(leaf.validTo).toISOString(),
     });
   });
   watcher.start();

@@ -36,7 +36,11 @@ export class ApiCredentials {
 
   /** Reads both files again. After a failure the previous value stays in use. */
   async reload(): Promise<void> {
-    await this.readToken().catch((error) => LOG.warning(`${messageOf(error)}; the token read before stays in use`));
+    await this.readToken().catch((error) =>
+      LOG.warning("router_token_reload_failed", "Could not reload the API token, keeping the previous one", {
+        reason: messageOf(error),
+      })
+    );
     await this.#readCa().catch(nullIfSystemError);
   }
 

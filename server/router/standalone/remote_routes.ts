@@ -166,7 +166,9 @@ export class RemoteRoutes implements RouteSource {
 
   #logFailure(link: NodeLink, error: unknown): void {
     const why = describeFailure(error);
-    if (this.#routes && link.lastError !== why) LOG.warning(`The node at ${link.url} gives no routes: ${why}`);
+    if (this.#routes && link.lastError !== why) {
+      LOG.warning("router_routes_failed", "Could not fetch routes from a node", { url: link.url, reason: why });
+    }
     link.lastError = why;
 
     if (!this.#routes) this.#logAllFailures();
@@ -178,10 +180,9 @@ export class RemoteRoutes implements RouteSource {
     const nowMs = this.options.clock.nowMs();
     if (nowMs < this.#nextWarningMs || links.some(({ lastError }) => lastError === null)) return;
     this.#nextWarningMs = nowMs + WARNING_INTERVAL_MS;
-    const causes = [...Map.groupBy(links, ({ lastError }) => lastError)].map(([cause, same]) =>
-      `${same.map(({ url }) => url).join(", ")}: ${cause}`
-    );
-    LOG.warning(`The router waits for a node that gives it routes; ${causes.join("; ")}`);
+    for (const { url, lastError } of links) {
+      LOG.warning("router_waiting_for_routes", "Waiting for routes from a node", { url, reason: lastError });
+    }
   }
 
   /** Sends a request without a retry. The next poll repeats a lost report, and a lost answer times out on the node. */

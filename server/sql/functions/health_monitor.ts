@@ -56,24 +56,24 @@ export class HealthMonitor {
   /** `onCheck` is called after every check. The first check counts as a change of status. */
   constructor(
     private readonly health: Health,
-    private readonly onCheck: (health: ClusterHealth, hasChanged: boolean) => void,
+    private readonly onCheck: (health: ClusterHealth, hasChanged: boolean, findings: readonly FindingJson[]) => void,
   ) {}
 
   /** Checks now. The result also carries the totals, which the SQL views pass on as columns. */
   async check(): Promise<ClusterHealth> {
-    const health = await this.#rate();
+    const cluster = this.health.node.stage === "running" ? await this.health.checked() : null;
+    const health = cluster ? rateCluster(cluster) : this.#rateOwnState();
     const totals = this.#totals;
     totals.last_check = isoTime(Date.now());
     if (health.errors.length === 0) totals.last_healthy = totals.last_check;
     else totals.failed_checks += 1;
-    this.onCheck(health, health.overall_status !== this.#status);
+    this.onCheck(health, health.overall_status !== this.#status, cluster?.findings ?? []);
     this.#status = health.overall_status;
     return { ...health, ...totals };
   }
 
-  async #rate(): Promise<ClusterHealth> {
+  #rateOwnState(): ClusterHealth {
     const { stage, waitingFor } = this.health.node;
-    if (stage === "running") return rateCluster(await this.health.checked());
     // A node that is still starting, or was removed, can't rate the cluster, and reports its own state instead.
     return {
       overall_status: "critical",

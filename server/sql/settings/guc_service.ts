@@ -104,7 +104,9 @@ export class GucService {
   /** Only reads are retried here. A failed write leaves `#writtenDefaults` as is, so `onClusterChange` repeats it. */
   readonly #logAndReadAgain = (error: unknown): void => {
     const reason = messageOf(error);
-    if (reason !== this.#loggedReason) LOG.info("The pgraft.* settings could not be applied yet", { reason });
+    if (reason !== this.#loggedReason) {
+      LOG.info("sql_settings_pending", "Could not apply the pgraft.* settings, will retry", { reason });
+    }
     this.#loggedReason = reason;
     this.#tasks.after(BUSY_DELAY_MS, this.#readTask);
   };
@@ -159,7 +161,12 @@ export class GucService {
     const value = text === undefined ? "DEFAULT" : `"${text}"`;
     const reason = `${value} is refused: ${why}`;
     this.#refusals.set(guc, reason);
-    LOG.warning(`${guc.name} = ${reason}; it stays ${showGuc(guc, this.ha.node) || "empty"}`);
+    LOG.warning("sql_setting_rejected", "Invalid value for parameter, keeping the current one", {
+      parameter: guc.name,
+      value: text ?? "DEFAULT",
+      current: showGuc(guc, this.ha.node),
+      reason: why,
+    });
   }
 
   #defaults(): Map<string, string> {

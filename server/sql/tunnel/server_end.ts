@@ -25,7 +25,7 @@ export async function openServerEnd(
     .catch(logAtDebug("An SQL tunnel could not connect"));
   if (!server) return null;
 
-  LOG.info(`The local operator of node ${tunnel.clientNode} connects to this node's PostgreSQL`);
+  LOG.info("sql_tunnel_opened", "Opened an SQL tunnel for an operator on another node", { peer: tunnel.clientNode });
   scope.spawn(async () => {
     // However the download ends, PostgreSQL sees a client that has disconnected.
     using connection = server;

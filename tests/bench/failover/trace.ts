@@ -11,8 +11,20 @@ export interface TracedStep {
 /** The flags with which nodes log their steps. */
 export const TRACE_FLAGS = { "log-level": "debug" };
 
-const STEP =
-  /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|((?:Changing|Choosing|Preparing) the [^:]+|Proposing \w+|Rewinding|Rewound|Cloning|Cloned|Promoted))/;
+const MILESTONES = [
+  "failover_started",
+  "primary_change_started",
+  "primary_selected",
+  "candidate_preparing",
+  "rewind_started",
+  "rewind_completed",
+  "clone_started",
+  "clone_completed",
+  "promotion_completed",
+].join("|");
+const STEP = new RegExp(
+  String.raw`^(\S+) .*?(?:code=step_completed step=(\w+) duration_ms=(\d+)|(Proposing \w+|${MILESTONES}))`,
+);
 const PICTURE_COLUMNS = 70;
 
 /** Reads the steps between a fault and the next acknowledged write from the nodes' logs. Times are since 1970. */
@@ -40,7 +52,7 @@ export function drawTrace(steps: readonly TracedStep[], gapMs: number): string {
   return [...steps, end].map(({ node, what, fromMs, toMs }) => {
     const bar = "█".repeat(column(toMs) - column(fromMs)) || "|";
     const times = [fromMs, toMs - fromMs].map((ms) => ms.toFixed(0).padStart(6));
-    const label = `${node > 0 ? `node ${node}` : ""}`.padEnd(7) + what.padEnd(19);
+    const label = `${node > 0 ? `node ${node}` : ""}`.padEnd(7) + what.padEnd(23);
     return `  ${label}${times.join("")} ${" ".repeat(column(fromMs))}${bar}\n`;
   }).join("");
 }

@@ -73,7 +73,7 @@ export class ByPgraft implements Contender {
     const { nodes } = this.cluster;
     for (const node of nodes) node.restart();
     const { port } = await poll(() =>
-      nodes.find(({ agent }) => agent.process().output().includes("Accepting clients as primary")) ?? null
+      nodes.find(({ agent }) => agent.process().output().includes("code=accepting_connections role=primary")) ?? null
     );
     await poll(() => ask(port, "select pg_logical_emit_message(true, 'bench', '')"));
   }

@@ -198,7 +198,7 @@ async function runSteps(
     for (const [name, run] of steps) {
       assert(await t.step(name, async () => void await run(scene)), `Not tried: what follows "${name}"`);
     }
-    assert(!ARCHIVE.gap.test(cluster.output()));
+    assert(!/code=archive_command_wal_missing|code=archive_wal_missing/.test(cluster.output()));
   });
 }
 

@@ -161,7 +161,7 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     okValue(await leader.client.put("a", "1"));
 
     // A node that was late at the bootstrap may have asked in this term already.
-    const asked = `asking for an election, no leader term=${before?.term}`;
+    const asked = `code=raft_role_changed role=pre_candidate leader=null term=${before?.term}`;
     await until(
       async () =>
         (await Promise.all(cluster.up().map(getStatus))).every(({ raft }) => raft?.leader_id === leader.id) || null,

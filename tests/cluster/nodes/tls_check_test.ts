@@ -207,7 +207,7 @@ async function withStore(
     output: { write: (bytes) => Promise.resolve(discard(bytes)), writeSync: discard },
   });
   const lines = (): string[] =>
-    logging.recent().map(({ level, message }) => `${level} ${message.replace(/ until=.*/, "")}`);
+    logging.recent().map(({ level, message }) => `${level} ${message.replace(/ expires_at=.*/, "")}`);
   const store = await openTlsStore({ files: filesOf(ground, files), use: USE, requiresClientCertificate: true });
   try {
     await run({ lines, store });
@@ -229,7 +229,10 @@ Deno.test("a store loads usable certificates, and otherwise keeps its current on
       await store.poll();
       await store.poll();
       assertEquals([store.current(), changes], [first, 0]);
-      assertMatch(lines().join("\n"), /^error raft.tls_cert: .*CN=foreign.*$/);
+      assertMatch(
+        lines().join("\n"),
+        /^error .* code=certificate_reload_failed reason="raft.tls_cert: .*CN=foreign.*$/,
+      );
 
       await replaceFiles(await ours.issue("next"), good);
       await store.poll();

@@ -238,7 +238,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       await four.retry(`pgraft ctl query --member node4 "select pgraft_kv_put('from', 'west')"`);
       assertEquals(await one.run("pgraft ctl kv get from"), "west");
       assertMatch(await one.run("pgraft ctl nodes list"), /node4 .*learner/);
-      for (const voter of [one, two, witness]) await voter.run("! grep 'votes follow' /run/pgraft.log");
+      for (const voter of [one, two, witness]) await voter.run("! grep code=raft_roles_adjusted /run/pgraft.log");
     });
 
     await t.step("a restore keeps survive=zone, and says that the nodes need zones", async () => {

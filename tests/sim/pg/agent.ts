@@ -1,4 +1,4 @@
-import { type HostPort, nextRandom, type PortState, present } from "../../../base/mod.ts";
+import { describeLogEvent, type HostPort, nextRandom, type PortState, present } from "../../../base/mod.ts";
 import {
   type AgentOptions,
   type AgentPorts,
@@ -172,7 +172,8 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     electionTimeoutMs: ELECTION_TIMEOUT_MS,
     clock,
     random: { next: () => nextRandom(world.random) },
-    log(level, message): void {
+    log(level, _code, summary, fields): void {
+      const message = describeLogEvent(summary, fields);
       // The agent survives a failed step, so only its log shows a broken invariant.
       if (message.includes("Invariant broken")) {
         schedule(world, 0, () => {

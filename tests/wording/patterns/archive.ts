@@ -13,10 +13,10 @@ export const ARCHIVE = {
   continuedIn: (archive: string | undefined): RegExp =>
     new RegExp(`has continued in archive ${archive}.*--skip-archive`),
   failing: "WAL is not archived",
-  formerPrimaryFileRefused: /refuses a file of the former primary/,
+  formerPrimaryFileRefused: /code=archive_command_file_rejected/,
   gap: /has a gap/,
   gapListed: "Gap after",
-  lastWalNotArchived: /The last WAL was not archived/,
+  lastWalNotArchived: /code=final_wal_not_archived/,
   repositoryFull: /WAL is not archived.*No space left.*backup\s+delete/s,
   several: /several archives/,
   severalListed: (first: string | undefined, second: string | undefined): RegExp =>
@@ -24,6 +24,6 @@ export const ARCHIVE = {
   stillGrowing: /^1: [^]*The archive grows/,
   watching: /Watching the archive/,
   unreadable: /can't be read .*--skip-archive/,
-  walFetched: /taking it from the archive/,
-  walFetchedAfterRewind: /Rewound to[^]*taking it from the archive/,
+  walFetched: /code=archive_fetch_started/,
+  walFetchedAfterRewind: /code=rewind_completed[^]*code=archive_fetch_started/,
 };

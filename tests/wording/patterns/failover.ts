@@ -1,7 +1,7 @@
 /** Messages about failovers and switchovers. */
 export const FAILOVER = {
   dataLossRisk: /could be lost/,
-  discardWarning: /warn.*Discarding/i,
+  discardWarning: /code=commits_possibly_lost/,
   isPrimary: /is the primary/,
   lagTooHigh: /exceeds maximum_lag_on_failover/,
   leaderEvent: (nodeId: number): string => `node${nodeId} leads`,

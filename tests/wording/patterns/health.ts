@@ -1,6 +1,6 @@
 /** Health findings and status summaries. */
 export const HEALTH = {
-  alarmingLogLines: /^.*(?: WARNING | ERROR |health is critical).*$/gm,
+  alarmingLogLines: /^.*(?: WARNING | ERROR |code=cluster_health status=critical).*$/gm,
   allSessions: "all sessions",
   cannotAcceptConnections: /can't open: .*(not permitted to log in|not currently accepting)/,
   cannotConnect: /can't connect to PostgreSQL on node/,
@@ -26,7 +26,7 @@ export const HEALTH = {
   needsWitness: /2 of the 4 votes. Add a witness/,
   noQuorum: /no majority/,
   noQuorumWithHint: /1 of 3 nodes are reached[^]*pgraft\s+recover/,
-  noSynchronousStandby: /Commits wait for no standby/,
+  noSynchronousStandby: /code=synchronous_standbys_changed standbys="no standby"|Commits wait for no standby/,
   nodeLossTolerated: /Survives the loss of one node/,
   nodeUnreachable: (nodeId: number): string => `node${nodeId} does not answer`,
   notWritable: /clients can't write|not writable/i,

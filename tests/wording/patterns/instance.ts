@@ -40,12 +40,12 @@ export const INSTANCE = {
   tablespaceHasOtherFiles: /would delete what else is in .*space$/,
   timelineTooLow: /cannot be next.*choose a higher/,
   tooLittleSpace: /needs \d+ bytes.*are free/,
-  unauthenticatedTerminated: /unauthenticated connections were terminated/,
-  unknownParameter:
-    'warning: PostgreSQL does not know the parameter "max_conections", which is left out: correct it in [postgresql.parameters], or with pgraft ctl config set',
+  unauthenticatedTerminated: /connection_slots_exhausted/,
+  unknownParameter: "warning: unknown_parameter_ignored (parameter: max_conections, " +
+    "hint: Correct it in [postgresql.parameters], or with pgraft ctl config set.)",
   unsupportedVersion: /13\.9.*14 to 19: install/,
   versionNotInstalled: /No postgres of version 17 .*install PostgreSQL 17/,
-  walDirectoryShared: /links to the WAL/,
+  walDirectoryShared: /wal_directory_orphaned/,
   wrongBinDir: /"\/etc": install.*bin_dir/,
   wrongOwner: /made by another user/,
   wrongSystemId: /expected 42: correct the address/,

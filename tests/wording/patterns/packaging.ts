@@ -9,7 +9,7 @@ export const PACKAGING = {
   passwordSetTwice: /Both POSTGRES_PASSWORD and/,
   replaceStandIns: "Replace the stand-ins",
   sharedMemoryTooSmall: /\/dev\/shm has 64 MB.*\n +shm_size/,
-  tunedToContainer: /sized to .* of memory[^]*work_mem = 4MB +an eighth for 177 sessions/,
+  tunedToContainer: /code=tuning_started .* of memory[^]*=work_mem value=4MB reason="an eighth for 177 sessions/,
   uncleanVolume: /still runs or has crashed/,
   volumeUnwritable: /can't write.*\n +user: "999:999"/,
   wrongImageVersion: /PostgreSQL 16, and this image has 17.*\n +image: pgraft:16/,

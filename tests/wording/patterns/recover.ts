@@ -19,12 +19,12 @@ export const RECOVER = {
   plan: (survivorId: number, lostNodes: readonly number[]): string =>
     `node${survivorId} would go on without node${lostNodes.join(", node")}`,
   promotesSite: /opens site west/,
-  removingLostNodes: "Removing the lost nodes from the cluster, because an operator has run pgraft recover",
+  removingLostNodes: "Removing the lost nodes from the cluster (reason: an operator has run pgraft recover",
   runOnNode3: "Run the command on node3",
   runOnNode4: /Run the command on node4/,
   splitBrainWarning: /keeps accepting writes unless it is powered off/,
   startNode: /Start node/,
   startNodes: (nodes: readonly number[]): string => `Start node${nodes.join(", node")}, `,
-  waitingForLocalCommand: "Stopping until a local command",
+  waitingForLocalCommand: "code=node_stopping request=suspend",
   wiped: /was wiped/,
 };

@@ -6,7 +6,7 @@ export const REPOSITORY = {
   connectionDropped: "drops the connection",
   damagedOrForged: /is damaged or forged/,
   differsBetweenNodes: /^The members see different/,
-  foreignObject: "an object that is not pgraft's",
+  foreignObject: "code=repository_object_unknown",
   formatTooNew: /need pgraft 0\.7\.0 or later/,
   formatTooOld: /has backup format 1/,
   httpStatus: (status: number): string => `answers ${status}`,

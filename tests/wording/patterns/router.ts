@@ -5,7 +5,7 @@ export const ROUTER = {
   dataAfterTlsRequest: "data follows",
   dataBeforePassword: "before it was asked for a password",
   drainedWithAdvisoryLock: /no longer accepts read-only sessions.*advisory lock/,
-  loginFailed: /A login failed.*127\.0\.0\.77/,
+  loginFailed: /code=router_login_failed.*127\.0\.0\.77/,
   needsPassthrough: /client certificate.*passthrough/,
   noChannelBinding: "offers no channel binding",
   noPrimary: "no primary takes sessions",
@@ -30,12 +30,12 @@ export const ROUTER = {
   sessionSummary: /^(?:Of the routers|sessions ).*(?:\n .*)*/m,
   spoofedLocalAddress: "header names this machine, and came from another",
   stopping: /this router is stopping/,
-  threadHangs: "A thread of the router hangs",
+  threadHangs: "code=router_thread_hung",
   tokenRefused: /refuses this router's token/,
   useReadWritePort: "use the read-write port",
   waitingForEpoch2: "epoch 2 begins",
   waitingForNewPrimary: "about to open",
-  waitingOnBadCertificate: /waits for a node that gives it routes; https:.*certificate/,
+  waitingOnBadCertificate: /code=router_waiting_for_routes url=https:.*certificate/,
   weakerMethodForRouter: `pg_hba.conf asks for scram-sha-256 for host "10.9.9.9", SSL encryption, ` +
     `but for trust for the router's host "127.0.0.1"`,
 };

@@ -3,7 +3,7 @@ export const SQL_API = {
   agentTimedOut: /has not answered pgraft_get_leader/,
   agentUnreachable: /agent of this node does not answer/,
   invalidLogLevel: /loud.*allowed: debug/,
-  logLevelKept: /pgraft\.log_level = "loud" is refused.*it stays info/,
+  logLevelKept: /code=sql_setting_rejected parameter=pgraft\.log_level value=loud current=info/,
   needsRestart: /needs a restart/,
   removedFunctionBody: (name: string): RegExp =>
     new RegExp(`RAISE EXCEPTION .*${name} was removed.*HINT = .*on the primary`),

@@ -24,15 +24,16 @@ export const TLS = {
   postgresCaMissing: /^tls_ca in .*No such file.*correct/,
   postgresCaNotPem: /^tls_ca in \[postgresql\].*no PEM file; correct/,
   postgresKeyMismatch: (key: string, certificate: string): string =>
-    `error: tls_key in [postgresql] is ${key}, which is not the key of the certificate in ${certificate}: ` +
-    "name the two that were made together. The ones before stay in use",
-  previousFilesKept: /The ones before stay/,
-  reloaded: /New certificates for peers are in use/,
-  reloadedLogLine: 'info New certificates for peers are in use subject="CN=next"',
+    "error: certificate_reload_failed (reason: " +
+    `tls_key in [postgresql] is ${key}, which is not the key of the certificate in ${certificate}: ` +
+    "name the two that were made together)",
+  previousFilesKept: /certificate_reload_failed/,
+  reloaded: /code=certificates_reloaded listener=peers/,
+  reloadedLogLine: 'info Reloaded certificates code=certificates_reloaded listener=peers subject="CN=next"',
   required: "that port expects TLS",
   rotationCaveats: /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s,
-  servingDespiteExpiry: /expired on[^]*Serving the API/,
-  startingExpired: /^error Starting with .* expired on .*$/,
+  servingDespiteExpiry: /expired on[^]*code=api_listening/,
+  startingExpired: /^error .* code=certificate_not_valid .* expired on .*$/,
   unknownAuthority: /its certificate is not signed by an authority of --ca-file/,
   untrusted: "not trusted",
   untrustedIssuer: /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which holds CN=ours; use one/,

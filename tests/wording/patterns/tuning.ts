@@ -7,7 +7,7 @@ export const TUNING = {
   outOfMemoryWithFlag: /be killed.*--set postgresql.parameters.shared_buffers=128MB/,
   pageCostKept: /random_page_cost = 3 stays/,
   retuned: /~ shared_buffers = 256MB \(was 512MB\): a quarter[^]*work_mem = 32MB stays/,
-  sharedBuffers: /shared_buffers = 512MB +a quarter/,
+  sharedBuffers: /code=parameter_tuned parameter=shared_buffers value=512MB reason="a quarter/,
   sharedMachinePlan: /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +a quarter/,
   smallerMachine: /Warning: This machine has less.*ctl tune --all/,
 };

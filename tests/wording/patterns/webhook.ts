@@ -2,7 +2,7 @@
 export const WEBHOOK = {
   failing: /the webhook fails/,
   failover: /is the primary after a failover from birch/,
-  leaderName: /, leader (ash|cedar) /,
+  leaderName: /code=raft_role_changed .*leader=(ash|cedar) /,
   namesInHistory: /birch is no longer a member.*cedar.*switchover +ash +birch/s,
   noLeader: /problem: cedar has no leader/,
   noLeaderResolved: /this is over: cedar has no leader/,

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { LogCode, LogFields } from "../../../../base/mod.ts";
 import type { HeldCancel, LoopQuestion } from "../questions.ts";
 import type { StopProgress } from "../stop_progress.ts";
 import type { LoopLogLevel, ThreadEvent } from "./messages.ts";
@@ -45,7 +46,7 @@ export class MainThread {
   }
 
   /** Logs a line. The rate is limited, so that a flood of clients does not flood the log. */
-  log(level: LoopLogLevel, message: string, fields: Record<string, unknown> = {}): void {
+  log(level: LoopLogLevel, code: LogCode, message: string, fields: LogFields = {}): void {
     const { nowMs } = this.clock;
     if (nowMs >= this.#logWindowEndMs) {
       this.#logWindowEndMs = nowMs + 1000;
@@ -53,6 +54,6 @@ export class MainThread {
     }
     if (this.#logLinesLeft === 0) return;
     this.#logLinesLeft -= 1;
-    this.emit({ kind: "log", level, message, fields });
+    this.emit({ kind: "log", level, code, message, fields });
   }
 }

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { HostPort } from "../../../../base/mod.ts";
+import type { HostPort, LogCode, LogFields } from "../../../../base/mod.ts";
 import type { NodeConfig } from "../../../platform/config/node_config.ts";
 import type { HbaCheckSettings } from "../hba_check.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
@@ -83,8 +83,9 @@ export type ThreadEvent =
   | {
     readonly kind: "log";
     readonly level: LoopLogLevel;
+    readonly code: LogCode;
     readonly message: string;
-    readonly fields: Record<string, unknown>;
+    readonly fields: LogFields;
   };
 
 export type LoopLogLevel = "debug" | "info" | "warning";

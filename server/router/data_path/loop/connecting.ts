@@ -105,7 +105,7 @@ function onConnected(session: Session, server: Socket): void {
   const { loop, portKind, hasTls } = session;
   const { member, name } = present(session.target, "a target");
   if (!loop.poller.tcp.isConnected(server.fd)) return failConnect(session);
-  session.log("debug", "A session begins", { door: portKind, member });
+  session.log("debug", "router_session_started", "Session started", { listener: portKind, target_node: member });
   if (session.clientTls === "none") return beginLogin(session, server);
 
   function* beginTls(): RouterScript<void> {

@@ -62,7 +62,9 @@ export class Listeners {
       this.open();
     } catch (error) {
       this.setDrained(true);
-      this.loop.main.log("warning", "The router can't listen again", { reason: messageOf(error) });
+      this.loop.main.log("warning", "router_listen_failed", "Router could not resume listening", {
+        reason: messageOf(error),
+      });
     }
   }
 
@@ -82,7 +84,11 @@ export class Listeners {
         // Without a pause, epoll would report the same pending client again and again.
         this.pausedUntilMs = loop.nowMs + PAUSE_MS;
         for (const socket of this.#sockets) socket.watch(0);
-        return loop.main.log("warning", "Too many open files: the router pauses accepting clients");
+        return loop.main.log(
+          "warning",
+          "router_out_of_files",
+          "Router paused accepting connections: too many open files",
+        );
       }
       this.#assign({ portKind, ...accepted });
     }

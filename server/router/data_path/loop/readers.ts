@@ -147,7 +147,7 @@ function* switchServer(
     outcome = yield* moveSession(session, target, snapshot);
   } catch (error) {
     if (!(error instanceof Error)) throw error;
-    session.log("debug", "A reader could not move", { detail: error.message });
+    session.log("debug", "router_move_failed", "Could not move a read-only session", { reason: error.message });
     outcome = error;
   }
   if (session.stage === "closed") return;

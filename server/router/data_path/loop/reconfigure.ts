@@ -33,11 +33,11 @@ export function applySettings(loop: Loop, settings: Pick<RouterSettings, "maxCon
   const isNewlyCapped = capacity < settings.maxConnections && previous.maxConnections !== capacity;
   // All loops have the same limit, so only the first logs it.
   if (!isNewlyCapped || loop.index !== 0) return;
-  loop.main.log(
-    "info",
-    `The router takes ${capacity} sessions only, since this process may open ${limit} files: ` +
-      "raise its limit (LimitNOFILE, ulimit -n) or lower max_connections in [router]",
-  );
+  loop.main.log("info", "router_connections_limited", "Router connections are limited by the open file limit", {
+    max_connections: capacity,
+    max_open_files: limit,
+    hint: "Raise LimitNOFILE or ulimit -n, or lower max_connections in [router].",
+  });
 }
 
 /** Installs a routing table, and brings the existing sessions in line with it. */
@@ -76,7 +76,7 @@ function configureTls(loop: Loop): void {
   try {
     if (loop.certificates) loop.poller.openssl.configure(loop.certificates, loop.table.tlsParameters);
   } catch (error) {
-    loop.main.log("warning", "The router can't use the certificates or the ssl_ parameters", {
+    loop.main.log("warning", "router_tls_config_failed", "Router could not load its TLS configuration", {
       reason: messageOf(error),
     });
   }

@@ -25,7 +25,11 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
   const { loop, client, buffered } = session;
   loop.counters.refused[reason] += 1;
   const refusal = refusalOf(session, reason, detail);
-  session.log("info", "The router refused a client", { door: session.portKind, reason, detail: refusal.message });
+  session.log("info", "router_client_rejected", "Router rejected a client", {
+    listener: session.portKind,
+    reason,
+    detail: refusal.message,
+  });
   session.leaveWaitingRoom();
 
   if (session.hasEncryptionRequest && !session.server) {

@@ -9,7 +9,14 @@
  *
  * @module
  */
-import { formatHostPort, type HostPort, messageOf, present } from "../../../../base/mod.ts";
+import {
+  formatHostPort,
+  type HostPort,
+  type LogCode,
+  type LogFields,
+  messageOf,
+  present,
+} from "../../../../base/mod.ts";
 import { decodeRawText } from "../../../../pg/protocol/mod.ts";
 import { CONNECTION_LOST, POLL_EVENT, type Socket } from "../io/sockets.ts";
 import type { LoopLogLevel } from "../ipc/messages.ts";
@@ -232,8 +239,8 @@ export class Session {
     this.buffered = NO_BYTES;
   }
 
-  log(level: LoopLogLevel, message: string, fields: Record<string, unknown>): void {
-    this.loop.main.log(level, message, { client: formatHostPort(this.from), ...fields });
+  log(level: LoopLogLevel, code: LogCode, message: string, fields: LogFields): void {
+    this.loop.main.log(level, code, message, { client: formatHostPort(this.from), ...fields });
   }
 
   /** Removes the session from `loop.waiting`, and releases its place. Does nothing if it is not queued. */
@@ -293,7 +300,7 @@ export class Session {
 
     // Log a failed login with the client's address, because PostgreSQL's own log has only the router's.
     if (readable?.backend.loginError) {
-      this.log("info", "A login failed", {
+      this.log("info", "router_login_failed", "Client login failed", {
         user: readable.login.user,
         database: readable.login.database,
         detail: decodeRawText(new ServerError(readable.backend.loginError).message),
@@ -307,7 +314,7 @@ export class Session {
   /** Closes a session that is not established, and logs why. */
   abandon(detail: string): void {
     this.close();
-    this.log("info", "The router closed a session", { detail });
+    this.log("info", "router_session_closed", "Router closed a session", { detail });
   }
 
   /** Ends an established session and counts the reason. The client gets the error if it can take a message. */
@@ -319,9 +326,9 @@ export class Session {
     if (error && canSendMessage) this.#sendFinalError(error);
     this.close();
 
-    const fields: Record<string, unknown> = { door: this.portKind, member: target?.member ?? 0, reason };
+    const fields: Record<string, unknown> = { listener: this.portKind, target_node: target?.member ?? 0, reason };
     if (error) fields.detail = error.message;
-    this.log(logLevelOf(reason), "The router terminated a session", fields);
+    this.log(logLevelOf(reason), "router_session_terminated", "Router terminated a session", fields);
   }
 
   /** Sends an error just before the close. A failed send is ignored, because the session ends either way. */

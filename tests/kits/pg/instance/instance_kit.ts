@@ -1,7 +1,15 @@
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { findAccount, listPids, pidsIn, pollUntil, readCommandLine, systemClock } from "../../../../base/mod.ts";
+import {
+  describeLogEvent,
+  findAccount,
+  listPids,
+  pidsIn,
+  pollUntil,
+  readCommandLine,
+  systemClock,
+} from "../../../../base/mod.ts";
 import {
   createInstance,
   findBinaries,
@@ -136,7 +144,7 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceK
         clusterName: "test",
         parameters: new Map(),
         hbaRules: [],
-        log: (level, message) => log.push(`${level}: ${message}`),
+        log: (level, code, _message, fields) => log.push(`${level}: ${describeLogEvent(code, fields)}`),
         ...more,
       };
       const instance = await createInstance(options);

@@ -7,25 +7,8 @@ import { findSourceTexts } from "./source_texts.ts";
 const FOLDERS = ["base", "cli", "pg", "raft", "server"];
 /** A shorter quote could match a new message by accident, so it must be the whole text. */
 const MIN_QUOTE_CHARS = 20;
-/** Expressions that pass on a text from elsewhere, mostly a thrown error. Their entries are added by hand. */
-const PASSED_ON: ReadonlySet<string> = new Set([
-  "NODE_REMOVED_MESSAGE",
-  "alarm",
-  "endOfLife",
-  "error",
-  "event.message",
-  "failure",
-  "fault",
-  "formatConfigProblem(warning)",
-  "logLine",
-  "message",
-  "messageOf(error)",
-  "conflict",
-  "problem",
-  "this.#fault",
-  "trouble.text",
-  "renewalFailure",
-]);
+/** Expressions that forward a code from another log call, or a text whose entries are added by hand. */
+const PASSED_ON: ReadonlySet<string> = new Set(["code", "event.code", "error", "trouble.text"]);
 
 /** An entry is a list item that begins with quotes in backticks and a colon. */
 function quotesOf(page: string): string[] {
@@ -34,22 +17,42 @@ function quotesOf(page: string): string[] {
 }
 
 function isCode(quote: string): boolean {
-  return /^[a-z_]+$/.test(quote);
+  return /^[a-z][a-z\d]*(?:_[a-z\d]+)*$/.test(quote);
 }
 
 function explains(quote: string, text: string): boolean {
-  return quote.length < MIN_QUOTE_CHARS ? text === quote : text.includes(quote);
+  return isCode(text) || quote.length < MIN_QUOTE_CHARS ? text === quote : text.includes(quote);
 }
 
-Deno.test("docs/reference/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
-  const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
-  const quotes = quotesOf(read("docs/reference/messages.md"));
-  const files = FOLDERS.flatMap((folder) =>
+function read(path: string): string {
+  return Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+}
+
+function listSources(folders: readonly string[]): string[] {
+  return folders.flatMap((folder) =>
     readdirSync(join(REPOSITORY_ROOT, folder), { recursive: true }).map((name) => `${folder}/${name}`)
-  ).filter((path) => /(?<!_test)\.ts$/.test(path) && !path.includes("node_modules")).map((path) => ({
-    path,
-    ...findSourceTexts(read(path)),
-  }));
+  ).filter((path) => path.endsWith(".ts") && !path.includes("node_modules"));
+}
+
+const files = listSources(FOLDERS).filter((path) => !path.endsWith("_test.ts")).map((path) => ({
+  path,
+  ...findSourceTexts(read(path)),
+}));
+
+Deno.test("log codes and field names are in snake_case", () => {
+  const names = files.flatMap(({ logCodes, logFields }) => [...logCodes, ...logFields]);
+  assertEquals(names.filter((name) => !isCode(name)), []);
+});
+
+// Otherwise, an assertion that an event is absent would still pass after its code was renamed.
+Deno.test("every log code that a test matches exists", () => {
+  const codes = new Set(files.flatMap(({ logCodes }) => logCodes));
+  const matched = listSources(["tests"]).flatMap((path) => read(path).match(/(?<=\bcode=)[a-z]+_\w+/g) ?? []);
+  assertEquals(matched.filter((code) => !codes.has(code)), []);
+});
+
+Deno.test("docs/reference/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
+  const quotes = quotesOf(read("docs/reference/messages.md"));
 
   const missing = files.flatMap(({ path, reported, indirect }) => [
     ...reported.filter((text) => !quotes.some((one) => explains(one, text))).map((text) =>
@@ -60,7 +63,7 @@ Deno.test("docs/reference/messages.md explains every logged warning, error and c
     ),
   ]);
   const strings = files.flatMap(({ all }) => all).join("\n");
-  const codes = new Set(files.flatMap(({ reported }) => reported));
+  const codes = new Set(files.flatMap(({ reported, logCodes }) => [...reported, ...logCodes]));
   const stale = quotes.filter((quote) => isCode(quote) ? !codes.has(quote) : !strings.includes(quote)).map((quote) =>
     `Update or remove: \`${quote}\``
   );

@@ -4,15 +4,24 @@ type Node = Deno.lint.Node;
 export interface SourceTexts {
   /** Every string. */
   readonly all: string[];
-  /** Warnings, errors, waits of members, and codes. */
+  /** The codes of logged warnings and errors, other codes, library warnings, and waits of members. */
   readonly reported: string[];
-  /** The code of each reported message whose text is not in this file. */
+  /** The codes of log events at any level. */
+  readonly logCodes: string[];
+  /** The names of their fields. */
+  readonly logFields: string[];
+  /** The expression of each reported message whose text is not in this file. */
   readonly indirect: string[];
 }
 
-/** Calls whose first argument is reported. */
-const REPORTING_CALL = /(?:^|\.)warn$|\.(?:warning|error|fatal)$|^LOG\[/;
-const GRAVE_LEVEL = /^(?:warning|error|fatal)$/;
+/** A library's callback, whose text becomes the `reason` of an event. */
+const WARN_CALL = /(?:^|\.)warn$/;
+/** A logger's method that takes the code first. */
+const LEVEL_CALL = /^(?:[A-Z_]+|log|logger\(.*\))\.(info|warning|error|fatal)$/;
+/** A function that takes the level, and then the code. */
+const LOG_CALL = /(?:^|\.)log$/;
+/** A computed level may be a warning. */
+const GRAVE_LEVEL = /^(?:warning|error|fatal|…)$/;
 /** The tables whose keys or items reach operators as codes. */
 const CODE_TABLES: readonly string[] = ["PROBLEM_STATUS", "CLIENT_REFUSAL_REASONS", "HANDSHAKE_REFUSALS"];
 
@@ -73,7 +82,7 @@ function codesOf(node: Node | null): string[] {
 
 /** Finds the texts in TypeScript code. Deno lends its parser only to `deno test`. */
 export function findSourceTexts(code: string): SourceTexts {
-  const found: SourceTexts = { all: [], reported: [], indirect: [] };
+  const found: SourceTexts = { all: [], reported: [], indirect: [], logCodes: [], logFields: [] };
   const collect = (node: Node): void => void found.all.push(...textsOf(node));
   function report(message: Node | undefined): void {
     if (!message) return;
@@ -82,26 +91,36 @@ export function findSourceTexts(code: string): SourceTexts {
       else found.reported.push(text);
     }
   }
+  function recordEvent(needsEntry: boolean, eventCode?: Node, fields?: Node): void {
+    if (!eventCode) return;
+    found.logCodes.push(...resolvedTextsOf(eventCode).filter((text) => text !== "…"));
+    if (needsEntry) report(eventCode);
+    const object = fields?.type === "Identifier" ? valueOf(fields.name, fields) : fields;
+    if (object?.type === "ObjectExpression") found.logFields.push(...propertiesOf(object).keys());
+  }
   const visitor: Deno.lint.LintVisitor = {
     Literal: collect,
     TemplateLiteral: collect,
     BinaryExpression: collect,
     CallExpression({ callee, arguments: args }): void {
       const name = code.slice(...callee.range);
-      if (REPORTING_CALL.test(name)) return report(args[0]);
-      if (name === "recordFailure") return report(args.at(-1));
-      const at = /\blog\w*$/.test(name) ? args.findIndex(isGrave) : -1;
-      if (at >= 0) report(args[at + 1]);
+      const [first, second, third, fourth] = args;
+      const [, level] = LEVEL_CALL.exec(name) ?? [];
+      if (level) recordEvent(GRAVE_LEVEL.test(level), first, third);
+      else if (LOG_CALL.test(name) && first && third) recordEvent(isGrave(first), second, fourth);
+      else if (WARN_CALL.test(name)) report(first);
     },
     // A member's trouble is reported too.
     'FunctionDeclaration[id.name="describeTrouble"] ReturnStatement'({ argument }: Deno.lint.ReturnStatement): void {
       report(argument ?? undefined);
     },
+    // A LogTape record that is built without a logger.
     ObjectExpression(node): void {
       const fields = propertiesOf(node);
       const level = fields.get("level");
-      if (!level || !isGrave(level)) return;
-      report(fields.get("rawMessage") ?? fields.get("message"));
+      const properties = fields.get("properties");
+      if (!level || properties?.type !== "ObjectExpression") return;
+      recordEvent(isGrave(level), propertiesOf(properties).get("code"), properties);
     },
     VariableDeclarator({ id, init }): void {
       if (id.type !== "Identifier" || !CODE_TABLES.includes(id.name)) return;
