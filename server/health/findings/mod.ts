@@ -1,7 +1,7 @@
 /**
  * Evaluates the health rules, and presents the result. Start with findings.ts.
  *
- * May import: server/ha, server/health, server/health/measure, server/health/rules, server/platform.
+ * May import: base, server/ha, server/health, server/health/measure, server/health/rules, server/platform.
  *
  * @module
  */
