@@ -69,5 +69,5 @@ COPY --from=program /out /usr/lib/pgraft
 COPY deploy/docker /usr/local/bin
 RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && touch /var/lib/postgresql/.pgraft-image \
   && install -d -o postgres -g postgres -m 1777 /var/backups/pgraft /run/pgraft \
-  && for major in $PG_MAJOR $PG_NEXT_MAJOR; do pgraft ctl functions files "/usr/share/postgresql/$major/extension" || exit; done
+  && for major in $PG_MAJOR $PG_NEXT_MAJOR; do pgraft ctl sql functions files "/usr/share/postgresql/$major/extension" || exit; done
 USER 999:999

@@ -1,6 +1,6 @@
 # A cluster of three. docs/start/docker.md explains it.
 # Other services connect to db:7432 or router:7432, and programs on this machine to localhost:5432.
-# For a link to the page, run: docker compose exec pg1 pgraft ctl page
+# For a link to the page, run: docker compose exec pg1 pgraft ctl ui
 x-node: &node
   image: ${PGRAFT_IMAGE:-pgraft:17}
   pull_policy: never
@@ -105,7 +105,7 @@ services:
       - -ec
       - |
           timeout 600 sh -c 'until pgraft-check /readyz; do sleep 1; done'
-          echo "upgrade_to: ${PGRAFT_UPGRADE_TO:-}" | pgraft ctl apply - --yes --timeout 1h
+          echo "upgrade_to: ${PGRAFT_UPGRADE_TO:-}" | pgraft ctl config apply - --yes --timeout 1h
     volumes: ["socket:/run/pgraft"]
     healthcheck: { disable: true }
     read_only: true

@@ -16,11 +16,10 @@ import { FAILOVER_COMMAND } from "./ctl/cluster/failover.ts";
 import { JOB_COMMANDS } from "./ctl/cluster/jobs.ts";
 import { MAINTENANCE_COMMANDS } from "./ctl/cluster/maintenance.ts";
 import { MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
-import { NODES_COMMANDS } from "./ctl/cluster/nodes.ts";
+import { NODES_COMMANDS, PROMOTE_LEARNER_COMMAND } from "./ctl/cluster/nodes.ts";
 import { LEADERSHIP_COMMANDS } from "./ctl/cluster/raft.ts";
 import { RESTART_COMMAND } from "./ctl/cluster/restart.ts";
 import { JOIN_TOKEN_COMMAND, SECRET_COMMANDS } from "./ctl/cluster/secret.ts";
-import { SITE_COMMANDS } from "./ctl/cluster/site.ts";
 import { DEMOTE_COMMAND, SWITCHOVER_COMMAND } from "./ctl/cluster/switchover.ts";
 import { TOKEN_COMMANDS } from "./ctl/cluster/tokens.ts";
 import { UPGRADE_COMMANDS } from "./ctl/cluster/upgrade.ts";
@@ -63,7 +62,7 @@ import { EJECT_COMMAND } from "./local/eject.ts";
 import { LIFECYCLE_COMMANDS } from "./local/lifecycle.ts";
 import { RECOVER_COMMAND } from "./local/recover.ts";
 import { ARCHIVE_COMMANDS } from "./local/restore/archive.ts";
-import { RESCUE_COMMANDS } from "./local/restore/rescue.ts";
+import { BACKUP_RESTORE_COMMAND } from "./local/restore/rescue.ts";
 import { RESTORE_COMMAND } from "./local/restore/restore.ts";
 import { ROUTER_COMMAND } from "./local/router.ts";
 import { SERVE_COMMAND } from "./local/serve.ts";
@@ -79,9 +78,14 @@ const PROGRAM: CliCommand = {
     "pgraft serve --config /etc/pgraft/pgraft.conf": "Run a node",
     "pgraft ctl status": "See the cluster",
   },
+  headings: {
+    "Everyday commands": ["demo", "init", "adopt", "serve", "stop", "router", "ctl"],
+    "Disaster recovery": ["restore", "archive", "recover", "eject"],
+    "Other commands": ["import", "rejoin", "wipe", "completions", "help", "version"],
+  },
 };
 
-/** The table of commands, in the order of the help. Each group precedes its subcommands. */
+/** The table of commands, in the order of the reference. */
 const COMMANDS: readonly CliCommand[] = [
   INIT_COMMAND,
   IMPORT_COMMAND,
@@ -101,7 +105,8 @@ const COMMANDS: readonly CliCommand[] = [
       "Data goes to standard output, messages to standard error. While there is no leader, a call " +
       "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
       "A command that interrupts service or destroys data asks first, and knows --dry-run. " +
-      "Without a terminal it needs --yes or --force; only nodes remove has a --force of its own.",
+      "Without a terminal it needs --yes or --force; only node remove has a --force of its own.",
+      "If a node has the name of a subcommand, such as status or cancel, refer to it by its ID.",
       [
         "Exit codes:",
         "  0    Success",
@@ -114,67 +119,74 @@ const COMMANDS: readonly CliCommand[] = [
     ],
     examples: {
       "pgraft ctl status": "See the cluster",
-      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 nodes list": "Ask the first of two nodes that answers",
+      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 node list": "Ask the first of two nodes that answers",
       "pgraft ctl switchover 2": "Make node 2 the primary",
       "pgraft ctl --token-file ~/.pgraft-token --api 10.0.0.1 kv put greeting hello":
         "Change something from another machine",
     },
+    headings: {
+      "Everyday commands": ["status", "health", "ui", "dsn", "sql", "logs"],
+      "Cluster management": ["switchover", "failover", "restart", "node", "backup", "config", "upgrade"],
+      "Monitoring": ["history", "replication", "metrics"],
+      "Databases and access": ["database", "token"],
+      "Key-value store and Raft": ["kv", "raft"],
+      "Other commands": ["version", "help"],
+    },
     options: CTL_OPTIONS,
   },
+  ...["bootstrap", "show", "cluster", "replica", "set"].map(aliasGroup),
   STATUS_COMMAND,
-  WEB_UI_COMMAND,
-  ...REPLICATION_COMMANDS,
-  SLOTS_COMMAND,
-  aliasGroup("bootstrap"),
   ...HEALTH_COMMANDS,
-  ...NODES_COMMANDS,
-  JOIN_TOKEN_COMMAND,
-  ...SECRET_COMMANDS,
-  EXPLAIN_COMMAND,
-  HISTORY_COMMAND,
-  EVENTS_COMMAND,
-  LOGS_COMMAND,
-  ...SESSION_COMMANDS,
   DOCTOR_COMMAND,
   BUG_REPORT_COMMAND,
-  ...WEBHOOK_COMMANDS,
+  WEB_UI_COMMAND,
+  DSN_COMMAND,
+  ...SQL_COMMANDS,
+  ...FUNCTIONS_COMMANDS,
+  LOGS_COMMAND,
+  EVENTS_COMMAND,
+  LOG_LEVEL_COMMAND,
   SWITCHOVER_COMMAND,
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,
-  ...BACKUP_COMMANDS,
-  ...BACKUP_KEY_COMMANDS,
-  ...BACKUP_SETUP_COMMANDS,
-  ...RESCUE_COMMANDS,
-  ...FAILOVER_SETTING_COMMANDS,
-  TAGS_COMMAND,
-  ...CONFIG_COMMANDS,
-  TUNE_COMMAND,
-  APPLY_COMMAND,
-  ...HBA_COMMANDS,
-  DSN_COMMAND,
-  ...USER_COMMANDS,
-  ...DATABASE_COMMANDS,
-  ...EXTENSION_COMMANDS,
-  ...SQL_COMMANDS,
-  ...TOKEN_COMMANDS,
+  EXPLAIN_COMMAND,
   RESTART_COMMAND,
   ...JOB_COMMANDS,
-  ...SITE_COMMANDS,
+  ...NODES_COMMANDS,
+  TAGS_COMMAND,
   ...MEMBER_TASK_COMMANDS,
   ...MAINTENANCE_COMMANDS,
-  ...UPGRADE_COMMANDS,
-  CTL_VERSION_COMMAND,
   ...ROUTER_COMMANDS,
+  ...BACKUP_COMMANDS,
+  BACKUP_RESTORE_COMMAND,
+  ...BACKUP_KEY_COMMANDS,
+  ...BACKUP_SETUP_COMMANDS,
+  ...CONFIG_COMMANDS,
+  ...HBA_COMMANDS,
+  TUNE_COMMAND,
+  APPLY_COMMAND,
+  ...WEBHOOK_COMMANDS,
+  ...UPGRADE_COMMANDS,
+  HISTORY_COMMAND,
+  ...REPLICATION_COMMANDS,
+  SLOTS_COMMAND,
+  ...FAILOVER_SETTING_COMMANDS,
+  ...METRICS_COMMANDS,
+  ...DATABASE_COMMANDS,
+  ...USER_COMMANDS,
+  ...EXTENSION_COMMANDS,
+  ...SESSION_COMMANDS,
+  ...TOKEN_COMMANDS,
+  JOIN_TOKEN_COMMAND,
+  ...SECRET_COMMANDS,
   ...KV_COMMANDS,
   WATCH_KEYS_COMMAND,
   WATCH_COMMAND,
   ...LEADERSHIP_COMMANDS,
+  PROMOTE_LEARNER_COMMAND,
   ...LOG_COMMANDS,
   CHANGE_COMMAND,
-  LOG_LEVEL_COMMAND,
-  ...METRICS_COMMANDS,
-  ...FUNCTIONS_COMMANDS,
-  ...["show", "cluster", "replica", "set"].map(aliasGroup),
+  CTL_VERSION_COMMAND,
   PREPARE_CONTAINER_COMMAND,
   PREPARE_ROUTER_COMMAND,
   ADOPT_STEP_COMMAND,

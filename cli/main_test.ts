@@ -86,7 +86,7 @@ Deno.test("pgraft colours no pipe", async () => {
 Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
   await using node = startFakeNode(() => Response.json({ nodes: [] }));
   const child = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", PROGRAM, "ctl", "nodes", "list", "-w0.05"],
+    args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],
     env: { PGRAFT_API: node.api },
     stdin: "null",
     stdout: "piped",
@@ -110,7 +110,7 @@ Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
 Deno.test("pgraft ends when the reader of its output has gone", async () => {
   await using node = startFakeNode(() => Response.json({ nodes: [] }));
   const child = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", PROGRAM, "ctl", "nodes", "list", "-w0.05"],
+    args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],
     env: { PGRAFT_API: node.api },
     stdin: "null",
     stdout: "piped",

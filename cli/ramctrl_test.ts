@@ -8,15 +8,17 @@ import { FOREIGN_COMMANDS } from "./framework/suggestions.ts";
 
 const NAMES = {
   "": "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
-    "disable-maintenance replication-status list-nodes logs metrics watch start stop restart version help",
+    "disable-maintenance replication-status list-nodes logs metrics watch start stop restart version help " +
+    "maintenance monitor",
   show: "cluster nodes replication status config logs",
   node: "add remove list status maintenance-on maintenance-off",
   nodes: "list show status health",
   replication: "status set-mode set-lag slots",
   replica: "add remove list status rebuild",
+  backup: "create restore list delete",
   bootstrap: "init run validate",
   watch: "cluster nodes replication status",
-  cluster: "create status info health failover promote demote add-node remove-node start stop restart",
+  cluster: "create status info health failover promote demote add-node remove-node start stop restart force-election",
   config: "show get set reload validate",
   failover: "status history",
   set: "replication-mode lag-threshold",
@@ -46,7 +48,7 @@ Deno.test("C2: a wrong command line exits with 2 and prints no data", async () =
       "nonsense",
       "status --nonsense",
       "-t 0 status",
-      "--dry-run pause",
+      "--dry-run failover pause",
       "failover --dry-run status",
       "wal-e list",
     ]
@@ -66,7 +68,7 @@ Deno.test("C4: ramctrl has its own exit codes", async () => {
   ];
   for (const [code, answer] of cases) {
     await using node = startFakeNode(answer);
-    assertEquals((await ramctrl("node promote 9", node.api)).code, code);
+    assertEquals((await ramctrl("raft promote 9", node.api)).code, code);
   }
   await using alone = startFakeNode(() => Response.json({ has_quorum: false }));
   assertEquals((await ramctrl("status", alone.api)).code, 7);
@@ -89,19 +91,12 @@ Deno.test("another tool's command suggests ours", async () => {
   assertEquals(suggestionIn((await runMain(["switchover"])).err), "pgraft ctl switchover");
 });
 
-Deno.test("the names from before commands were grouped by noun still work", () => {
-  const root = buildCommandTree();
-  const names = "leader,watch,demote,transfer,election,snapshot,log tail,change,schedule,cancel," +
-    "terminate,mode,password,maintenance,stop,start,tags,backup restore";
-  assertEquals(names.split(",").filter((name) => !root.find("ctl", ...name.split(" "))?.definition.run), []);
-});
-
 Deno.test("no word, in any group, leads to the suggestion of a destructive command", () => {
   const root = buildCommandTree();
   const nodes = root.list();
-  const unasked =
-    "stop,rejoin,recover,restore,ctl pause,ctl kv delete,ctl kv compact,ctl token revoke,ctl job cancel," +
-    "ctl backup cancel,ctl secret rotate,ctl router drain,ctl metrics reset,ctl config rollback";
+  const unasked = "stop,rejoin,recover,restore,ctl failover pause,ctl kv delete,ctl kv compact,ctl token revoke," +
+    "ctl restart cancel,ctl switchover cancel," +
+    "ctl backup cancel,ctl token secret rotate,ctl node router drain,ctl metrics reset,ctl config rollback";
   const destructive = new Set([
     ...nodes.filter(({ options }) => options["yes"]),
     ...unasked.split(",").map((path) => root.find(...path.split(" "))),

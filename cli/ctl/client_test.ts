@@ -17,7 +17,7 @@ const assertWording = wordingOf(import.meta.url);
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];
-const ADD = ["nodes", "add", "4", "h:1"];
+const ADD = ["node", "add", "4", "h:1"];
 
 /** The first answers with a problem, all others with this. */
 function after(times: number, refusal: () => Response, answer: unknown = { value: "v" }): FakeResponder {
@@ -307,7 +307,7 @@ Deno.test("ctl does not follow a node to another place", async () => {
 
 Deno.test("Ctrl-C ends a call with 130", async (t) => {
   await withSilence(async (api) => {
-    const stopped = runMain(["ctl", "--api", api, "log", "tail"], {
+    const stopped = runMain(["ctl", "--api", api, "raft", "log", "tail"], {
       onListen: (interrupt) => queueMicrotask(interrupt),
     });
     const { code, err } = await stopped;

@@ -7,24 +7,24 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const requests: Array<[string[], string, unknown]> = [
-  [["nodes", "add", "4", "h:7400"], "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
+  [["node", "add", "4", "h:7400"], "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
   [
     ["add-node", "4", "h", "7400", "--role", "witness"],
     "POST /v1/nodes",
     { id: 4, raft_address: "h:7400", role: "witness" },
   ],
   [
-    ["nodes", "add", "4", "h:1", "--expected-configuration", "5"],
+    ["node", "add", "4", "h:1", "--expected-configuration", "5"],
     "POST /v1/nodes",
     { id: 4, raft_address: "h:1", expected_configuration_index: 5 },
   ],
-  [["nodes", "remove", "4", "-y"], "DELETE /v1/nodes/4", null],
+  [["node", "remove", "4", "-y"], "DELETE /v1/nodes/4", null],
   [["remove-node", "4", "--force", "--yes"], "DELETE /v1/nodes/4?force=true", null],
-  [["nodes", "promote", "4"], "POST /v1/nodes/4/promote", {}],
-  [["transfer"], "POST /v1/transfer", {}],
-  [["transfer", "2"], "POST /v1/transfer", { target: 2 }],
-  [["election"], "POST /v1/election", {}],
-  [["snapshot"], "POST /v1/snapshot", {}],
+  [["raft", "promote", "4"], "POST /v1/nodes/4/promote", {}],
+  [["raft", "transfer"], "POST /v1/transfer", {}],
+  [["raft", "transfer", "2"], "POST /v1/transfer", { target: 2 }],
+  [["raft", "election"], "POST /v1/election", {}],
+  [["raft", "snapshot"], "POST /v1/snapshot", {}],
   [["kv", "put", "a/b ?", "v"], "PUT /v1/kv/a%2Fb%20%3F", { value: "v" }],
   [["kv", "put", "k", "v", "--if-revision", "0"], "PUT /v1/kv/k", { value: "v", if_revision: 0 }],
   [["kv", "put", "k", "/w==", "--base64"], "PUT /v1/kv/k", { value_base64: "/w==" }],
@@ -38,9 +38,9 @@ const requests: Array<[string[], string, unknown]> = [
   [["kv", "get", "k", "--stale"], "GET /v1/kv/k?stale=true", null],
   [["kv", "list"], "GET /v1/kv?limit=100", null],
   [["kv", "list", "a&b", "-n5", "--stale"], "GET /v1/kv?prefix=a%26b&limit=5&stale=true", null],
-  [["log", "append", "x"], "POST /v1/log", { data: "x" }],
-  [["log", "read"], "GET /v1/log?from=1&limit=100", null],
-  [["log", "read", "7", "--stale"], "GET /v1/log/7?stale=true", null],
+  [["raft", "log", "append", "x"], "POST /v1/log", { data: "x" }],
+  [["raft", "log", "read"], "GET /v1/log?from=1&limit=100", null],
+  [["raft", "log", "read", "7", "--stale"], "GET /v1/log/7?stale=true", null],
 ];
 
 const WORLD: FakeIoOptions = {
@@ -69,10 +69,14 @@ const answers: Array<[string[], unknown, string]> = [
   [["kv", "get", "k", "--base64"], { key: "k", value: "hi" }, "aGk=\n"],
   [["kv", "list", "--keys"], { kvs: [{ key: "k" }, { key: "l" }] }, "k\nl\n"],
   [["kv", "list", "--keys"], { kvs: [] }, ""],
-  [["log", "append", "x"], { index: 12 }, "12\n"],
-  [["log", "append", "x", "-q"], { index: 12 }, "12\n"],
-  [["log", "read", "7"], { index: 7, data: "d" }, "d"],
-  [["log", "read"], { entries: [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }] }, "1  a\n2  /w==\n"],
+  [["raft", "log", "append", "x"], { index: 12 }, "12\n"],
+  [["raft", "log", "append", "x", "-q"], { index: 12 }, "12\n"],
+  [["raft", "log", "read", "7"], { index: 7, data: "d" }, "d"],
+  [
+    ["raft", "log", "read"],
+    { entries: [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }] },
+    "1  a\n2  /w==\n",
+  ],
 ];
 
 for (const [line, answer, want] of answers) {
@@ -84,14 +88,14 @@ for (const [line, answer, want] of answers) {
 }
 
 const reports: Array<[string[], unknown]> = [
-  [["transfer"], { leader_id: 2, term: 7 }],
+  [["raft", "transfer"], { leader_id: 2, term: 7 }],
   [["kv", "put", "k", "v"], { revision: 5, created: true }],
   [["kv", "put", "k", "v"], { revision: 6, created: false }],
   [["kv", "delete", "k"], { revision: 7, deleted: 1 }],
   [["kv", "delete", "k"], { revision: 7, deleted: 0 }],
   [["kv", "list"], { kvs: [] }],
   [["kv", "list"], { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] }],
-  [["log", "wait", "7"], { index: 7 }],
+  [["raft", "log", "wait", "7"], { index: 7 }],
 ];
 
 for (const [line, answer] of reports) {
@@ -126,7 +130,7 @@ const usage: string[][] = [
   ["kv", "put", "k"],
   ["kv", "put", "k", "v", "--file", "bin"],
   ["kv", "put", "k", "%%", "--base64"],
-  ["nodes", "add", "4", "h"],
+  ["node", "add", "4", "h"],
 ];
 
 for (const line of usage) {

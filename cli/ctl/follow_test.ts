@@ -91,9 +91,9 @@ Deno.test("ctl watch asks for one key, prints deletions and whole revisions as J
 const LEADER =
   'event:leader\nid:aaaaaaaa-5\ndata:{"node":1,"at_ms":0,"text":"node 2 leads in term 3","leader_id":2,"term":3}\n\n';
 
-Deno.test("ctl events prints what has happened and ends, with --once", async (t) => {
+Deno.test("ctl logs events prints what has happened and ends, with --once", async (t) => {
   const { code, out, err, seen } = await ctl(
-    ["events", "--once", "--last", "5", "--kind", "leader", "--kind", "phase"],
+    ["logs", "events", "--once", "--last", "5", "--kind", "leader", "--kind", "phase"],
     () =>
       stream(
         `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0,"role":"follower","members":[1,2],"disk_full":false,"phase":"unformed","epoch":0,"paused":false,"mode":"quorum"}\n\n${LEADER}`,
@@ -105,10 +105,10 @@ Deno.test("ctl events prints what has happened and ends, with --once", async (t)
   assertEquals(seen.map(({ path }) => path), ["/v1/events?last=5&kinds=leader%2Cphase&once=true"]);
 });
 
-Deno.test("ctl events --once fails if the connection is lost before the last event", async () => {
+Deno.test("ctl logs events --once fails if the connection is lost before the last event", async () => {
   const node = startFakeNode(() => stream(LEADER, "goes on"));
   let stopping: PromiseLike<void> | undefined;
-  const { code } = await runMain(["ctl", "--api", node.api, "events", "--once"], {
+  const { code } = await runMain(["ctl", "--api", node.api, "logs", "events", "--once"], {
     onOut: () => {
       stopping ??= node[Symbol.asyncDispose]();
     },
@@ -117,16 +117,16 @@ Deno.test("ctl events --once fails if the connection is lost before the last eve
   assertEquals(code, 1);
 });
 
-Deno.test("ctl events says what is lost, and prints JSON lines with their ids", async () => {
+Deno.test("ctl logs events says what is lost, and prints JSON lines with their ids", async () => {
   const { out } = await ctl(
-    ["events", "--json", "--once"],
+    ["logs", "events", "--json", "--once"],
     () => stream(`event:lost\nid:aaaaaaaa-3\ndata:{"lost":3}\n\n${LEADER}`),
   );
   const lines = out.trim().split("\n").map((line) => JSON.parse(line));
   assertEquals(lines.map(({ event, id }) => [event, id]), [["lost", "aaaaaaaa-3"], ["leader", "aaaaaaaa-5"]]);
 });
 
-for (const line of [["kv", "watch"], ["events"]]) {
+for (const line of [["kv", "watch"], ["logs", "events"]]) {
   Deno.test(`ctl ${line} tells at once that nobody is there`, async (t) => {
     const node = startFakeNode(() => fakeProblem(404, "not_found"));
     await node[Symbol.asyncDispose]();
@@ -136,11 +136,11 @@ for (const line of [["kv", "watch"], ["events"]]) {
   });
 }
 
-Deno.test("ctl log-level, metrics reset and kv compact ask for what they say", async () => {
+Deno.test("ctl logs level, metrics reset and kv compact ask for what they say", async () => {
   const cases: [string[], string, unknown][] = [
-    [["log-level"], "GET /v1/log-level", null],
-    [["log-level", "debug"], "PUT /v1/log-level", { level: "debug" }],
-    [["log-level", "configured"], "PUT /v1/log-level", { level: null }],
+    [["logs", "level"], "GET /v1/log-level", null],
+    [["logs", "level", "debug"], "PUT /v1/log-level", { level: "debug" }],
+    [["logs", "level", "configured"], "PUT /v1/log-level", { level: null }],
     [["metrics", "reset"], "POST /v1/metrics/reset", {}],
     [["kv", "compact", "7"], "POST /v3/kv/compaction", { revision: "7" }],
   ];
@@ -150,7 +150,7 @@ Deno.test("ctl log-level, metrics reset and kv compact ask for what they say", a
     assertEquals([code, `${asked?.method} ${asked?.path}`], [0, want]);
     assertEquals(asked?.body, body);
   }
-  const wrong = await ctl(["log-level", "loud"], () => Response.json({}));
+  const wrong = await ctl(["logs", "level", "loud"], () => Response.json({}));
   assertEquals([wrong.code, wrong.seen.length], [2, 0]);
   assert(wrong.err.includes("loud"));
 });

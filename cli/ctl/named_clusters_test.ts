@@ -5,7 +5,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const FILE = "/home/dba/.config/pgraft/ctl.conf";
-const LINE = ["ctl", "--cluster", "prod", "pause"];
+const LINE = ["ctl", "--cluster", "prod", "failover", "pause"];
 
 Deno.test("--cluster uses neither the address nor the token that the environment has for another cluster", async () => {
   await using prod = startFakeNode(() => Response.json({}));

@@ -19,10 +19,10 @@ const NODE: FakeResponder = ({ method, path }) =>
 const cases: Array<[string[], string, unknown]> = [
   [["switchover", "--yes", "node1"], "POST /v1/switchover", { target: 1 }],
   [["failover", "node1", "--yes"], "POST /v1/failover", { target: 1 }],
-  [["transfer", "node1"], "POST /v1/transfer", { target: 1 }],
-  [["nodes", "remove", "node1", "--yes"], "DELETE /v1/nodes/1", null],
+  [["raft", "transfer", "node1"], "POST /v1/transfer", { target: 1 }],
+  [["node", "remove", "node1", "--yes"], "DELETE /v1/nodes/1", null],
   [["maintenance", "node1", "on"], "PUT /v1/nodes/1/maintenance", { maintenance: true }],
-  [["tags", "3", "cascade_from=node1"], "PUT /v1/nodes/3/tags", { cascade_from: 1 }],
+  [["node", "tags", "3", "cascade_from=node1"], "PUT /v1/nodes/3/tags", { cascade_from: 1 }],
 ];
 
 for (const [line, route, body] of cases) {
@@ -48,7 +48,7 @@ Deno.test("a name that no node or more than one has is refused with the names th
 Deno.test("ctl's sentences use the names that come with an answer, and leave the words of the user alone", async (t) => {
   const named: FakeResponder = () =>
     Response.json({ leader_id: 5, term: 1, name: "node 5" }, { headers: { [NAMES_HEADER]: '[[5,"node2"]]' } });
-  const transfer = await ctl(["transfer"], named);
+  const transfer = await ctl(["raft", "transfer"], named);
   const create = await ctl(["database", "create", "node 5"], named);
   assertStringIncludes(transfer.out, "node2");
   assertStringIncludes(create.out, "node 5");

@@ -70,7 +70,7 @@ Deno.test("a stream is YAML documents, and never CSV", async () => {
 
 Deno.test("--output selects the format, and must agree with --json", async () => {
   const routes = fakeRoutes({ "POST /v1/pause": { paused: true } });
-  assertEquals((await ctl(["pause", "-o", "yaml"], routes)).out, "paused: true\n");
-  const { code, seen } = await ctl(["pause", "-o", "csv", "--json"], routes);
+  assertEquals((await ctl(["failover", "pause", "-o", "yaml"], routes)).out, "paused: true\n");
+  const { code, seen } = await ctl(["failover", "pause", "-o", "csv", "--json"], routes);
   assertEquals([code, seen], [2, []]);
 });

@@ -14,5 +14,5 @@ export const CA_NOT_REPLACED = "The CA was not replaced, and every previous secr
 export function describePreviousSecret(isInvalidated: boolean): string {
   return isInvalidated
     ? "The previous cluster secret and its join tokens are no longer valid"
-    : "The cluster secret that you supplied stays valid, and health warns until you run pgraft ctl secret rotate";
+    : "The cluster secret that you supplied stays valid, and health warns until you run pgraft ctl token secret rotate";
 }

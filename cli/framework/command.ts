@@ -24,26 +24,14 @@ export interface SettingFlags {
   readonly help: () => string;
 }
 
-/** The headings of `pgraft ctl --help`, which must fit one screen. */
-export const EVERYDAY_HEADINGS = ["See how it is", "Use the database", "Change settings", "Operate"] as const;
-/** The headings of `pgraft ctl help all`. */
-export const HEADINGS = [
-  ...EVERYDAY_HEADINGS,
-  "Look closer",
-  "Failover",
-  "Administer",
-  "Access",
-  "Building blocks",
-] as const;
-
 /** The definition of a command. Without `run` it is a group, whose options apply to all commands below it. */
 export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   /** The words after `pgraft`; none for the whole program. */
   readonly path: string;
   /** Other paths that work too. Help and completions do not offer them. */
   readonly aliases?: readonly string[];
-  /** Where the help lists it. Each command directly below `ctl` needs one, unless it is hidden. */
-  readonly heading?: typeof HEADINGS[number];
+  /** The headings of a group's help, each with the names of its subcommands. By default there is a single list. */
+  readonly headings?: Readonly<Record<string, readonly string[]>>;
   /** One line, without a period. */
   readonly summary: string;
   /** Paragraphs, or preformatted lines. */
@@ -95,9 +83,11 @@ export class CommandNode {
     return isGroup ? this.options : this.inherited;
   }
 
-  /** Adds the definitions below this root. Each group must precede its subcommands. */
+  /** Adds the definitions below this root. Siblings keep their order. */
   add(definitions: readonly CliCommand[]): this {
-    const nodes = definitions.map((definition) => {
+    const depthOf = ({ path }: CliCommand): number => path.split(" ").length;
+    const groupsFirst = definitions.toSorted((a, b) => depthOf(a) - depthOf(b));
+    const nodes = groupsFirst.map((definition) => {
       const { parent, word } = this.#findUnusedSlot(definition.path);
       const node = new CommandNode(definition, parent);
       parent.children.set(word, node);

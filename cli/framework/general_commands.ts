@@ -54,7 +54,6 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "ctl help",
-    heading: "Look closer",
     summary: "Print the help of a command, or of a topic: all, ramctrl",
     examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
     args: { words: restArguments("COMMAND", "The words after ctl") },

@@ -3,7 +3,8 @@
  *
  * @module
  */
-import { type CliCommand, type CommandNode, EVERYDAY_HEADINGS, HEADINGS } from "./command.ts";
+import { present } from "../../base/mod.ts";
+import type { CliCommand, CommandNode } from "./command.ts";
 import { longOptionName, type OptionSpec } from "./options.ts";
 import { compact, createPaint, type Paint, wrapText } from "./text.ts";
 
@@ -18,10 +19,7 @@ const SCREEN_WIDTH = 80;
 /** The column at which descriptions start in a list of commands. */
 const WORD_WIDTH = 15;
 
-const CTL_FOOTER = `More: pgraft ctl help COMMAND
-      pgraft ctl help all          All commands, options and exit codes
-      pgraft ctl help ramctrl      The equivalents of ramctrl's commands
-`;
+const CTL_FOOTER = "More: pgraft ctl help COMMAND, or pgraft ctl help all for options and exit codes\n";
 
 function fullName({ path }: CliCommand): string {
   return `pgraft ${path}`.trim();
@@ -55,7 +53,7 @@ function optionLines([key, option]: [string, OptionSpec<unknown>]): string[] {
   return termLines(term, notes === "" ? help : `${help} (${notes})`);
 }
 
-function usageSection({ definition, args }: CommandNode, paint: Paint): string[] {
+function usageSection({ definition, args, children }: CommandNode, paint: Paint): string[] {
   const words = [fullName(definition)];
   if (!definition.run) words.push("COMMAND");
   words.push("[options]");
@@ -64,19 +62,21 @@ function usageSection({ definition, args }: CommandNode, paint: Paint): string[]
     const notations = { one: placeholder, optional: `[${placeholder}]`, many: `[${placeholder}...]` };
     words.push(notations[count]);
   }
-  return section("Usage", [`  ${words.join(" ")}`], paint);
+  const lines = [`  ${words.join(" ")}`];
+  if (definition.run && children.size > 0) lines.push(`  ${fullName(definition)} COMMAND [options]`);
+  return section("Usage", lines, paint);
 }
 
-/** Lists commands under their headings. The scope `all` adds the less common commands, and names subcommands. */
-function commandSections(node: CommandNode, paint: Paint, scope: "everyday" | "all"): string[] {
-  const groups = Map.groupBy(node.visibleChildren(), ([, { definition }]): string => definition.heading ?? "Commands");
-  const headings = scope === "all" ? HEADINGS : EVERYDAY_HEADINGS;
-  return [...headings, "Commands"].flatMap((heading) => {
+/** Lists commands under their headings. The full form also names the subcommands of each. */
+function commandSections(node: CommandNode, paint: Paint, form: "short" | "full"): string[] {
+  const headings = node.definition.headings ?? { Commands: node.visibleChildren().map(([word]) => word) };
+  return Object.entries(headings).flatMap(([heading, words]) => {
     const lines: string[] = [];
-    for (const [word, child] of groups.get(heading) ?? []) {
+    for (const word of words) {
+      const child = present(node.children.get(word), `the command "${word}"`);
       const subcommands = child.visibleChildren().map(([name]) => name);
       let description = child.definition.summary;
-      if (scope === "all" && subcommands.length > 0) description += `\n(${subcommands.join(", ")})`;
+      if (form === "full" && subcommands.length > 0) description += `\n(${subcommands.join(", ")})`;
       lines.push(...termLines(word, description, WORD_WIDTH, SCREEN_WIDTH));
     }
     return section(heading, lines, paint);
@@ -108,7 +108,7 @@ export function fullHelp(node: CommandNode, color: boolean): string {
     ...section("Examples", examples, paint),
     ...usageSection(node, paint),
     ...paragraphs.flatMap((text) => wrapLines(`${text}\n`)),
-    ...commandSections(node, paint, "all"),
+    ...commandSections(node, paint, "full"),
     ...section("Arguments", node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)), paint),
     ...section("Options", options, paint),
     ...section("Common options", inherited.flatMap(optionLines), paint),
@@ -124,7 +124,7 @@ export function shortHelp(node: CommandNode, color: boolean): string {
     ...wrapLines(node.definition.summary),
     "",
     ...usageSection(node, paint),
-    ...commandSections(node, paint, "everyday"),
+    ...commandSections(node, paint, "short"),
     isCtl(node) ? CTL_FOOTER : `More: ${fullName(node.definition)} --help\n`,
   ].join("\n");
 }
@@ -133,7 +133,7 @@ function isCtl({ definition }: CommandNode): boolean {
   return definition.path === "ctl";
 }
 
-/** What `--help` prints. `ctl` has too many commands for one screen, so it gets the short form. */
+/** What `--help` prints. `ctl` gets the short form, which fits one screen. */
 export function helpOf(node: CommandNode, color: boolean): string {
   return isCtl(node) ? shortHelp(node, color) : fullHelp(node, color);
 }

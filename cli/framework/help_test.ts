@@ -12,6 +12,7 @@ import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
+const MAX_CTL_COMMANDS = 22;
 
 for (const node of ROOT.list()) {
   const name = `pgraft ${node.definition.path}`.trim();
@@ -71,29 +72,32 @@ Deno.test("ctl help all tells the exit codes", async (t) => {
 });
 
 Deno.test("a group without a command prints short help", async (t) => {
-  const { code, out, err } = await runMain(["ctl", "nodes"]);
+  const { code, out, err } = await runMain(["ctl", "node"]);
 
   assertEquals([code, err], [0, ""]);
-  assertStringIncludes(out, "promote");
-  assertStringIncludes(out, "pgraft ctl nodes --help");
+  assertStringIncludes(out, "reinit");
+  assertStringIncludes(out, "pgraft ctl node --help");
   await assertWording(t, out.trimEnd().split("\n").at(-1));
 });
 
-Deno.test("each command of ctl has a heading, and ctl help all lists it", async () => {
-  const { out } = await runMain(["ctl", "help", "all"]);
-  for (const [word, { definition }] of ROOT.find("ctl")?.visibleChildren() ?? []) {
-    assert(definition.heading, `Give ${definition.path} a heading; HEADINGS has the choice`);
-    assertMatch(out, new RegExp(`^  ${word}\\b`, "m"));
+Deno.test("headings list each visible command exactly once", () => {
+  for (const node of ROOT.list()) {
+    const { headings } = node.definition;
+    if (!headings) continue;
+    const words = node.visibleChildren().map(([word]) => word);
+    assertEquals(Object.values(headings).flat().sort(), words.toSorted());
+    for (const word of words) assertMatch(fullHelp(node, false), new RegExp(`^  ${word}\\b`, "m"));
   }
-  assertEquals(ROOT.list().filter(({ definition }) => definition.heading && !/^ctl \S+$/.test(definition.path)), []);
 });
 
-Deno.test("ctl, ctl --help and ctl help show the everyday commands on one screen", async (t) => {
+Deno.test("ctl, ctl --help and ctl help show all commands on one screen", async (t) => {
   const { out } = await runMain(["ctl"]);
   const lines = out.trimEnd().split("\n");
 
   assert(lines.length <= 40 && lines.every((line) => line.length <= 80), out);
-  assert(lines.filter((line) => /^ {2}[a-z-]+ {2}/.test(line)).length <= 17, out);
+  const commands = lines.filter((line) => /^ {2}[a-z-]+ {2}/.test(line));
+  assertEquals(commands.length, ROOT.find("ctl")?.visibleChildren().length);
+  assert(commands.length <= MAX_CTL_COMMANDS, out);
   const statusLine = lines.findIndex((line) => line.startsWith("  status "));
   assert(statusLine > 0, out);
   await assertWording(t, lines[statusLine - 1]);
@@ -105,7 +109,7 @@ Deno.test("pgraft --help leaves out internal commands", async () => {
 });
 
 Deno.test("a help topic lists the equivalents of ramctrl's commands", async () => {
-  assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl nodes list\n/);
+  assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl node list\n/);
   for (const { definition: { instead } } of ROOT.list()) {
     if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
   }
@@ -128,11 +132,11 @@ Deno.test("messages and help advise native names", () => {
 });
 
 Deno.test("a wrong command line says what to read, on standard error", async (t) => {
-  const { code, out, err } = await runMain(["ctl", "nodes", "lst"]);
+  const { code, out, err } = await runMain(["ctl", "node", "lst"]);
 
   assertEquals([code, out], [2, ""]);
   await assertWording(t, err);
-  assertStringIncludes(err, "pgraft ctl nodes --help");
+  assertStringIncludes(err, "pgraft ctl node --help");
 });
 
 Deno.test("a wrong command line cannot inject terminal escapes", async () => {

@@ -44,6 +44,7 @@ const RAMCTRL_COMMANDS = [
   "node status",
   "node maintenance-on",
   "node maintenance-off",
+  "nodes list",
   "replication status",
   "replication set-mode",
   "replication set-lag",

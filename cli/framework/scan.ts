@@ -81,10 +81,8 @@ export class CommandScan {
         break;
       }
 
-      // A runnable command may have subcommands too, as `metrics` has.
-      const isSubcommand = this.words.length === 0 && this.node.find(token.word) !== undefined;
-      if (!run || isSubcommand) {
-        this.#descend(token.word);
+      if (!run || this.#isSubcommand(token.word)) {
+        this.#descend(token.word, token.rest);
         // Split the rest again, because which flags take a value depends on the command.
         return this.read(token.rest);
       }
@@ -95,9 +93,17 @@ export class CommandScan {
     return "complete";
   }
 
+  /** Whether a word after a runnable command selects a subcommand, as in `failover pause`, or is an argument. */
+  #isSubcommand(word: string): boolean {
+    // An argument must never pass to a subcommand: `restart --node 2 cancel` would cancel job 2.
+    if (this.words.length > 0 || this.#namedArguments.size > 0) return false;
+    const takesOnlySubcommands = this.node.args.length === 0 && this.node.children.size > 0;
+    return takesOnlySubcommands || this.node.find(word) !== undefined;
+  }
+
   /** Resolves what had to wait until the command was known. */
   #finish(): void {
-    // An alias can lead to a command that lacks an option given before it. That option must not be ignored.
+    // A subcommand may lack an option given before it. That option must not be ignored.
     const unsupported = this.occurrences.keys().find((key) => !this.node.options[key]);
     if (unsupported) throw unknownOption(this.node, longOptionName(unsupported));
 
@@ -163,9 +169,9 @@ export class CommandScan {
     this.#namedArguments.set(position, value);
   }
 
-  #descend(word: string): void {
+  #descend(word: string, rest: readonly string[]): void {
     const next = this.node.find(word);
-    if (!next) throw unknownCommand(this.node, word);
+    if (!next) throw unknownCommand(this.node, word, rest[0]);
     this.node = next;
   }
 }

@@ -6,6 +6,7 @@
 import { didYouMean, editDistance, findNearestWord } from "../../base/mod.ts";
 import type { CommandNode } from "./command.ts";
 import { type CommandFailure, usageFailure } from "./failure.ts";
+import { RENAMED_COMMANDS } from "./old_commands.ts";
 import { longOptionName } from "./options.ts";
 import { quoteInput } from "./text.ts";
 
@@ -13,7 +14,7 @@ import { quoteInput } from "./text.ts";
 export const FOREIGN_COMMANDS: ReadonlyMap<string, string> = new Map(
   Object.entries({
     "ctl status": ["ls", "ps", "members", "state"],
-    "ctl nodes": [
+    "ctl node": [
       "member",
       "register",
       "unregister",
@@ -27,16 +28,16 @@ export const FOREIGN_COMMANDS: ReadonlyMap<string, string> = new Map(
       "hibernate",
     ],
     "ctl health": ["endpoint", "ping"],
-    "ctl doctor": ["check", "diagnose", "crosscheck", "matrix"],
-    "ctl session list": ["activity", "sessions", "locks", "top"],
+    "ctl health doctor": ["check", "diagnose", "crosscheck", "matrix"],
+    "ctl database session list": ["activity", "sessions", "locks", "top"],
     "ctl dsn": ["uri"],
     "ctl sql": ["shell", "connect"],
     "ctl raft": ["move-leader"],
-    "ctl job": ["jobs"],
-    "ctl resume": ["unpause"],
-    "ctl join-token": ["join"],
+    "ctl restart jobs": ["jobs"],
+    "ctl failover resume": ["unpause"],
+    "ctl token join": ["join"],
     "ctl config": ["update-config", "settings"],
-    "ctl user create": ["createuser", "role"],
+    "ctl database user create": ["createuser", "role"],
     "ctl database create": ["createdb"],
     "ctl kv": ["get", "put", "del"],
   }).flatMap(([equivalent, words]) => words.map((word) => [word, equivalent] as const)),
@@ -50,10 +51,10 @@ const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ["ctl show-config", "ctl config show"],
   ["ctl edit-config", "ctl config edit"],
   ["ctl reload", "ctl config reload"],
-  ["ctl reinit", "ctl nodes reinit"],
-  ["ctl flush", "ctl job cancel"],
-  ["ctl remove", "ctl nodes remove"],
-  ["ctl nodes rotate-key", "init --replace"],
+  ["ctl reinit", "ctl node reinit"],
+  ["ctl flush", "ctl restart cancel or pgraft ctl switchover cancel"],
+  ["ctl remove", "ctl node remove"],
+  ["ctl node rotate-key", "init --replace"],
 ]);
 
 /** Options that no longer exist. Each applied to the commands that have the option or argument `key`. */
@@ -62,7 +63,7 @@ const REMOVED_OPTIONS = [
   { flags: ["--primary"], key: "leader", replacement: "--leader" },
   { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
   { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
-  { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl secret show after the removal" },
+  { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl token secret show after the removal" },
   { flags: ["--any"], key: "pending", replacement: "the argument NODE" },
   { flags: ["-W"], key: "watch", replacement: "--watch" },
   { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
@@ -92,8 +93,14 @@ function suggestOption(flag: string, known: readonly string[]): string | null {
 }
 
 /** The failure for a subcommand that `node` does not have. */
-export function unknownCommand(node: CommandNode, word: string): CommandFailure {
-  const path = `${node.definition.path} ${word}`;
+export function unknownCommand(node: CommandNode, word: string, nextWord = ""): CommandFailure {
+  // At the top level, the user may also have left out `ctl`.
+  const path = `${node.definition.path || "ctl"} ${word}`;
+  for (const oldPath of [`${path} ${nextWord}`, path]) {
+    const newPath = RENAMED_COMMANDS.get(oldPath);
+    if (newPath) return usageFailure(`${oldPath} was renamed; use pgraft ${newPath} instead`);
+  }
+
   const replacement = REMOVED_COMMANDS.get(path);
   if (replacement) return usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
   return usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(node, word))}`);

@@ -14,7 +14,7 @@ import { NODE_ARGUMENTS } from "./node_flags.ts";
 
 export const EJECT_COMMAND: CliCommand = defineCommand({
   path: "eject",
-  summary: "Turn the data of the stopped node on this machine into a plain PostgreSQL",
+  summary: "Convert this stopped node to standalone PostgreSQL. Use it when pgraft cannot run, or to uninstall it",
   about: [
     "It is the emergency exit, and the way to leave pgraft. It needs no leader, no majority and no login, " +
     "and deletes no data. It says what this copy may lack, asks, and prints the command that starts the server.",

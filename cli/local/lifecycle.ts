@@ -33,7 +33,7 @@ export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
     about: [
       "This is for containers and hand-written files; otherwise use pgraft init --replace. " +
       "The node's data is moved aside, not deleted. A running node joins at once, a stopped one at its next start.",
-      "The command reads the cluster's secret from standard input; pgraft ctl secret show prints it on a member. " +
+      "The command reads the cluster's secret from standard input; pgraft ctl token secret show prints it on a member. " +
       "With an empty line the node uses its secret_file.",
     ],
     examples: { "pgraft rejoin": "Ask for the secret, and join" },

@@ -47,8 +47,8 @@ function describeRecovery(site: string | null, { wasRunning }: { readonly wasRun
   const subject = wasRunning ? "this node" : "start this node, and it";
   const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
   return `Done: ${subject} ${outcome}. ` +
-    "Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n" +
-    "A node that pgraft init did not set up runs pgraft rejoin, with the secret that pgraft ctl secret show prints here.\n" +
+    "Bring back each lost node with pgraft ctl token join here, and pgraft init --join TOKEN --replace NAME there.\n" +
+    "A node that pgraft init did not set up runs pgraft rejoin, with the secret that pgraft ctl token secret show prints here.\n" +
     `${CA_NOT_REPLACED}.\n`;
 }
 
@@ -109,7 +109,7 @@ async function recover(config: NodeConfig, flags: RecoverFlags, io: Io): Outcome
 
 export const RECOVER_COMMAND: CliCommand = defineCommand({
   path: "recover",
-  summary: "Go on with one node or site when the majority is lost for good",
+  summary: "Force a new quorum from a surviving node or site. Use it when the other nodes are permanently lost",
   about: [
     "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
     "It refuses if the WAL archive is ahead of this node, or still growing. " +

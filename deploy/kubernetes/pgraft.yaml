@@ -330,10 +330,10 @@ spec:
             - -ec
             - |
               getent hosts db-3.db-nodes || exit 0
-              if members=`pgraft ctl nodes list --json`; then
+              if members=`pgraft ctl node list --json`; then
                 [[ $members == *\"db-[3-9]\"* ]] || exit 0
               fi
-              printenv WANTED | pgraft ctl apply - --yes --timeout 24h
+              printenv WANTED | pgraft ctl config apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:
         - name: secrets
@@ -416,7 +416,7 @@ spec:
             - |
               echo "Waiting until all 3 pods are up to date and ready"
               until [ "`getent ahostsv4 db-at-414715e8 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
-              printenv WANTED | pgraft ctl apply - --yes --timeout 24h
+              printenv WANTED | pgraft ctl config apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:
         - name: secrets

@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No node knows a primary that takes new clients and commits"
-          description: "The first line of `pgraft ctl status` gives the reason. `pgraft ctl explain` names what a failover waits for."
+          description: "The first line of `pgraft ctl status` gives the reason. `pgraft ctl failover status` names what a failover waits for."
 
       - alert: PgraftNoLeader
         expr: count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1
@@ -46,7 +46,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Prometheus cannot scrape the node"
-          description: "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl nodes remove NODE`."
+          description: "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl node remove NODE`."
 
       - alert: PgraftNodeIsolated
         expr: (pgraft_node_info unless on (job, instance) pgraft_has_leader == 1) and on (job) pgraft_is_leader == 1
@@ -82,7 +82,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No streaming standby may replace the primary"
-          description: "`pgraft ctl explain` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag."
+          description: "`pgraft ctl failover status` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag."
 
       - alert: PgraftDegraded
         expr: max by (job) (pgraft_findings{code=~"degraded",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -100,7 +100,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Automatic failover is paused"
-          description: "Run `pgraft ctl resume` when the work is done."
+          description: "Run `pgraft ctl failover resume` when the work is done."
 
       - alert: PgraftPrimaryChanged
         expr: max by (job) (pgraft_postgresql_epoch) > (max by (job) (pgraft_postgresql_epoch offset 10m) > 0)
@@ -298,7 +298,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The node is still in maintenance"
-          description: "Run `pgraft ctl nodes maintenance NODE off` when the work is done."
+          description: "Run `pgraft ctl node maintenance NODE off` when the work is done."
 
       - alert: PgraftRouterDrained
         expr: pgraft_router_drained == 1
@@ -307,7 +307,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The router takes no new sessions"
-          description: "Run `pgraft ctl router resume` on that node."
+          description: "Run `pgraft ctl node router resume` on that node."
 
       - alert: PgraftRouterRefusesClients
         expr: rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0
@@ -316,7 +316,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The router keeps refusing clients"
-          description: "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`."
+          description: "Run `pgraft ctl node router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`."
 
       - alert: PgraftMixedVersions
         expr: count by (job) (count by (job, version) (pgraft_node_info)) > 1

@@ -124,6 +124,6 @@ export async function noteOutdatedExtensions(connections: Connections, database:
   const names = await queryNames(connections, OUTDATED_EXTENSIONS, database);
   return names.map((name) => {
     const update = quoteShellWord(`alter extension ${quoteIdentifier(name)} update`);
-    return `An extension has a newer version: pgraft ctl query -d ${quoteShellWord(database)} ${update}`;
+    return `An extension has a newer version: pgraft ctl sql query -d ${quoteShellWord(database)} ${update}`;
   });
 }

@@ -317,7 +317,7 @@ for (const source of ["local", "patroni", "remote"] as const) {
     const printed = formatDraft(drafted).join("\n");
     assertMatch(printed, ADOPT.plannedCertificate);
     assertMatch(printed, ADOPT.plannedPorts);
-    assertMatch(printed, /hba add \S+ 'host shop app 10.0.0.1\/32 md5'/);
+    assertMatch(printed, /config hba add \S+ 'host shop app 10.0.0.1\/32 md5'/);
     const names = Object.keys(drafted.nodes[0]?.config.settings ?? {});
     assertEquals(names.filter((name) => /\.(hba|ssl)/.test(name)), ["postgresql.hba.rule1"]);
   });

@@ -67,7 +67,7 @@ const PLAN = v.object({
   standbys: v.array(MEMBER),
   systemId: v.string(),
   timeline: v.number(),
-  /** The arguments of each `pgraft ctl nodes tags`. */
+  /** The arguments of each `pgraft ctl node tags`. */
   tags: v.array(LINES),
   /** The operator's settings, and the differences that were accepted. A cut-over needs them again. */
   given: TEXTS,

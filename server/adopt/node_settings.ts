@@ -24,7 +24,7 @@ function isSupportedTag(tag: string, value: string): boolean {
   return tag === "replicatefrom" || FLAG_TAGS.includes(tag);
 }
 
-/** Returns the arguments of `pgraft ctl nodes tags` for a supported tag. A flag that is off needs none. */
+/** Returns the arguments of `pgraft ctl node tags` for a supported tag. A flag that is off needs none. */
 function translateTag(tag: string, value: string, members: readonly InspectedMember[]): string[] {
   if (FLAG_TAGS.includes(tag)) return isPatroniTrue(value) ? [`${tag}=true`] : [];
   if (tag === "replicatefrom") {
@@ -38,7 +38,7 @@ function translateTag(tag: string, value: string, members: readonly InspectedMem
   return [`failover_priority=${priority}`];
 }
 
-/** Returns the arguments of one `pgraft ctl nodes tags` for each member that has tags. */
+/** Returns the arguments of one `pgraft ctl node tags` for each member that has tags. */
 export function tagCommandsOf(members: readonly InspectedMember[]): string[][] {
   const commands: string[][] = [];
   for (const { id, tags } of members) {

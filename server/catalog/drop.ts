@@ -81,7 +81,7 @@ async function examineUserDrop(list: ListQuery, { name }: Drop): Promise<string[
     throw new Problem(
       "conflict",
       `${quoteShellWord(name)} still owns or may use: ${dependents}. ` +
-        "Hand that over in each database with: pgraft ctl query -d DATABASE " +
+        "Hand that over in each database with: pgraft ctl sql query -d DATABASE " +
         quoteShellWord(`reassign owned by ${role} to NEW_OWNER; drop owned by ${role}`),
     );
   }

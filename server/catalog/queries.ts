@@ -21,7 +21,7 @@ export type Drop = InputOf<typeof CATALOG_API["POST /v1/drop"]>["body"];
 async function queryAll<T>(query: InspectQuery, text: string): Promise<T[]> {
   const rows = await query<T>(`${text} order by 1 limit ${MAX_ROWS + 1}`);
   if (rows.length <= MAX_ROWS) return rows;
-  throw new Problem("conflict", `There are more than ${MAX_ROWS}; list them with pgraft ctl query`);
+  throw new Problem("conflict", `There are more than ${MAX_ROWS}; list them with pgraft ctl sql query`);
 }
 
 /** Lists the roles that may log in, without those of pgraft. */

@@ -103,7 +103,7 @@ export function catalogRoutes(ha: Ha): Route[] {
         throw new Problem(
           "conflict",
           `PostgreSQL on ${plan.restart.map(ha.node.nameOf).join(", ")} has not loaded ${libraries}: ` +
-            "see pgraft ctl config show, and run pgraft ctl extension add again",
+            "see pgraft ctl config show, and run pgraft ctl database extension add again",
         );
       }
       await applyOnPrimary(call, { kind: "create_extension", name: body.name, database: body.database });

@@ -74,7 +74,7 @@ const UNSUPPORTED: readonly (readonly [keys: RegExp, reason: string])[] = [
   [/^postgresql\.(config_dir|custom_conf)/, "PostgreSQL reads its files from the data directory"],
   [/^postgresql\.recovery_conf\.\w+/, "standbys only stream, without a delay"],
   [/^(slots|permanent_\w*slots)\.\w+/, "your own slots do not follow a failover"],
-  [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl nodes tags"],
+  [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl node tags"],
   [/^bootstrap\.\w+/, "for a new database see postgresql.initdb_options, first_user and first_program"],
   [/^log\.\w+/, "pgraft logs to standard error or to log.file"],
   [/^(standby_cluster|citus)/, "pgraft cannot run such a cluster"],

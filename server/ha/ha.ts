@@ -148,7 +148,7 @@ export class Ha {
     if (this.reports.isStarted && this.state().phase.kind === "open") return instance;
     throw new Problem(
       "conflict",
-      "Its PostgreSQL is not asked while the cluster has no primary; see pgraft ctl explain",
+      "Its PostgreSQL is not asked while the cluster has no primary; see pgraft ctl failover status",
     );
   }
 

@@ -26,7 +26,7 @@ import { type LocalCa, readLocalCa } from "./credentials/node_certificate.ts";
 import type { Members } from "./members.ts";
 import { checkReplaceable } from "./replacement.ts";
 
-const NEW_TOKEN_HINT = "run pgraft ctl join-token on a member";
+const NEW_TOKEN_HINT = "run pgraft ctl token join on a member";
 const LOG = logger("audit");
 
 /** Returns the CA that new nodes receive. Throws unless this node can issue and redeem join tokens. */
@@ -35,7 +35,7 @@ export async function requireLocalCa(node: LocalNode): Promise<LocalCa> {
   if (ca && node.schemes.api === "https") return ca;
   throw new Problem(
     "conflict",
-    "Join tokens need tls_ca_key in [raft] and tls_cert in [api], as pgraft init writes them: join with pgraft ctl secret show instead",
+    "Join tokens need tls_ca_key in [raft] and tls_cert in [api], as pgraft init writes them: join with pgraft ctl token secret show instead",
   );
 }
 
@@ -177,7 +177,7 @@ function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | 
   const shortfall = machine && findResourceConflict(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
   if (!shortfall) return undefined;
   const text = `This machine has less than the cluster is set up for: ${shortfall.text}`;
-  if (!shortfall.isFatal) return `${text}. Once the node runs, pgraft ctl tune sizes the cluster to it`;
+  if (!shortfall.isFatal) return `${text}. Once the node runs, pgraft ctl config tune sizes the cluster to it`;
   throw new Problem(
     "conflict",
     `${text}. Mend that, or first run on a member: pgraft ctl config set ${shortfall.setting}. The token stays valid`,

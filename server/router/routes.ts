@@ -51,7 +51,7 @@ export function routerRoutes(routing: Routing): Route[] {
       response: READY_RESPONSE,
     }, async () => {
       const isReady = await routing.router?.isReady();
-      return isReady ? { ready: true } : { ready: false, reason: "See pgraft ctl router status" };
+      return isReady ? { ready: true } : { ready: false, reason: "See pgraft ctl node router status" };
     }, ({ ready }) => ready),
     ...standaloneRouterRoutes(routing),
   ];

@@ -142,7 +142,7 @@ export class Routing {
   async askMoveRisks(from = ""): Promise<MoveRisks> {
     const primary = currentPrimary(this.ha.state());
     if (primary) return await this.#risksCall.ask(primary.id, from);
-    throw new Problem("conflict", "There is no primary; see pgraft ctl explain");
+    throw new Problem("conflict", "There is no primary; see pgraft ctl failover status");
   }
 
   /** Queries this node's router, and the standalone ones that follow this node. */

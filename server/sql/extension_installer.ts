@@ -106,7 +106,7 @@ async function createPgStatStatements(instance: Instance): Promise<void> {
 }
 
 function logUnwritableFiles({ directory, version }: ExtensionFilesResult): void {
-  const hint = `as root, run pgraft ctl functions files ${directory}`;
+  const hint = `as root, run pgraft ctl sql functions files ${directory}`;
   if (version === null) {
     LOG.info("extension_files_missing", "Extension files are not installed, creating plain SQL functions", { hint });
   } else {

@@ -1,5 +1,5 @@
 /**
- * The HTTP handlers behind `pgraft ctl sql` and `pgraft ctl functions`. schemas.ts has their contracts.
+ * The HTTP handlers behind `pgraft ctl sql` and `pgraft ctl sql functions`. schemas.ts has their contracts.
  *
  * @module
  */

@@ -67,5 +67,5 @@ export async function firstLinkLines(config: NodeConfig): Promise<string> {
   const expiresAtMs = Date.now() + FIRST_LINK_LIFE_MS;
   const { url } = createPageLink(config, await readLocalSecret(config), { name: "first", right: "read", expiresAtMs });
   return "Watch the cluster in a browser. This link can only read, and works once, within an hour; " +
-    `pgraft ctl page makes more:\n  ${url}\n`;
+    `pgraft ctl ui makes more:\n  ${url}\n`;
 }

@@ -143,7 +143,7 @@ systemctl daemon-reload; systemctl start postgresql@${major}-main`,
     });
   await untilStatus(true);
   await assertRejects(() => connect(host), Error, ADOPT.routerHostNotAllowed);
-  await sh(first, /pgraft ctl hba add .*/.exec(dryRun)?.[0] ?? "false");
+  await sh(first, /pgraft ctl config hba add .*/.exec(dryRun)?.[0] ?? "false");
   await untilStatus(false);
   await joinNodes(printed, first, others);
   await untilStatus(true);

@@ -36,7 +36,7 @@ Deno.test("the bundle, as if it were compiled", async (t) => {
       assertMatch(stderr, SERVE.needsLinux);
       assertEquals(code, 1);
     }
-    await runTool([binary, "ctl", "functions", "files", folder.path]);
+    await runTool([binary, "ctl", "sql", "functions", "files", folder.path]);
     await runTool([binary, "completions", "zsh"]);
   });
 });

@@ -45,7 +45,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   assertMatch(await shell.run(docBlock("docs/start/docker.md#look")), /pg3[^]*CREATE TABLE/);
   await using ledger = await startRoutedLedger([place]);
 
-  await t.step("the first start and ctl page print links that sign in", async () => {
+  await t.step("the first start and ctl ui print links that sign in", async () => {
     for (
       const [script, right] of [["docker compose logs pg1 2>&1", "read"], [
         docBlock("docs/start/docker.md#page"),

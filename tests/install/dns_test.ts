@@ -117,7 +117,7 @@ for (const [outage, startOutage] of Object.entries(OUTAGES)) {
       await cluster.settled();
       // A vote is a request on a new connection.
       await cluster.lead(cluster.node(2).agent);
-      await runCtl(cluster, `nodes reinit ${primary.id} --yes`);
+      await runCtl(cluster, `node reinit ${primary.id} --yes`);
       await untilLogged(primary, AGENT.cloned);
       await writeThroughRouters(cluster, routerPort);
       assertEquals((await cluster.settled()).epoch, epoch + 1);

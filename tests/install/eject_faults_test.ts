@@ -249,7 +249,7 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
     const login = `-h ${directory}/run -p ${node.port} -U postgres`;
     await runScript(`mkdir -m 700 ${clone}`);
     await giveToNodes(clone);
-    await runCtl(cluster, "hba add copies 'local replication all trust'");
+    await runCtl(cluster, "config hba add copies 'local replication all trust'");
     await until(() => runProgram(node, "pg_basebackup", `${login} -D ${clone} -c fast -X fetch`), { what: "a clone" });
     await writeWal(node, 16);
     await node.query("insert into ledger select 1, generate_series(1, 300000)");
@@ -383,7 +383,7 @@ Deno.test(`docs/runbooks/uninstall.md leaves pgraft, and comes back as a new mem
     await one.run(`sudo -u postgres ${findProgram("pg_ctl")} -D /var/lib/pgraft/pg stop`);
     await two.run(`pgraft recover --lost 1; ${start}`);
     const replace = `pgraft init --join ${
-      joinTokensIn(await two.retry("pgraft ctl join-token"))
+      joinTokensIn(await two.retry("pgraft ctl token join"))
     } --replace node1 --yes`;
     assertMatch(await one.run(`if ${replace}; then exit 1; fi`), EJECT.possiblyInUse);
     await one.run("mv /var/lib/pgraft/pg /var/lib/plain");

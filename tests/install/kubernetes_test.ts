@@ -218,7 +218,7 @@ containerTest("the chart keeps an application writing through a cluster's life",
   });
   await step("it grows to five and shrinks to three", async () => {
     const members = async (): Promise<number> =>
-      JSON.parse(await release.run("kubectl exec db-0 -- pgraft ctl nodes list --json")).nodes.length;
+      JSON.parse(await release.run("kubectl exec db-0 -- pgraft ctl node list --json")).nodes.length;
     await release.untilHealthy();
     await release.upgrade("replicas: 5");
     assertEquals(await members(), 5);

@@ -86,7 +86,7 @@ async function assertPgraftRuns(site: Site): Promise<void> {
     site,
     "! journalctl -u pgraft | grep -E 'code=clone_started|code=parameters_need_restart|wait for a restart'",
   );
-  assertMatch(await operate(site, "sudo pgraft ctl nodes tags 2"), /clonefrom\W+(true|yes)/);
+  assertMatch(await operate(site, "sudo pgraft ctl node tags 2"), /clonefrom\W+(true|yes)/);
 }
 
 const DEBIAN_STEPS: Steps = {

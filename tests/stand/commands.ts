@@ -200,15 +200,15 @@ async function expectHealthy(stand: Stand): Promise<void> {
   stand.roles = await stand.expectHealthy();
 }
 
-/** Runs `pgraft ctl` on the leader. A word such as `@standby` stands for a node's ID, or after `site` for its site. */
+/** Runs `pgraft ctl` on the leader. A word such as `@standby` is a node's ID, or after `--site` its site. */
 async function runCtl(stand: Stand, words: readonly string[]): Promise<string> {
   const machine = stand.machine((await stand.leadingView())?.leader_id) ??
     stand.machines.find(({ isWhole }) => isWhole);
   if (!machine) throw new StandRefusal("No node runs; type start first");
-  const args = words.map((word) => {
+  const args = words.map((word, index) => {
     if (!word.startsWith("@")) return word;
     const id = stand.named([word.slice(1)])[0]?.id;
-    return String(words[0] === "site" ? stand.placeOf(id) : id);
+    return String(words[index - 1] === "--site" ? stand.placeOf(id) : id);
   });
   return await stand.ctl(machine, ...args).catch((error) => {
     throw new StandRefusal(messageOf(error).replace(/^[^]*? failed: /, "ctl failed. "));

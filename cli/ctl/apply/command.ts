@@ -1,5 +1,5 @@
 /**
- * The definition of `ctl apply`. Its implementation needs a YAML parser, and is loaded on demand.
+ * The definition of `ctl config apply`. Its implementation needs a YAML parser, and is loaded on demand.
  *
  * @module
  */
@@ -10,14 +10,13 @@ import { ctlCommand } from "../command.ts";
 import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
 
 export const APPLY_COMMAND: CliCommand = ctlCommand({
-  path: "ctl apply",
-  heading: "Administer",
+  path: "ctl config apply",
   summary: "Bring users, databases, settings, backups and members to what a YAML file says",
   about: [
     "It changes only what differs, and restarts the servers in turn if a parameter needs that. After a failure, mend " +
     "the cause and run it again. It drops no user, database or extension. docs/operate/configuration.md describes the file.",
   ],
-  examples: { "pgraft ctl apply cluster.yaml --dry-run": "See what differs" },
+  examples: { "pgraft ctl config apply cluster.yaml --dry-run": "See what differs" },
   options: { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(30) },
   args: { file: requiredArgument(FILE_TYPE, "The file; - for standard input") },
   run: async ({ options, args }, session) => {

@@ -1,5 +1,5 @@
 /**
- * The manifest of `ctl apply`: a YAML file that describes the desired state of a cluster.
+ * The manifest of `ctl config apply`: a YAML file that describes the desired state of a cluster.
  *
  * @module
  */

@@ -39,11 +39,11 @@ for (
     }],
   ] as const
 ) {
-  Deno.test(`ctl apply: ${promise}`, () =>
+  Deno.test(`ctl config apply: ${promise}`, () =>
     assertEquals<unknown>(Object.fromEntries(settingsToSend(CONFIG, parseManifest(file))), sent));
 }
 
-Deno.test("ctl apply neither ends the encryption nor shortens the retention when their lines leave the file", () => {
+Deno.test("ctl config apply neither ends the encryption nor shortens the retention when their lines leave the file", () => {
   const cluster = { "backup.encrypt": "true", "backup.keep_for": "90d" };
   const config = { ...CONFIG, cluster, parameters: { [APPLIED]: Object.keys(cluster).join(" ") } };
   assertEquals(settingsToSend(config, parseManifest("parameters: {}")), [[APPLIED, null]]);
@@ -61,7 +61,7 @@ for (
     "parameters: { a: [1] }",
   ]
 ) {
-  Deno.test(`ctl apply refuses the file "${file}"`, async (t) => {
+  Deno.test(`ctl config apply refuses the file "${file}"`, async (t) => {
     await assertWording(t, assertThrows(() => parseManifest(file), CommandFailure).message);
   });
 }
@@ -76,7 +76,7 @@ for (
     ["does not repeat an upgrade that was rolled back", "17.10", "rolled_back", 0, 1],
   ] as const
 ) {
-  Deno.test(`ctl apply with upgrade_to ${promise}`, async () => {
+  Deno.test(`ctl config apply with upgrade_to ${promise}`, async () => {
     const at = (stage: string | null): object =>
       sampleOf(UPGRADE_API["GET /v1/upgrade"].response, {
         upgrade: stage && { number: 1, stage, from: 17, to: 18, dry_run: false, analyzed: true },
@@ -84,7 +84,7 @@ for (
     const answers = [at(before)];
     const others = fakeRoutes({ "GET /v1/cluster": { ...factsWith({ postgres: version }), findings: [] } });
     const ended = await ctl(
-      ["apply", "-", "--yes"],
+      ["config", "apply", "-", "--yes"],
       (request, count) =>
         request.path === "/v1/upgrade" ? Response.json(answers.pop() ?? at("open")) : others(request, count),
       { input: "upgrade_to: 18" },
@@ -93,10 +93,10 @@ for (
   });
 }
 
-Deno.test("ctl apply removes the primary also if another staying member than its target took over", async () => {
+Deno.test("ctl config apply removes the primary also if another staying member than its target took over", async () => {
   const cluster = { ...factsWith({}), findings: [] };
   const [old, target, other] = cluster.members;
-  const ended = await ctl(["apply", "-", "--yes"], ({ method }) => {
+  const ended = await ctl(["config", "apply", "-", "--yes"], ({ method }) => {
     if (method === "GET") return Response.json(cluster);
     if (method === "POST") cluster.primary = cluster.primary && { ...cluster.primary, id: other?.id ?? 0 };
     return fakeProblem(409, "conflict");

@@ -1,6 +1,6 @@
 /**
- * Reconciles the membership. New nodes join on their own, so `ctl apply` only waits for them. It removes the members
- * that the manifest does not list.
+ * Reconciles the membership. New nodes join on their own, so `ctl config apply` only waits for them. It removes the
+ * members that the manifest does not list.
  *
  * @module
  */

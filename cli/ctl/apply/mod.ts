@@ -1,5 +1,5 @@
 /**
- * `ctl apply`, which reconciles a cluster with a YAML file.
+ * `ctl config apply`, which reconciles a cluster with a YAML file.
  *
  * Start with `manifest.ts` for the file's format, then `reconcile.ts`. Only `command.ts` is loaded at start-up.
  *

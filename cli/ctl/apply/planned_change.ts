@@ -1,5 +1,6 @@
 /**
- * What the planners of `ctl apply` return. Planning only reads the cluster, so a plan can also serve as a preview.
+ * What the planners of `ctl config apply` return. Planning only reads the cluster, so a plan can also serve as a
+ * preview.
  *
  * @module
  */

@@ -90,7 +90,7 @@ async function readPasswords(session: CtlSession, manifest: Manifest): Promise<M
   return passwords;
 }
 
-/** Runs `ctl apply`. The manifest and all password files are validated before the first change. */
+/** Runs `ctl config apply`. The manifest and all password files are validated before the first change. */
 export async function applyFile(session: CtlSession, path: string, flags: ConfirmFlags): Promise<void> {
   const manifest = parseManifest(await readExactText(session.io, path));
   const passwords = await readPasswords(session, manifest);

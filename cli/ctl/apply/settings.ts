@@ -46,13 +46,13 @@ async function planConfigChange(
 
   const run = async (): Promise<void> => {
     const { members } = await session.client.call("POST /v1/config", {
-      body: { ...body, author: currentAuthor(session), comment: "ctl apply", expected_version: version },
+      body: { ...body, author: currentAuthor(session), comment: "ctl config apply", expected_version: version },
     });
     // A fault concerns this change only if the member has already received the new version.
     const refusing = members.find((member) => member.version > version && member.fault !== null);
     if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} refuses the settings: ${refusing.fault}`);
   };
-  // APPLIED_NAMES is the bookkeeping of `ctl apply`, and is not shown.
+  // APPLIED_NAMES is the bookkeeping of `ctl config apply`, and is not shown.
   const lines = changes.filter(({ name }) => name !== APPLIED_NAMES).map(formatConfigChange);
   return [{ lines, run }];
 }

@@ -47,8 +47,7 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
 export const BACKUP_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl backup",
-    heading: "Operate",
-    summary: "Base backups and the WAL archive",
+    summary: "Set up, create, verify and restore backups",
     examples: { [BACKUP_LIST_LINE]: "See what can be restored" },
   },
   ctlCommand({

@@ -50,7 +50,7 @@ export function* formerArchiveLines(response: BackupsJson): Generator<string> {
     const until = formatUtc(archive.archived_at_ms);
     yield "";
     yield `The former archive ${id} has PostgreSQL ${major} up to ${until}, and needs its programs`;
-    yield `  Look into it with pgraft ctl rescue --archive ${id} --time WHEN; pgraft restore takes --archive too`;
+    yield `  Look into it with pgraft ctl backup restore --archive ${id} --time WHEN; pgraft restore takes --archive too`;
     // The oldest backup shows how far back the archive reaches. Kept backups, which never expire, show why it remains.
     const notable = backups.filter((backup, index) => index === 0 || backup.is_kept);
     for (const backup of notable) {

@@ -22,7 +22,7 @@ function describeChange(id: string, response: ChangeJson): string {
     case "committed":
       return "The change was committed; any work that it started continues (pgraft ctl status)";
     case "begun":
-      return "The change was started: pgraft ctl nodes list shows whether it was applied";
+      return "The change was started: pgraft ctl node list shows whether it was applied";
     case "refused":
       return `The change was refused and had no effect: ${formatCell(response.why)}`;
     case "cancelled":
@@ -43,7 +43,6 @@ async function printChange(session: CtlSession, id: string, { cancel }: { readon
 
 export const CHANGE_COMMAND: CliCommand = ctlCommand({
   path: "ctl raft change",
-  aliases: ["ctl change"],
   summary: "Look up or cancel a change whose outcome is unknown",
   about: [
     "A command that can't know whether its change happened prints the change's ID and exits with 4. " +

@@ -15,7 +15,7 @@ const ANSWERS: [Record<string, string>, number][] = [
 
 for (const [answer, expected] of ANSWERS) {
   Deno.test(`change says in words that a change is ${answer.state}`, async (t) => {
-    const { code, out } = await ctl(["change", "a/1"], fakeRoutes({ "GET /v1/changes/a%2F1": answer }));
+    const { code, out } = await ctl(["raft", "change", "a/1"], fakeRoutes({ "GET /v1/changes/a%2F1": answer }));
     assertEquals(code, expected);
     await assertWording(t, out);
   });
@@ -23,7 +23,7 @@ for (const [answer, expected] of ANSWERS) {
 
 Deno.test("change --cancel has it cancelled", async () => {
   const { code, seen } = await ctl(
-    ["change", "a", "--cancel"],
+    ["raft", "change", "a", "--cancel"],
     fakeRoutes({ "DELETE /v1/changes/a": { state: "cancelled" } }),
   );
   assertEquals([code, seen.length], [0, 1]);

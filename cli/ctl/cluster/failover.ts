@@ -42,9 +42,8 @@ function failoverWarnings(explanation: ExplainJson, { allowDataLoss }: { readonl
 
 export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl failover",
-  heading: "Failover",
   aliases: ["ctl cluster failover"],
-  summary: "Promote another node, even if the primary does not respond",
+  summary: "Force a failover; show, pause or resume automatic failover",
   about: [
     "Use this if the primary is broken but pgraft considers it alive, or if the cluster " +
     "does not become writable by itself. If acknowledged commits could be lost, the failover is refused, " +

@@ -240,7 +240,7 @@ Deno.test("history --limit cuts the list, also with --json", async () => {
 });
 
 Deno.test("explain tells the phase, the members, the rules and the findings", async (t) => {
-  const { code, out } = await ctl(["explain"], NODE);
+  const { code, out } = await ctl(["failover", "status"], NODE);
 
   assertEquals(code, 0);
   await assertWording(t, out);
@@ -248,26 +248,32 @@ Deno.test("explain tells the phase, the members, the rules and the findings", as
 
 Deno.test("explain without a majority tells only what the node knew last", async (t) => {
   const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable" };
-  const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }));
+  const { out } = await ctl(
+    ["failover", "status"],
+    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }),
+  );
   assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
   assertNotMatch(out, /Nothing is to be done|attempt/);
   await assertWording(t, out);
 });
 
 Deno.test("explain NODE tells only what concerns it", async (t) => {
-  const one = await ctl(["explain", "2"], NODE);
+  const one = await ctl(["failover", "status", "2"], NODE);
   assertEquals([one.code, one.out], [0, "node 2 can't: its agent is gone\n"]);
-  const json = JSON.parse((await ctl(["explain", "2", "-j"], NODE)).out);
+  const json = JSON.parse((await ctl(["failover", "status", "2", "-j"], NODE)).out);
   assertEquals(json.members, [EXPLAINED.members[1]]);
 
-  const none = await ctl(["explain", "9"], NODE);
+  const none = await ctl(["failover", "status", "9"], NODE);
   assertEquals(none.code, 1);
   await assertWording(t, none.err);
 });
 
 Deno.test("explain lets no text act on a terminal", async (t) => {
   const findings = [{ member: 1, code: "x", text: "a\x1b[2J" }];
-  const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }));
+  const { out } = await ctl(
+    ["failover", "status"],
+    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }),
+  );
   assert(!out.includes("\x1b"));
   await assertWording(t, out);
 });

@@ -8,21 +8,21 @@ import type { BodyFor } from "../../../server/api/mod.ts";
 import type { JobJson } from "../../../server/ha/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { commandFailure } from "../../framework/failure.ts";
-import { flagOption, requiredArgument } from "../../framework/options.ts";
+import { flagOption, optionalArgument } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
-import { valueType } from "../../framework/value_types.ts";
+import { wholeNumberType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { followOperation } from "../follow.ts";
 import { CONFIRM_OPTIONS } from "../options.ts";
 import { type CtlSession, currentAuthor } from "../session.ts";
 import { formatUtc, tableLines } from "../table.ts";
 
-const JOB_TYPE = valueType(
-  "JOB",
-  "switchover, restart or a job's number",
-  (text) => /^(?:switchover|restart|\d+)$/.exec(text)?.[0],
-  ["switchover", "restart"],
-);
+/** The commands that submit jobs. Each has the subcommands `jobs` and `cancel`. */
+type JobCommand = "restart" | "switchover";
+
+function commandOf({ kind }: JobJson): JobCommand {
+  return kind === "restart" ? "restart" : "switchover";
+}
 
 async function fetchJobs({ client }: CtlSession): Promise<readonly JobJson[]> {
   return (await client.call("GET /v1/schedule")).jobs;
@@ -34,11 +34,11 @@ function hasEnded({ state }: JobJson): boolean {
 
 function createJob(session: CtlSession, body: BodyFor<"POST /v1/schedule">): Promise<JobJson> {
   const request = { body: { ...body, author: currentAuthor(session) } };
-  return session.client.call("POST /v1/schedule", request, "pgraft ctl job list");
+  return session.client.call("POST /v1/schedule", request, "pgraft ctl restart jobs");
 }
 
-function jobHint({ id }: JobJson): string {
-  return `pgraft ctl job list shows it; pgraft ctl job cancel ${id} cancels it`;
+function jobHint(job: JobJson): string {
+  return `pgraft ctl restart jobs shows it; pgraft ctl ${commandOf(job)} cancel ${job.id} cancels it`;
 }
 
 /** Submits a job, and prints the result. Waits for its end if it starts at once, or if `wait` is set. */
@@ -95,29 +95,45 @@ function jobRow(job: JobJson): string[] {
   return [String(job.id), start, job.state, job.what];
 }
 
-/** Resolves a job's number, or a kind of job, to the IDs to cancel. */
-async function selectJobs(session: CtlSession, selector: string): Promise<number[]> {
-  if (/^\d/.test(selector)) return [Number(selector)];
+async function activeJobIds(session: CtlSession, command: JobCommand): Promise<number[]> {
   const jobs = await fetchJobs(session);
-  return jobs.filter((job) => job.kind === selector && !hasEnded(job)).map(({ id }) => id);
+  return jobs.filter((job) => commandOf(job) === command && !hasEnded(job)).map(({ id }) => id);
+}
+
+function cancelCommand(command: JobCommand, summary: string): CliCommand {
+  return ctlCommand({
+    path: `ctl ${command} cancel`,
+    summary,
+    examples: {
+      [`pgraft ctl ${command} cancel`]: `Cancel all scheduled ${command}s`,
+      [`pgraft ctl ${command} cancel 412`]: "Cancel one job",
+    },
+    options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: it does not ask") },
+    args: { job: optionalArgument(wholeNumberType("JOB", 1), `The job's number; by default all ${command}s`) },
+    run: async ({ options, args }, session) => {
+      const ids = args.job === null ? await activeJobIds(session, command) : [args.job];
+      if (options.dryRun) {
+        return await session.printDryRun(ids.map((id) => `Job ${id} is cancelled unless it has ended.`));
+      }
+
+      const jobs: JobJson[] = [];
+      for (const id of ids) jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));
+      const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));
+      await session.printSuccess({ jobs }, lines.join("\n") || `No ${command} is scheduled`);
+    },
+  });
 }
 
 export const JOB_COMMANDS: readonly CliCommand[] = [
-  {
-    path: "ctl job",
-    heading: "Administer",
-    summary: "Scheduled and running switchovers and restarts",
-    examples: { "pgraft ctl job list": "List them" },
-  },
   ctlCommand({
-    path: "ctl job list",
-    aliases: ["ctl schedule"],
+    path: "ctl restart jobs",
+    aliases: ["ctl switchover jobs"],
     summary: "List scheduled and running switchovers and restarts, and how the last ended",
     about: [
       "switchover --at and restart --at add a job. The leader runs one at a time. " +
       "A job fails if the cluster is paused at its time, or if it is delayed by 10 minutes.",
     ],
-    examples: { "pgraft ctl job list": "See whether last night's restart has worked" },
+    examples: { "pgraft ctl restart jobs": "See whether last night's restart has worked" },
     run: async (_call, session) => {
       const jobs = await fetchJobs(session);
       const rows = jobs.map(jobRow);
@@ -126,26 +142,6 @@ export const JOB_COMMANDS: readonly CliCommand[] = [
       await session.print({ jobs }, jobs.length === 0 ? "Nothing is scheduled" : lines.join("\n"));
     },
   }),
-  ctlCommand({
-    path: "ctl job cancel",
-    summary: "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
-    examples: {
-      "pgraft ctl job cancel switchover": "Cancel all scheduled switchovers",
-      "pgraft ctl job cancel 412": "Cancel one job",
-    },
-    options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: it does not ask") },
-    args: { what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed) },
-    run: async ({ options, args }, session) => {
-      const { what } = args;
-      const ids = await selectJobs(session, what);
-      if (options.dryRun) {
-        return await session.printDryRun(ids.map((id) => `Job ${id} is cancelled unless it has ended.`));
-      }
-
-      const jobs: JobJson[] = [];
-      for (const id of ids) jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));
-      const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));
-      await session.printSuccess({ jobs }, lines.join("\n") || `No ${what} is scheduled`);
-    },
-  }),
+  cancelCommand("restart", "Cancel scheduled restarts, or the rest of a rolling restart"),
+  cancelCommand("switchover", "Cancel scheduled switchovers; pgraft ctl restart jobs lists them"),
 ];

@@ -57,13 +57,13 @@ async function stopPostgres(session: CtlSession, flags: ConfirmFlags, node: numb
   await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
   await session.printSuccess(
     response,
-    `PostgreSQL is stopped on ${session.nameOf(node)} until pgraft ctl nodes start ${session.argumentFor(node)}`,
+    `PostgreSQL is stopped on ${session.nameOf(node)} until pgraft ctl node start ${session.argumentFor(node)}`,
   );
 }
 
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
-    path: "ctl nodes maintenance",
+    path: "ctl node maintenance",
     aliases: ["ctl maintenance"],
     summary: "Turn a node's maintenance mode on or off",
     about: [
@@ -71,8 +71,8 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       "confirms commits. A primary switches over first.",
     ],
     examples: {
-      "pgraft ctl nodes maintenance 2 on": "Before work on node 2",
-      "pgraft ctl nodes maintenance 2 off": "After the work",
+      "pgraft ctl node maintenance 2 on": "Before work on node 2",
+      "pgraft ctl node maintenance 2 off": "After the work",
     },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT, state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off") },
@@ -80,34 +80,34 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       state === "on" ? enterMaintenance(session, options, node) : leaveMaintenance(session, options, node),
   }),
   ctlCommand({
-    path: "ctl nodes maintenance-on",
-    instead: "ctl nodes maintenance NODE on",
+    path: "ctl node maintenance-on",
+    instead: "ctl node maintenance NODE on",
     aliases: ["ctl enable-maintenance"],
-    summary: "The same as pgraft ctl nodes maintenance NODE on",
-    examples: { "pgraft ctl nodes maintenance-on 2": "Before work on node 2" },
+    summary: "The same as pgraft ctl node maintenance NODE on",
+    examples: { "pgraft ctl node maintenance-on 2": "Before work on node 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
     run: ({ options, args }, session) => enterMaintenance(session, options, args.node),
   }),
   ctlCommand({
-    path: "ctl nodes stop",
+    path: "ctl node stop",
     aliases: ["ctl stop", "ctl cluster stop"],
     summary: "Stop PostgreSQL on a node, and keep it stopped",
     about: [
-      "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl nodes start, also after a reboot. " +
+      "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl node start, also after a reboot. " +
       "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
       "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
     ],
-    examples: { "pgraft ctl nodes stop 2": "Before work on node 2's data disk" },
+    examples: { "pgraft ctl node stop 2": "Before work on node 2's data disk" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
     run: ({ options, args }, session) => stopPostgres(session, options, args.node),
   }),
   ctlCommand({
-    path: "ctl nodes start",
-    aliases: ["ctl start", "ctl cluster start", "ctl nodes maintenance-off", "ctl disable-maintenance"],
+    path: "ctl node start",
+    aliases: ["ctl start", "ctl cluster start", "ctl node maintenance-off", "ctl disable-maintenance"],
     summary: "End a node's maintenance, and start its PostgreSQL if it was stopped",
-    examples: { "pgraft ctl nodes start 2": "After pgraft ctl nodes stop 2" },
+    examples: { "pgraft ctl node start 2": "After pgraft ctl node stop 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
     run: ({ options, args }, session) => leaveMaintenance(session, options, args.node),

@@ -131,7 +131,6 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl replication password",
-    aliases: ["ctl password"],
     summary: "Give a node another password for replication",
     about: [
       "The node generates the password and does not reveal it. Replication connections with the old password " +
@@ -148,7 +147,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl nodes reinit",
+    path: "ctl node reinit",
     aliases: ["ctl replica rebuild"],
     summary: "Replace a standby's data with a new clone",
     about: [
@@ -157,8 +156,8 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       "--discard is for a disk without room for a second copy. It needs an open primary that has all WAL of the old one.",
     ],
     examples: {
-      "pgraft ctl nodes reinit 3 --yes": "Clone node 3 again",
-      "pgraft ctl nodes reinit 3 --discard": "Rebuild node 3, whose disk is full",
+      "pgraft ctl node reinit 3 --yes": "Clone node 3 again",
+      "pgraft ctl node reinit 3 --discard": "Rebuild node 3, whose disk is full",
     },
     options: {
       discard: flagOption("Delete the old data before the clone"),

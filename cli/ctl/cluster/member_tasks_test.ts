@@ -74,8 +74,8 @@ Deno.test("restart fails if the node comes back with its former settings", async
 Deno.test("reload, reinit and maintenance ask the node that is named", async () => {
   const cases: [string[], string][] = [
     [["config", "reload", "2"], "POST /v1/nodes/2/reload"],
-    [["password", "2"], "POST /v1/nodes/2/password"],
-    [["nodes", "reinit", "3", "--yes"], "POST /v1/nodes/3/reinit"],
+    [["replication", "password", "2"], "POST /v1/nodes/2/password"],
+    [["node", "reinit", "3", "--yes"], "POST /v1/nodes/3/reinit"],
     [["maintenance", "2", "on"], "PUT /v1/nodes/2/maintenance"],
   ];
   for (const [line, path] of cases) {
@@ -92,7 +92,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
     { state: "streaming", copy: null },
   ];
   let looks = 0;
-  const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], ({ method }) => {
+  const { code, err } = await ctl(["node", "reinit", "2", "--yes"], ({ method }) => {
     if (method !== "GET") return Response.json({ id: 2, order: 1 });
     const now = states[Math.min(looks++, states.length - 1)];
     const state = looks < states.length ? "under way" : "done";
@@ -103,7 +103,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
 });
 
 Deno.test("what a node refuses is told with its reason", async (t) => {
-  const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
+  const { code, err } = await ctl(["node", "reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
   assertEquals(code, 1);
   assertStringIncludes(err, "It is the primary");
   await assertWording(t, maskVolatile(err));
@@ -116,7 +116,7 @@ const wrong: string[][] = [
   ["restart", "--all", "--pending"],
   ["config", "reload", "2", "--all"],
   ["maintenance", "2", "maybe"],
-  ["nodes", "reinit", "2"],
+  ["node", "reinit", "2"],
 ];
 
 for (const line of wrong) {

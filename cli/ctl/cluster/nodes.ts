@@ -1,5 +1,5 @@
 /**
- * `ctl nodes`: lists, adds, promotes and removes the members of the Raft group.
+ * `ctl node` and `ctl raft promote`: list, add, promote and remove the members of the Raft group.
  *
  * @module
  */
@@ -37,7 +37,7 @@ function raftCells(node: NodeJson): TableCell[] {
   ];
 }
 
-/** The output of `pgraft ctl nodes list`, for all members or the one with the ID `only`. */
+/** The output of `pgraft ctl node list`, for all members or the one with the ID `only`. */
 export async function fetchNodeTable(
   { client, paint }: CtlSession,
   { wide, only }: { readonly wide: boolean; readonly only: number | null } = { wide: false, only: null },
@@ -47,7 +47,7 @@ export async function fetchNodeTable(
   const nodes = all.nodes.filter(isSelected);
   if (only !== null && nodes.length === 0) {
     throw new CommandFailure(`Node ${only} is no member of the cluster`, EXIT.failure, [
-      "pgraft ctl nodes list shows the members",
+      "pgraft ctl node list shows the members",
     ], "not_found");
   }
 
@@ -97,20 +97,19 @@ async function removeNode(
 
 export const NODES_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl nodes",
-    heading: "Operate",
-    aliases: ["ctl node"],
-    summary: "List, remove, stop and rebuild members",
-    examples: { "pgraft ctl nodes list": "List the members" },
+    path: "ctl node",
+    aliases: ["ctl nodes"],
+    summary: "List, add, remove, stop and rebuild nodes; drain their routers",
+    examples: { "pgraft ctl node list": "List the members" },
   },
   ctlCommand({
-    path: "ctl nodes list",
-    aliases: ["ctl nodes ls", "ctl show nodes", "ctl list-nodes", "ctl nodes show", "ctl nodes status"],
+    path: "ctl node list",
+    aliases: ["ctl node ls", "ctl show nodes", "ctl list-nodes", "ctl node show", "ctl node status"],
     summary: "List the members with their votes and their Raft and API addresses",
     about: ["With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL."],
     examples: {
-      "pgraft ctl nodes list": "List them",
-      "pgraft ctl nodes list --watch 1 --json": "A line of JSON every second",
+      "pgraft ctl node list": "List them",
+      "pgraft ctl node list --watch 1 --json": "A line of JSON every second",
     },
     options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
     args: { node: optionalArgument(NODE_TYPE, "Only this node") },
@@ -118,15 +117,15 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       printOrWatch(session, options.watch, () => fetchNodeTable(session, { wide: options.wide, only: args.node })),
   }),
   ctlCommand({
-    path: "ctl nodes add",
+    path: "ctl node add",
     aliases: ["ctl add-node", "ctl cluster add-node", "ctl replica add"],
     summary: "Add a member",
     about: [
-      "To add a machine, see pgraft ctl join-token.",
+      "To add a machine, see pgraft ctl token join.",
       "A node that is started with cluster.join adds itself; this is for one that cannot. It " +
       "begins as a learner unless --role says otherwise.",
     ],
-    examples: { "pgraft ctl nodes add 4 10.0.0.4:7400": "Add node 4" },
+    examples: { "pgraft ctl node add 4 10.0.0.4:7400": "Add node 4" },
     options: {
       role: valueOption(
         choiceType("ROLE", ["voter", "witness", "learner"]),
@@ -154,15 +153,15 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl nodes remove",
-    aliases: ["ctl nodes rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove"],
+    path: "ctl node remove",
+    aliases: ["ctl node rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove"],
     summary: "Remove a member",
     about: [
       "Its key is revoked, and the cluster secret becomes invalid unless you supplied it.",
     ],
     examples: {
-      "pgraft ctl nodes remove 4": "Remove node 4",
-      "pgraft ctl nodes remove 4 --force": "Remove it although too few members would be left alive",
+      "pgraft ctl node remove 4": "Remove node 4",
+      "pgraft ctl node remove 4 --force": "Remove it although too few members would be left alive",
     },
     options: {
       force: flagOption("Remove it although too few members would be left alive, or writes would stop", { short: "f" }),
@@ -171,14 +170,15 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     args: { id: NODE_ARGUMENT },
     run: ({ options, args }, session) => removeNode(session, options, args.id),
   }),
-  ctlCommand({
-    path: "ctl nodes promote",
-    summary: "Promote a learner to a voter",
-    examples: { "pgraft ctl nodes promote 4": "Let node 4 vote, once it has caught up" },
-    args: { id: NODE_ARGUMENT },
-    run: async ({ args }, session) => {
-      const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
-      await session.printSuccess(body, `${session.nameOf(args.id)} is a voter`);
-    },
-  }),
 ];
+
+export const PROMOTE_LEARNER_COMMAND: CliCommand = ctlCommand({
+  path: "ctl raft promote",
+  summary: "Promote a learner to a voter",
+  examples: { "pgraft ctl raft promote 4": "Let node 4 vote, once it has caught up" },
+  args: { id: NODE_ARGUMENT },
+  run: async ({ args }, session) => {
+    const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
+    await session.printSuccess(body, `${session.nameOf(args.id)} is a voter`);
+  },
+});

@@ -23,13 +23,11 @@ async function moveLeadership(
 export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl raft",
-    heading: "Building blocks",
-    summary: "The consensus group and its log; its leader need not be the primary",
+    summary: "Manage the Raft leader, voters and log",
     examples: { "pgraft ctl raft transfer 2": "Make node 2 the Raft leader" },
   },
   ctlCommand({
     path: "ctl raft transfer",
-    aliases: ["ctl transfer"],
     summary: "Hand the leadership of the Raft group to another node",
     examples: {
       "pgraft ctl raft transfer": "Let the leader choose",
@@ -41,14 +39,13 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl raft election",
-    aliases: ["ctl election", "ctl force-election"],
+    aliases: ["ctl cluster force-election"],
     summary: "Start a Raft election on the contacted node",
     examples: { "pgraft ctl --api 10.0.0.2:8008 raft election": "Make the node at 10.0.0.2 a candidate" },
     run: (_call, session) => moveLeadership(session, "POST /v1/election", {}),
   }),
   ctlCommand({
     path: "ctl raft snapshot",
-    aliases: ["ctl snapshot"],
     summary: "Take a Raft snapshot on the contacted node",
     examples: { "pgraft ctl raft snapshot": "Take one on this machine's node" },
     run: async (_call, session) => {

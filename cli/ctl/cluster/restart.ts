@@ -109,9 +109,8 @@ function runRestart(session: CtlSession, options: RestartOptions, node: number |
 
 export const RESTART_COMMAND: CliCommand = ctlCommand({
   path: "ctl restart",
-  heading: "Operate",
-  aliases: ["ctl cluster restart", "ctl nodes restart"],
-  summary: "Restart PostgreSQL on one node, or on each in turn",
+  aliases: ["ctl cluster restart", "ctl node restart"],
+  summary: "Restart PostgreSQL on one or all nodes, now or at a set time",
   about: [
     "A primary switches over first, so writes pause only briefly. Without NODE the nodes restart " +
     "one at a time, standbys first. A standby can lower a limit such as max_connections only after the " +

@@ -16,14 +16,13 @@ import type { CtlSession } from "../session.ts";
 const TOKEN_LIFETIME_TYPE = secondsType("TIME", 1000, 7 * DAY_MS);
 
 export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
-  path: "ctl join-token",
-  heading: "Access",
+  path: "ctl token join",
   summary: "Create a token with which one new node joins",
   about: [
     "The token alone goes to standard output. Its bearer gets a copy of all data. " +
     "Unused tokens become invalid with the cluster secret.",
   ],
-  examples: { "pgraft ctl join-token": "Make a token for pgraft init --join" },
+  examples: { "pgraft ctl token join": "Make a token for pgraft init --join" },
   options: {
     expires: valueOption(TOKEN_LIFETIME_TYPE, "How long the token is valid; else an hour"),
   },
@@ -46,25 +45,24 @@ function printSecret(session: CtlSession, response: JsonOf<typeof SECRET_RESPONS
 
 export const SECRET_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl secret",
-    heading: "Access",
+    path: "ctl token secret",
     summary: "Show or change the secret that lets new nodes into the cluster",
-    examples: { "pgraft ctl secret show": "Print it" },
+    examples: { "pgraft ctl token secret show": "Print it" },
   },
   ctlCommand({
-    path: "ctl secret show",
+    path: "ctl token secret show",
     summary: "Print the secret that a node needs to join",
-    examples: { "pgraft ctl secret show > secret": "Make the secret_file of a new node" },
+    examples: { "pgraft ctl token secret show > secret": "Make the secret_file of a new node" },
     run: async (_call, session) => printSecret(session, await session.client.call("GET /v1/secret")),
   }),
   ctlCommand({
-    path: "ctl secret rotate",
+    path: "ctl token secret rotate",
     summary: "Give the cluster another secret, and print it",
     about: [
       "Nodes can no longer join with the old secret. Members do not need it: no connection ends and no write waits. " +
       "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
     ],
-    examples: { "pgraft ctl secret rotate": "Change it" },
+    examples: { "pgraft ctl token secret rotate": "Change it" },
     run: async (_call, session) => {
       await printSecret(session, await session.client.call("POST /v1/secret"));
       await session.note(CA_NOT_REPLACED);

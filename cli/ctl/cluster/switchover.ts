@@ -5,13 +5,16 @@
  * @module
  */
 import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { usageFailure } from "../../framework/failure.ts";
 import { requiredArgument, valueOption, type Values } from "../../framework/options.ts";
+import { textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import { NODE_TYPE, resolveNodeNames } from "../node_names.ts";
 import type { CtlSession } from "../session.ts";
 import { changePrimary, NEW_PRIMARY_ARGUMENT, newPrimaryTimeoutOption } from "./change_primary.ts";
 import { submitJob } from "./jobs.ts";
 import { moveRiskLines, sessionImpactLines } from "./session_impact.ts";
+import { switchToSite } from "./site.ts";
 import { SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
 
 interface SwitchoverNodes {
@@ -62,7 +65,6 @@ async function switchOver(
 
 export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl switchover",
-  heading: "Operate",
   aliases: ["ctl cluster switchover", "ctl promote", "ctl cluster promote"],
   summary: "Switch to another primary without losing a commit",
   about: [
@@ -71,19 +73,28 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     "The old primary comes back as a standby. Returns once the new " +
     "primary is open. If the target can't take over, the old primary goes on. Thousands of idle sessions may take minutes.",
     "A scheduled switchover fails if another node has become the primary by then.",
+    "--site also moves the Raft voters and the synchronous standbys. All nodes of that site must be up and " +
+    "caught up. The switchover continues even if this command is interrupted.",
   ],
   examples: {
     "pgraft ctl switchover": "Let the best standby take over",
     "pgraft ctl switchover node2": "Let node2 take over",
     "pgraft ctl switchover node2 --at 03:00": "Do it tonight",
+    "pgraft ctl switchover --site west": "Move the primary to the site west",
   },
   options: {
+    site: valueOption(textType("SITE"), "Switch over to this site, as pgraft ctl status names it"),
     leader: valueOption(NODE_TYPE, "Refuse unless this node is the primary"),
     ...SCHEDULE_OPTIONS,
     timeout: newPrimaryTimeoutOption("switchover"),
   },
   args: { target: NEW_PRIMARY_ARGUMENT },
   run: async ({ options, args }, session) => {
+    if (options.site !== null) {
+      const namesNode = args.target !== null || options.leader !== null;
+      if (namesNode) throw usageFailure("--site cannot be combined with TARGET or --leader");
+      return await switchToSite(session, options, options.site);
+    }
     const { leader } = await resolveNodeNames(session.client, options);
     return await switchOver(session, options, { target: args.target, expectedPrimary: leader });
   },

@@ -46,9 +46,7 @@ async function listTokens(session: CtlSession): Outcome {
 export const TOKEN_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl token",
-    heading: "Access",
-    aliases: ["ctl tokens"],
-    summary: "Make, list and revoke tokens for callers over TCP",
+    summary: "Manage API tokens, join tokens and the cluster secret",
     examples: { "pgraft ctl token list": "List them" },
   },
   ctlCommand({

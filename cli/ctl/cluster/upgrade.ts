@@ -134,8 +134,7 @@ async function rollBackUpgrade(session: CtlSession, options: ConfirmFlags): Outc
 export const UPGRADE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl upgrade",
-    heading: "Administer",
-    summary: "Upgrade PostgreSQL to a new major version, while the routers hold the sessions",
+    summary: "Upgrade PostgreSQL to a new major version",
     about: [
       "It rehearses on a copy of the schema first. No data is copied, so the pause does not grow with its size. Until the " +
       "upgrade is committed, any failure brings the old version back. The cluster goes on with it if ctl ends.",

@@ -51,8 +51,7 @@ export function versionLines(nodes: readonly NodeVersions[], { paint }: CtlSessi
 
 export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   path: "ctl version",
-  heading: "Look closer",
-  summary: "Print the versions of this program and, if a node answers, of all members",
+  summary: "Print the versions of this program and of all nodes",
   examples: { "pgraft ctl version": "See which pgraft and PostgreSQL run where" },
   run: async (_call, session) => {
     // The program's own version is printed even if no node responds.

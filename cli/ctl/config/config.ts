@@ -53,8 +53,7 @@ function readAssignment(text: string): [string, string] {
 export const CONFIG_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl config",
-    heading: "Change settings",
-    summary: "PostgreSQL's parameters and the cluster's settings",
+    summary: "Manage parameters, pg_hba rules and cluster settings",
     examples: { "pgraft ctl config show": "Show the current configuration" },
   },
   ctlCommand({

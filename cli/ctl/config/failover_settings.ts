@@ -25,7 +25,7 @@ function canonicalMode(name: typeof MODES[number]): "quorum" | "strict" | "off" 
 async function pauseOrResume(session: CtlSession, action: "pause" | "resume"): Outcome {
   const response = await session.client.call(`POST /v1/${action}`);
   const text = action === "pause"
-    ? "Paused: a primary that is lost is not replaced until pgraft ctl resume"
+    ? "Paused: a primary that is lost is not replaced until pgraft ctl failover resume"
     : "Resumed";
   await session.printSuccess(response, text);
 }
@@ -37,28 +37,26 @@ async function showMode(session: CtlSession): Outcome {
 
 export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
-    path: "ctl pause",
-    heading: "Failover",
+    path: "ctl failover pause",
     summary: "Suspend failover: replace no primary, change no rule",
     about: [
       "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
       "Switchover and failover by command still work; standbys are still kept streaming.",
     ],
-    examples: { "pgraft ctl pause": "Before work on the machines" },
+    examples: { "pgraft ctl failover pause": "Before work on the machines" },
     options: { wait: ALWAYS_WAIT_OPTION },
     run: (_call, session) => pauseOrResume(session, "pause"),
   }),
   ctlCommand({
-    path: "ctl resume",
-    heading: "Failover",
+    path: "ctl failover resume",
     summary: "Resume automatic failover after a pause",
-    examples: { "pgraft ctl resume": "After work on the machines" },
+    examples: { "pgraft ctl failover resume": "After work on the machines" },
     options: { wait: ALWAYS_WAIT_OPTION },
     run: (_call, session) => pauseOrResume(session, "resume"),
   }),
   ctlCommand({
     path: "ctl replication mode",
-    aliases: ["ctl mode", "ctl replication set-mode", "ctl set replication-mode"],
+    aliases: ["ctl replication set-mode", "ctl set replication-mode"],
     summary: "Show or set how many standbys must flush a commit before it is acknowledged",
     about: [
       [

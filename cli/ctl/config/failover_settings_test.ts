@@ -24,17 +24,17 @@ const NODE = fakeRoutes({
 });
 
 const cases: Array<[string[], string, unknown]> = [
-  [["pause"], "POST /v1/pause", {}],
-  [["resume"], "POST /v1/resume", {}],
-  [["mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }],
-  [["mode"], "GET /v1/explain", null],
+  [["failover", "pause"], "POST /v1/pause", {}],
+  [["failover", "resume"], "POST /v1/resume", {}],
+  [["replication", "mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }],
+  [["replication", "mode"], "GET /v1/explain", null],
   [
-    ["tags", "3", "nofailover=true", "nosync=no", "failover_priority=0"],
+    ["node", "tags", "3", "nofailover=true", "nosync=no", "failover_priority=0"],
     "PUT /v1/nodes/3/tags",
     { nofailover: true, nosync: false, failover_priority: 0 },
   ],
-  [["tags", "3", "nofailover"], "PUT /v1/nodes/3/tags", { nofailover: true }],
-  [["tags", "3"], "GET /v1/cluster", null],
+  [["node", "tags", "3", "nofailover"], "PUT /v1/nodes/3/tags", { nofailover: true }],
+  [["node", "tags", "3"], "GET /v1/cluster", null],
 ];
 
 for (const [line, route, body] of cases) {
@@ -50,24 +50,24 @@ for (const [line, route, body] of cases) {
 }
 
 Deno.test("mode off warns, unless --quiet is given", async (t) => {
-  const { err } = await ctl(["mode", "off"], NODE);
+  const { err } = await ctl(["replication", "mode", "off"], NODE);
   await assertWording(t, err);
-  assertEquals((await ctl(["mode", "off", "-q"], NODE)).err, "");
+  assertEquals((await ctl(["replication", "mode", "off", "-q"], NODE)).err, "");
 });
 
 Deno.test("settings print what the API answered with --json", async () => {
-  const { out } = await ctl(["tags", "3", "nosync=true", "--json"], NODE);
+  const { out } = await ctl(["node", "tags", "3", "nosync=true", "--json"], NODE);
   assertEquals(JSON.parse(out), { id: 3, tags: TAGS });
-  assertEquals(JSON.parse((await ctl(["pause", "-j"], NODE)).out), { paused: true });
+  assertEquals(JSON.parse((await ctl(["failover", "pause", "-j"], NODE)).out), { paused: true });
 });
 
 const wrong: string[][] = [
-  ["tags", "3", "nofailover=maybe"],
-  ["tags", "3", "nofailovr=true"],
-  ["tags", "3", "failover_priority=1001"],
-  ["tags", "3", "failover_priority"],
-  ["tags", "3", "nosync=true=false"],
-  ["mode", "auto"],
+  ["node", "tags", "3", "nofailover=maybe"],
+  ["node", "tags", "3", "nofailovr=true"],
+  ["node", "tags", "3", "failover_priority=1001"],
+  ["node", "tags", "3", "failover_priority"],
+  ["node", "tags", "3", "nosync=true=false"],
+  ["replication", "mode", "auto"],
 ];
 
 for (const line of wrong) {
@@ -78,14 +78,14 @@ for (const line of wrong) {
 }
 
 Deno.test("tags of a node without PostgreSQL are refused with where to look", async (t) => {
-  const { code, err } = await ctl(["tags", "4"], NODE);
+  const { code, err } = await ctl(["node", "tags", "4"], NODE);
   assertEquals(code, 1);
   await assertWording(t, err);
 });
 
 Deno.test("pause is repeated when its outcome is not known: twice is as once", async () => {
   const { code, seen } = await ctl(
-    ["pause"],
+    ["failover", "pause"],
     (_seen, count) => count === 1 ? fakeProblem(504, "outcome_unknown") : Response.json({ paused: true }),
   );
   assertEquals([code, seen.length], [0, 2]);

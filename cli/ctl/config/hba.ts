@@ -1,5 +1,5 @@
 /**
- * `ctl hba`: the named pg_hba rules. They are part of the cluster-wide configuration, and their order matters.
+ * `ctl config hba`: the named pg_hba rules. They are part of the cluster-wide configuration, and their order matters.
  *
  * @module
  */
@@ -24,7 +24,7 @@ function positionOf(rules: ConfigJson["hba"], name: string): number {
   if (index >= 0) return index;
   const names = rules.map((rule) => rule.name);
   const hint = didYouMean(findNearestWord(name, names));
-  throw commandFailure(`There is no rule ${quoteInput(name)}${hint}; pgraft ctl hba list shows them`);
+  throw commandFailure(`There is no rule ${quoteInput(name)}${hint}; pgraft ctl config hba list shows them`);
 }
 
 /** Finds an earlier rule that matches all clients of `text`. PostgreSQL uses only the first match. */
@@ -37,15 +37,14 @@ function findShadowingRule(earlier: ConfigJson["hba"], text: string): ConfigJson
 
 export const HBA_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl hba",
-    heading: "Change settings",
+    path: "ctl config hba",
     summary: "Who may log in: the pg_hba rules of all members",
-    examples: { "pgraft ctl hba list": "List the rules" },
+    examples: { "pgraft ctl config hba list": "List the rules" },
   },
   ctlCommand({
-    path: "ctl hba list",
+    path: "ctl config hba list",
     summary: "List the rules in order; the first that matches decides",
-    examples: { "pgraft ctl hba list": "List them" },
+    examples: { "pgraft ctl config hba list": "List them" },
     run: async (_call, session) => {
       const { hba: rules } = await fetchConfig(session, null);
       const rows = rules.map(({ name, rule }) => [name, rule ?? HIDDEN_VALUE]);
@@ -53,9 +52,9 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl hba add",
+    path: "ctl config hba add",
     summary: "Add a rule on all nodes, after PostgreSQL has checked it",
-    examples: { "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'": "Add a rule at the end" },
+    examples: { "pgraft ctl config hba add office 'host shop app 10.0.0.0/8 scram-sha-256'": "Add a rule at the end" },
     options: { before: valueOption(textType("NAME"), "Put it before this rule") },
     args: { name: NAME_ARGUMENT, rule: requiredArgument(textType("RULE"), "A line of pg_hba.conf, in quotes") },
     run: async ({ options, args }, session) => {
@@ -83,9 +82,9 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl hba remove",
+    path: "ctl config hba remove",
     summary: "Remove a rule on all nodes; open sessions stay",
-    examples: { "pgraft ctl hba remove office": "Show the rule, ask, and remove it" },
+    examples: { "pgraft ctl config hba remove office": "Show the rule, ask, and remove it" },
     options: CONFIRM_OPTIONS,
     args: { name: NAME_ARGUMENT },
     run: async ({ options, args }, session) => {

@@ -1,5 +1,5 @@
 /**
- * `ctl nodes tags`. Tags restrict what a database node is used for, such as promotion or read-only sessions.
+ * `ctl node tags`. Tags restrict what a database node is used for, such as promotion or read-only sessions.
  *
  * @module
  */
@@ -64,8 +64,7 @@ async function showTags(session: CtlSession, node: number): Outcome {
 }
 
 export const TAGS_COMMAND: CliCommand = ctlCommand({
-  path: "ctl nodes tags",
-  aliases: ["ctl tags"],
+  path: "ctl node tags",
   summary: "Show or set what a node with PostgreSQL may be used for",
   about: [
     [
@@ -79,9 +78,9 @@ export const TAGS_COMMAND: CliCommand = ctlCommand({
     "Tags that are not named stay as they are.",
   ],
   examples: {
-    "pgraft ctl nodes tags 3": "Show the tags of node 3",
-    "pgraft ctl nodes tags 3 nofailover=true": "Node 3 shall never be the primary",
-    "pgraft ctl nodes tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
+    "pgraft ctl node tags 3": "Show the tags of node 3",
+    "pgraft ctl node tags 3 nofailover=true": "Node 3 shall never be the primary",
+    "pgraft ctl node tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
   },
   options: { allowDowntime: ALLOW_DOWNTIME_OPTION },
   args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },

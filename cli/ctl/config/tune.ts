@@ -1,5 +1,5 @@
 /**
- * `ctl tune`: applies the parameter values that the cluster proposes for its hardware.
+ * `ctl config tune`: applies the parameter values that the cluster proposes for its hardware.
  *
  * @module
  */
@@ -24,13 +24,12 @@ function describeSkipped({ name, value, current }: Proposal): string {
 }
 
 export const TUNE_COMMAND: CliCommand = ctlCommand({
-  path: "ctl tune",
-  heading: "Administer",
+  path: "ctl config tune",
   summary: "Size PostgreSQL's parameters to the smallest member's machine",
   about: [
     "It shows what would change and why, and asks. It keeps values that an operator has set, and restarts nothing.",
   ],
-  examples: { "pgraft ctl tune --dry-run": "Only show the proposal" },
+  examples: { "pgraft ctl config tune --dry-run": "Only show the proposal" },
   options: { ...CONFIRM_OPTIONS, all: flagOption("Also replace the values that an operator has set") },
   run: async ({ options }, session) => {
     const response = await session.client.call("GET /v1/tuning");
@@ -53,7 +52,7 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
     }
 
     const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));
-    const changeOptions = { comment: "ctl tune", expect: response.version };
+    const changeOptions = { comment: "ctl config tune", expect: response.version };
     return await submitConfigChange(session, "POST /v1/config", { parameters, tuned: true }, changeOptions);
   },
 });

@@ -1,6 +1,6 @@
 /**
- * `ctl webhook`: configures the URL to which the cluster posts notifications. The URL often contains a credential, so
- * only its host is printed.
+ * `ctl config webhook`: configures the URL to which the cluster posts notifications. The URL often contains a
+ * credential, so only its host is printed.
  *
  * @module
  */
@@ -13,20 +13,21 @@ import { ctlCommand } from "../command.ts";
 import { waitTimeoutOption } from "../options.ts";
 import type { DraftBody } from "../request.ts";
 
-const SHOW_LINE = "pgraft ctl webhook show";
+const SHOW_LINE = "pgraft ctl config webhook show";
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(1) };
 
 export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl webhook",
-    heading: "Administer",
+    path: "ctl config webhook",
     summary: "Get a message in your chat when the primary changes or something is wrong",
     examples: { [SHOW_LINE]: "See whether messages arrive" },
   },
   ctlCommand({
-    path: "ctl webhook set",
+    path: "ctl config webhook set",
     summary: "Send a test message to a URL, and use it for the whole cluster if that works",
-    examples: { "pgraft ctl webhook set https://chat.example.com/hooks/KEY": "Use an incoming webhook of your chat" },
+    examples: {
+      "pgraft ctl config webhook set https://chat.example.com/hooks/KEY": "Use an incoming webhook of your chat",
+    },
     options: {
       secretFile: valueOption(FILE_TYPE, "The file of the signing secret; by default the present secret, or a new one"),
       ...WAIT_OPTIONS,
@@ -46,13 +47,15 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl webhook show",
+    path: "ctl config webhook show",
     summary: "Say whether there is a webhook, and whether it takes its messages",
     examples: { [SHOW_LINE]: "The URL and the secret are not shown" },
     run: async (_call, session) => {
       const response = await session.client.call("GET /v1/webhook");
       const { enabled, host, waiting, dropped, failure } = response;
-      if (!enabled) return await session.print(response, "There is no webhook; pgraft ctl webhook set URL sets one.");
+      if (!enabled) {
+        return await session.print(response, "There is no webhook; pgraft ctl config webhook set URL sets one.");
+      }
       const lines = compact([
         `Messages go to ${host ?? "a webhook"}. Waiting for delivery: ${waiting}.`,
         failure !== null && `The last delivery failed: ${failure}.`,
@@ -62,17 +65,17 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl webhook test",
+    path: "ctl config webhook test",
     summary: "Have the contacted node send a test message",
-    examples: { "pgraft ctl webhook test": "Check that this machine reaches the webhook" },
+    examples: { "pgraft ctl config webhook test": "Check that this machine reaches the webhook" },
     options: WAIT_OPTIONS,
     run: async (_call, session) =>
       await session.printSuccess(await session.client.call("POST /v1/webhook/test"), "The test message was delivered."),
   }),
   ctlCommand({
-    path: "ctl webhook off",
+    path: "ctl config webhook off",
     summary: "Send no more messages, and forget the URL and the secret",
-    examples: { "pgraft ctl webhook off": "Turn it off on all nodes" },
+    examples: { "pgraft ctl config webhook off": "Turn it off on all nodes" },
     run: async (_call, session) =>
       await session.printSuccess(await session.client.call("DELETE /v1/webhook", {}, SHOW_LINE), "The webhook is off."),
   }),

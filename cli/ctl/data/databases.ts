@@ -35,8 +35,7 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
 export const DATABASE_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl database",
-    heading: "Use the database",
-    summary: "Create, list and drop databases",
+    summary: "Manage databases, users, extensions and sessions",
     examples: CREATE_DATABASE.examples,
   },
   CREATE_DATABASE,

@@ -108,7 +108,6 @@ async function printConnectionString(session: CtlSession, options: Values<typeof
 
 export const DSN_COMMAND: CliCommand = ctlCommand({
   path: "ctl dsn",
-  heading: "Use the database",
   summary: "Print the connection string for applications",
   about: [
     "It names the routers of all members, so it stays right through a failover, and has no password. " +

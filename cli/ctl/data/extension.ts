@@ -1,6 +1,6 @@
 /**
- * `ctl extension`: lists, creates and drops PostgreSQL extensions. For one that must be preloaded, it also changes
- * `shared_preload_libraries` and runs a rolling restart.
+ * `ctl database extension`: lists, creates and drops PostgreSQL extensions. For one that must be preloaded, it also
+ * changes `shared_preload_libraries` and runs a rolling restart.
  *
  * @module
  */
@@ -81,16 +81,16 @@ export async function addExtension(
   // Either branch has printed the effects of a dry run. A declined prompt has thrown.
   if (dryRun) return;
 
-  const response = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
+  const response = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl database extension list");
   await session.printSuccess(response, escapeLine(`The extension ${name} is ready in the database ${database}`));
 }
 
 const ADD: CliCommand = ctlCommand({
-  path: "ctl extension add",
-  aliases: ["ctl extension create"],
+  path: "ctl database extension add",
+  aliases: ["ctl database extension create"],
   summary: "Create an extension, with its preload and rolling restart if it needs them",
   about: ["Nothing changes unless every member has its files. It asks before a restart, and is safe to run again."],
-  examples: { "pgraft ctl extension add pg_trgm --database shop": "Create pg_trgm in the database shop" },
+  examples: { "pgraft ctl database extension add pg_trgm --database shop": "Create pg_trgm in the database shop" },
   options: {
     database: DATABASE,
     preload: flagOption("Preload its library, although pgraft does not know that it needs this"),
@@ -104,15 +104,14 @@ const ADD: CliCommand = ctlCommand({
 
 export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl extension",
-    heading: "Use the database",
+    path: "ctl database extension",
     summary: "List, add and drop PostgreSQL's extensions",
     examples: ADD.examples,
   },
   ctlCommand({
-    path: "ctl extension list",
+    path: "ctl database extension list",
     summary: "List the extensions of a database, and the members that lack their files",
-    examples: { "pgraft ctl extension list --all": "See what can be added" },
+    examples: { "pgraft ctl database extension list --all": "See what can be added" },
     options: {
       database: DATABASE,
       all: flagOption("Also those that are not installed"),
@@ -131,10 +130,10 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   }),
   ADD,
   ctlCommand({
-    path: "ctl extension drop",
+    path: "ctl database extension drop",
     summary: "Drop an extension that nothing depends on",
     about: [`A preloaded library stays in ${LIBRARIES}, since other databases may use it.`],
-    examples: { "pgraft ctl extension drop pg_trgm --database shop": "Say what would go, ask, and drop it" },
+    examples: { "pgraft ctl database extension drop pg_trgm --database shop": "Say what would go, ask, and drop it" },
     options: { database: DATABASE, ...DROP_OPTIONS },
     args: { name: NAME },
     run: ({ options, args: { name } }, session) =>

@@ -1,5 +1,5 @@
 /**
- * `ctl functions`: installs pgraft's SQL functions in a database, as an extension or as plain SQL.
+ * `ctl sql functions`: installs pgraft's SQL functions in a database, as an extension or as plain SQL.
  *
  * @module
  */
@@ -25,7 +25,7 @@ function describeInstall(response: ExtensionJson): string {
   const { files, action } = response;
   const where = files.directory;
   const filesLine = files.kind === "not_writable"
-    ? `The node may not put its files into ${where}; as root run there: pgraft ctl functions files ${where}`
+    ? `The node may not put its files into ${where}; as root run there: pgraft ctl sql functions files ${where}`
     : `Its files are in ${where}`;
 
   const words = ["The extension pgraft"];
@@ -51,21 +51,20 @@ async function refuseUntrustedDirectory(directory: string): Promise<void> {
 
 export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl functions",
-    heading: "Administer",
+    path: "ctl sql functions",
     summary: "The SQL functions of pgraft in a database",
-    examples: { "pgraft ctl functions install --database app": "Install the functions in the database app" },
+    examples: { "pgraft ctl sql functions install --database app": "Install the functions in the database app" },
   },
   ctlCommand({
-    path: "ctl functions install",
+    path: "ctl sql functions install",
     summary: "Install the extension's files, and create the extension",
     about: [
       "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
       "extension directory can't be written, the functions are made as plain SQL.",
     ],
     examples: {
-      "pgraft ctl functions install": "Create the extension in the database postgres",
-      "pgraft ctl functions install --database app": "Create the extension in the database app",
+      "pgraft ctl sql functions install": "Create the extension in the database postgres",
+      "pgraft ctl sql functions install --database app": "Create the extension in the database app",
     },
     options: { database: optionWithDefault(DATABASE_TYPE, "postgres", "The database to install into") },
     run: async ({ options }, session) => {
@@ -74,14 +73,14 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
     },
   }),
   defineCommand({
-    path: "ctl functions files",
+    path: "ctl sql functions files",
     summary: "Put the extension's files where PostgreSQL looks for them",
     about: [
       "Run it as root on each machine with PostgreSQL: a node runs as the database's user, who may not write " +
       "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
     ],
     examples: {
-      'pgraft ctl functions files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
+      'pgraft ctl sql functions files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
     },
     args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
     run: async ({ args }, { io }) => {
@@ -97,9 +96,9 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
     },
   }),
   defineCommand({
-    path: "ctl functions sql",
+    path: "ctl sql functions sql",
     summary: "Print the functions as plain SQL, to be run by a superuser",
-    examples: { "pgraft ctl functions sql | psql -1 -d app": "Create the functions without contacting a node" },
+    examples: { "pgraft ctl sql functions sql | psql -1 -d app": "Create the functions without contacting a node" },
     run: async (_call, { io }) => {
       const { plainSql } = await import("../../../pg/sql/script.ts");
       await io.out(plainSql());

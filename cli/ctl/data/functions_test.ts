@@ -8,9 +8,9 @@ const assertWording = wordingOf(import.meta.url);
 
 const FILES = { kind: "installed", directory: "/usr/share/extension" };
 
-Deno.test("ctl functions install names the database and tells what became of it", async (t) => {
+Deno.test("ctl sql functions install names the database and tells what became of it", async (t) => {
   const { code, out, seen } = await ctl(
-    ["functions", "install", "--database", "app"],
+    ["sql", "functions", "install", "--database", "app"],
     fakeRoutes({
       "POST /v1/functions": { database: "app", action: "created", form: "extension", version: "2.0", files: FILES },
     }),
@@ -20,9 +20,9 @@ Deno.test("ctl functions install names the database and tells what became of it"
   await assertWording(t, out);
 });
 
-Deno.test("ctl functions install says where the files could not be put, and that it is plain SQL", async (t) => {
+Deno.test("ctl sql functions install says where the files could not be put, and that it is plain SQL", async (t) => {
   const { out } = await ctl(
-    ["functions", "install"],
+    ["sql", "functions", "install"],
     fakeRoutes({
       "POST /v1/functions": {
         database: "postgres",
@@ -34,15 +34,15 @@ Deno.test("ctl functions install says where the files could not be put, and that
     }),
   );
   await assertWording(t, out);
-  assertStringIncludes(out, "pgraft ctl functions files /usr/share/extension");
+  assertStringIncludes(out, "pgraft ctl sql functions files /usr/share/extension");
 });
 
-Deno.test("ctl functions files puts them in place, over older ones and under no newer ones", async () => {
+Deno.test("ctl sql functions files puts them in place, over older ones and under no newer ones", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
   try {
     const control = `${directory}/pgraft.control`;
     const put = async (): Promise<string> => {
-      const { code, out } = await runMain([...["ctl", "functions", "files", directory]]);
+      const { code, out } = await runMain([...["ctl", "sql", "functions", "files", directory]]);
       assertEquals(code, 0);
       return COMMAND_LINE.extensionFilesVersion.exec(out)?.[1] ?? "";
     };
@@ -53,7 +53,7 @@ Deno.test("ctl functions files puts them in place, over older ones and under no 
     await Deno.writeTextFile(control, "default_version = '99.0'\n");
     assertEquals(await put(), "99.0");
     assertEquals(await Deno.readTextFile(control), "default_version = '99.0'\n");
-    const { code, err } = await runMain([...["ctl", "functions", "files", `${directory}/none`]]);
+    const { code, err } = await runMain([...["ctl", "sql", "functions", "files", `${directory}/none`]]);
     assertEquals(code, 1);
     assertStringIncludes(err, COMMAND_LINE.extensionFilesNotWritten(`${directory}/none`));
   } finally {
@@ -61,20 +61,20 @@ Deno.test("ctl functions files puts them in place, over older ones and under no 
   }
 });
 
-Deno.test("ctl functions sql prints the functions and asks no node", async () => {
-  const { code, out } = await runMain(["ctl", "functions", "sql"]);
+Deno.test("ctl sql functions sql prints the functions and asks no node", async () => {
+  const { code, out } = await runMain(["ctl", "sql", "functions", "sql"]);
   assertEquals(code, 0);
   assert(out.includes("CREATE OR REPLACE FUNCTION public.pgraft_is_leader()"));
 });
 
 Deno.test({
-  name: "ctl functions files writes nothing as root into a directory that another user can change",
+  name: "ctl sql functions files writes nothing as root into a directory that another user can change",
   ignore: Deno.uid() !== 0,
   fn: async () => {
     const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
     try {
       await Deno.chown(directory, 65_534, null);
-      const { code, err } = await runMain(["ctl", "functions", "files", directory]);
+      const { code, err } = await runMain(["ctl", "sql", "functions", "files", directory]);
       assertEquals(code, 1);
       assertMatch(err, COMMAND_LINE.directoryWritableByOthers);
       assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);

@@ -24,6 +24,7 @@ export async function confirmAndDrop(
   const { effects } = await session.client.call("POST /v1/drop", { body, dry_run: true });
   if (!await session.mayProceed(flags, effects)) return;
 
-  const response = await session.client.call("POST /v1/drop", { body }, `pgraft ctl ${body.kind} list`);
+  const group = body.kind === "database" ? "database" : `database ${body.kind}`;
+  const response = await session.client.call("POST /v1/drop", { body }, `pgraft ctl ${group} list`);
   await session.printSuccess(response, escapeLine(`The ${body.kind} ${body.name} is dropped`));
 }

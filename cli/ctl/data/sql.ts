@@ -1,6 +1,6 @@
 /**
- * `ctl sql` and `ctl query`, which run SQL on a member. `ctl sql` starts psql if it is installed, and otherwise falls
- * back to a minimal prompt.
+ * `ctl sql` and `ctl sql query`, which run SQL on a member. `ctl sql` starts psql if it is installed, and otherwise
+ * falls back to a minimal prompt.
  *
  * @module
  */
@@ -81,9 +81,7 @@ async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
 
 const SQL: CliCommand = ctlCommand({
   path: "ctl sql",
-  heading: "Use the database",
-  aliases: ["ctl psql"],
-  summary: "Open psql on the primary or another member",
+  summary: "Open psql, run a query, or install pgraft's SQL functions",
   about: [ABOUT_LOGIN],
   examples: {
     "pgraft ctl sql": "Work on the primary",
@@ -98,7 +96,9 @@ const SQL: CliCommand = ctlCommand({
     if (code !== null) return code;
 
     // psql is not installed.
-    if (rest.length > 0) throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl query");
+    if (rest.length > 0) {
+      throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl sql query");
+    }
     if (session.io.inIsTerminal) return await runPrompt(session, login);
     return await runOnce(session, login, await readExactText(session.io, "-"));
   },
@@ -107,16 +107,15 @@ const SQL: CliCommand = ctlCommand({
 export const SQL_COMMANDS: readonly CliCommand[] = [
   SQL,
   ctlCommand({
-    path: "ctl query",
-    heading: "Administer",
+    path: "ctl sql query",
     summary: "Run SQL on the primary or another member, and print the result",
     about: [
       "Several statements run in one transaction, and the last rows are printed. Values are texts, also in JSON.",
       ABOUT_LOGIN,
     ],
     examples: {
-      "pgraft ctl query 'select now()'": "Ask the primary",
-      "pgraft ctl query -r standby -U app -d shop -f report.sql -o csv": "Export from a standby",
+      "pgraft ctl sql query 'select now()'": "Ask the primary",
+      "pgraft ctl sql query -r standby -U app -d shop -f report.sql -o csv": "Export from a standby",
     },
     options: {
       command: valueOption(textType("SQL"), "The same as the argument", { short: "c" }),

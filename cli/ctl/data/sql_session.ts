@@ -78,7 +78,7 @@ export class SqlSession implements AsyncDisposable {
       await session[Symbol.asyncDispose]();
       throw commandFailure(
         `${login.user} can't log in on ${ctl.nameOf(login.id)}: ${messageOf(error)}`,
-        "Give --username, and --password or PGPASSWORD; pgraft ctl hba list shows who is admitted",
+        "Give --username, and --password or PGPASSWORD; pgraft ctl config hba list shows who is admitted",
         "On the machine of a data member, root needs neither",
       );
     });

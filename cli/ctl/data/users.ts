@@ -1,5 +1,6 @@
 /**
- * `ctl user`: manages PostgreSQL's login roles. Passwords are hashed here, so the API sees only SCRAM verifiers.
+ * `ctl database user`: manages PostgreSQL's login roles. Passwords are hashed here, so the API sees only SCRAM
+ * verifiers.
  *
  * @module
  */
@@ -69,7 +70,7 @@ async function sendWithPassword(
   // Imported lazily, so that other commands start faster.
   const { createScramVerifier } = await import("../../../pg/protocol/scram.ts");
   const body = { ...fields, verifier: createScramVerifier(password) };
-  const adviceIfOutcomeUnknown = "pgraft ctl user list, and set the password again";
+  const adviceIfOutcomeUnknown = "pgraft ctl database user list, and set the password again";
   const response = await session.client.call(route, { body }, adviceIfOutcomeUnknown);
 
   if (supplied !== null) {
@@ -80,11 +81,11 @@ async function sendWithPassword(
 }
 
 const CREATE_USER: CliCommand = ctlCommand({
-  path: "ctl user create",
-  aliases: ["ctl user add"],
+  path: "ctl database user create",
+  aliases: ["ctl database user add"],
   summary: "Create a user with a password",
   about: ABOUT_PASSWORD,
-  examples: { "pgraft ctl user create app": "Create app, and print its password" },
+  examples: { "pgraft ctl database user create app": "Create app, and print its password" },
   options: {
     superuser: flagOption("It may do everything"),
     createdb: flagOption("It may create databases"),
@@ -94,23 +95,22 @@ const CREATE_USER: CliCommand = ctlCommand({
   run: async ({ options, args: { name } }, session) => {
     const { superuser, createdb } = options;
     await sendWithPassword(session, options, "POST /v1/users", { name, superuser, createdb });
-    await session.note("It can log in where a rule of pgraft ctl hba list admits it");
+    await session.note("It can log in where a rule of pgraft ctl config hba list admits it");
   },
 });
 
 export const USER_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl user",
-    heading: "Use the database",
+    path: "ctl database user",
     summary: "Create, list and drop PostgreSQL's users, and set their passwords",
     examples: CREATE_USER.examples,
   },
   CREATE_USER,
   ctlCommand({
-    path: "ctl user password",
+    path: "ctl database user password",
     summary: "Give a user a new password",
     about: ABOUT_PASSWORD,
-    examples: { "pgraft ctl user password postgres --password": "Type the superuser's new password" },
+    examples: { "pgraft ctl database user password postgres --password": "Type the superuser's new password" },
     options: { ...PASSWORD_OPTIONS, ...CONFIRM_OPTIONS },
     args: { name: OBJECT_NAME_ARGUMENT },
     run: async ({ options, args: { name } }, session) => {
@@ -120,9 +120,9 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl user list",
+    path: "ctl database user list",
     summary: "List the roles that may log in",
-    examples: { "pgraft ctl user list": "See who is a superuser" },
+    examples: { "pgraft ctl database user list": "See who is a superuser" },
     run: async (_call, session) => {
       const body = await session.client.call("GET /v1/users");
       const rows = body.users.map((user) => [
@@ -134,9 +134,9 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl user drop",
+    path: "ctl database user drop",
     summary: "Drop a user that owns nothing, and end its sessions",
-    examples: { "pgraft ctl user drop ann": "Say what would go, ask, and drop ann" },
+    examples: { "pgraft ctl database user drop ann": "Say what would go, ask, and drop ann" },
     options: DROP_OPTIONS,
     args: { name: OBJECT_NAME_ARGUMENT },
     run: ({ options, args: { name } }, session) => confirmAndDrop(session, options, { kind: "user", name }),

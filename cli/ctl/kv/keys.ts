@@ -54,7 +54,6 @@ function keyLine(kv: KvRecordJson, { io }: CtlSession): string {
 export const KV_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl kv",
-    heading: "Building blocks",
     summary: "Read and change the replicated key-value store",
     examples: { "pgraft ctl kv put greeting hello": "Store a value", "pgraft ctl kv get greeting": "Print it" },
   },

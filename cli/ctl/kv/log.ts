@@ -89,7 +89,6 @@ async function followEntries(session: CtlSession, from: number, format: PayloadF
 export const LOG_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl raft log",
-    aliases: ["ctl log"],
     summary: "Append to and read the replicated log",
     examples: {
       "pgraft ctl raft log append hello": "Append an entry",

@@ -19,14 +19,17 @@ function logOf(count: number, onWait: (index: number) => Response): FakeResponde
 }
 
 Deno.test("log tail prints the last entries", async () => {
-  const { code, out } = await ctl(["log", "tail", "-n2"], logOf(250, () => fakeProblem(504, "outcome_unknown")));
+  const { code, out } = await ctl(
+    ["raft", "log", "tail", "-n2"],
+    logOf(250, () => fakeProblem(504, "outcome_unknown")),
+  );
 
   assertEquals([code, out], [0, "249  e249\n250  e250\n"]);
 });
 
 Deno.test("log tail reads on where there are more than a page", async () => {
   const { out } = await ctl(
-    ["log", "tail", "-n", "250", "--json"],
+    ["raft", "log", "tail", "-n", "250", "--json"],
     logOf(250, () => fakeProblem(504, "outcome_unknown")),
   );
 
@@ -42,7 +45,7 @@ Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async 
       return waits === 2 ? Response.json({ index: 4 }) : fakeProblem(504, "outcome_unknown");
     })(seen, at);
   };
-  const { code, out } = await ctl(["log", "tail", "-n1", "-f"], answer, {
+  const { code, out } = await ctl(["raft", "log", "tail", "-n1", "-f"], answer, {
     onOut: (text, interrupt) => {
       if (text.includes("e4")) interrupt();
     },
@@ -58,7 +61,7 @@ Deno.test("log wait asks again until --timeout, and exits 4", async () => {
     return fakeProblem(504, "outcome_unknown");
   };
   const clock = clockOfRequests(() => requests, 25_000);
-  const { code, err } = await ctl(["log", "wait", "9", "--timeout", "50s"], respond, { clock });
+  const { code, err } = await ctl(["raft", "log", "wait", "9", "--timeout", "50s"], respond, { clock });
 
   assertEquals([code, requests], [4, 2]);
   assertStringIncludes(err, COMMAND_LINE.entryNotApplied(9, "50s"));

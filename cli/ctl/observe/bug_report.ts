@@ -1,5 +1,5 @@
 /**
- * `ctl report`: saves the cluster's state for a bug report. The contacted node collects and redacts it.
+ * `ctl health report`: saves the cluster's state for a bug report. The contacted node collects and redacts it.
  *
  * @module
  */
@@ -25,8 +25,7 @@ async function writeNewFile(file: string, text: string): Promise<void> {
 }
 
 export const BUG_REPORT_COMMAND: CliCommand = ctlCommand({
-  path: "ctl report",
-  heading: "Look closer",
+  path: "ctl health report",
   summary: "Write one file for a bug report, with secrets redacted",
   about: [
     "The file is JSON. It holds the cluster's state and history, the doctor's findings, and each member's settings " +
@@ -34,7 +33,7 @@ export const BUG_REPORT_COMMAND: CliCommand = ctlCommand({
     "Passwords, tokens, statements and shell commands are redacted. Addresses, paths, the names of roles and databases, " +
     "and what your own functions RAISE are not: read the file before you publish it.",
   ],
-  examples: { "pgraft ctl report": "Write pgraft-report-TIME.json" },
+  examples: { "pgraft ctl health report": "Write pgraft-report-TIME.json" },
   options: { noLogs: flagOption("Leave the logs out") },
   args: { file: optionalArgument(FILE_TYPE, "A new file, or - for standard output") },
   run: async ({ options, args }, session) => {

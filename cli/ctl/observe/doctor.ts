@@ -1,5 +1,5 @@
 /**
- * `ctl doctor`, which prints the result of the cluster's checks.
+ * `ctl health doctor`, which prints the result of the cluster's checks.
  *
  * A check reports findings. Each describes one thing that is wrong, and may name a command that fixes it.
  *
@@ -33,8 +33,7 @@ function groupedLines(findings: readonly FindingJson[], io: Io): string[] {
 }
 
 export const DOCTOR_COMMAND: CliCommand = ctlCommand({
-  path: "ctl doctor",
-  heading: "See how it is",
+  path: "ctl health doctor",
   aliases: ["ctl bootstrap validate"],
   summary: "Find what will cause trouble later, and say how to mend it",
   about: [
@@ -42,7 +41,7 @@ export const DOCTOR_COMMAND: CliCommand = ctlCommand({
     "reaches each other. It changes nothing, and exits with 1 if it finds a problem.",
     "Run a suggested command on the machine of the member that the finding names, and fill in the words in capitals.",
   ],
-  examples: { "pgraft ctl doctor": "Check all members" },
+  examples: { "pgraft ctl health doctor": "Check all members" },
   options: { strict: flagOption("Exit with 1 unless every check is ok") },
   run: async ({ options }, session) => {
     const { checks } = await session.client.call("GET /v1/doctor");

@@ -1,6 +1,6 @@
 /**
- * `ctl events`: follows a node's event journal. Events go to standard output, and notices about the stream itself to
- * standard error.
+ * `ctl logs events`: follows a node's event journal. Events go to standard output, and notices about the stream itself
+ * to standard error.
  *
  * @module
  */
@@ -56,8 +56,7 @@ async function printEvent(session: CtlSession, event: StreamEvent): Promise<void
 }
 
 export const EVENTS_COMMAND: CliCommand = ctlCommand({
-  path: "ctl events",
-  heading: "Look closer",
+  path: "ctl logs events",
   summary: "Follow what happens on a node and in its cluster",
   about: [
     "Each node reports events as it observes them. If the stream breaks, it is " +
@@ -66,9 +65,9 @@ export const EVENTS_COMMAND: CliCommand = ctlCommand({
     `Kinds: ${EVENT_KINDS.join(", ")}.`,
   ],
   examples: {
-    "pgraft ctl events": "Print the last 10, then each new one",
-    "pgraft ctl events --kind leader --kind primary --json": "Follow changes of leader and primary, for a program",
-    "pgraft ctl events --last 1000 --once": "Print the stored events and exit",
+    "pgraft ctl logs events": "Print the last 10, then each new one",
+    "pgraft ctl logs events --kind leader --kind primary --json": "Follow changes of leader and primary, for a program",
+    "pgraft ctl logs events --last 1000 --once": "Print the stored events and exit",
   },
   options: {
     last: optionWithDefault(wholeNumberType("N", 0, MAX_EVENTS), "10", "How many past events to print first", {

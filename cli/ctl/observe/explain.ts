@@ -1,5 +1,5 @@
 /**
- * `ctl explain`: the state of the failover protocol, and the reason why each member is or is not the primary.
+ * `ctl failover status`: the state of the failover protocol, and the reason why each member is or is not the primary.
  *
  * @module
  */
@@ -87,17 +87,15 @@ async function fetchExplanation(session: CtlSession, node: number | null): Promi
 }
 
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
-  path: "ctl explain",
-  heading: "Look closer",
-  aliases: ["ctl failover status"],
+  path: "ctl failover status",
   summary: "Explain the cluster's state, and why a node is not the primary",
   about: [
     "Shows what the contacted node knows, and what it would do next as the leader. With NODE: only what " +
     "concerns that node.",
   ],
   examples: {
-    "pgraft ctl explain": "Why is there no primary?",
-    "pgraft ctl explain 3": "Why is node 3 not the primary?",
+    "pgraft ctl failover status": "Why is there no primary?",
+    "pgraft ctl failover status 3": "Why is node 3 not the primary?",
   },
   options: { watch: WATCH_OPTION },
   args: { node: OPTIONAL_NODE_ARGUMENT },

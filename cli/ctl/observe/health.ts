@@ -24,7 +24,7 @@ function healthProblems({ findings }: ClusterJson): string[] {
 async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
   return await followOperation(session, {
     name: "The cluster's recovery",
-    hint: "pgraft ctl explain says what it waits for",
+    hint: "pgraft ctl failover status says what it waits for",
     poll: async () => {
       try {
         const cluster = await session.client.cluster();
@@ -48,9 +48,8 @@ function identityOf(member: MemberJson | undefined): Pick<MemberJson, "id" | "na
 export const HEALTH_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl health",
-    heading: "Look closer",
-    aliases: ["ctl cluster health", "ctl nodes health"],
-    summary: "Check the cluster in a script, or wait until all is well",
+    aliases: ["ctl cluster health", "ctl node health"],
+    summary: "Check health, run diagnostics, or write a bug report",
     about: [
       "It exits with 0 only if no finding is a problem: clients can write, every member serves, failover is not paused, backups work if they are set up, and nothing has run out. It prints warnings too.",
     ],

@@ -93,7 +93,6 @@ async function fetchHistory(
 
 export const HISTORY_COMMAND: CliCommand = ctlCommand({
   path: "ctl history",
-  heading: "Look closer",
   aliases: ["ctl show history", "ctl cluster history", "ctl failover history"],
   summary: "List the changes of primary, newest first",
   about: [

@@ -1,5 +1,5 @@
 /**
- * `ctl logs` and `ctl log-level`. Logs are read through the API in pages, so any node can show those of any other.
+ * `ctl logs` and `ctl logs level`. Logs are read through the API in pages, so any node can show those of any other.
  *
  * @module
  */
@@ -62,9 +62,8 @@ async function followLog(session: CtlSession, start: string, read: (after: strin
 
 export const LOGS_COMMAND: CliCommand = ctlCommand({
   path: "ctl logs",
-  heading: "See how it is",
-  aliases: ["ctl show logs", "ctl nodes logs"],
-  summary: "Print the log of a node's agent or PostgreSQL",
+  aliases: ["ctl show logs", "ctl node logs"],
+  summary: "Show a node's logs and events, or set its log level",
   about: [
     "An agent remembers its last 1000 lines since its start; older ones are in its journal or log file. " +
     "Of PostgreSQL's log, the last megabyte is at hand. Logs may hold statements, so this needs the right to administer.",
@@ -103,16 +102,15 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
 });
 
 export const LOG_LEVEL_COMMAND: CliCommand = ctlCommand({
-  path: "ctl log-level",
-  heading: "Look closer",
+  path: "ctl logs level",
   summary: "Show or set the contacted node's log level",
   about: [
     "The level applies until the node's process ends, whatever the configuration says; " +
     "`configured` goes back to that.",
   ],
   examples: {
-    "pgraft ctl log-level debug": "Log what helps to find a fault",
-    "pgraft ctl log-level configured": "Log as configured again",
+    "pgraft ctl logs level debug": "Log what helps to find a fault",
+    "pgraft ctl logs level configured": "Log as configured again",
   },
   args: { level: optionalArgument(LEVEL_TYPE, "The level; else it is shown") },
   run: async ({ args: { level } }, session) => {

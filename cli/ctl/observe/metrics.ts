@@ -29,7 +29,6 @@ async function fetchMetrics(session: CtlSession): Promise<string> {
 export const METRICS_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl metrics",
-    heading: "Look closer",
     summary: "Print the contacted node's metrics in Prometheus's format",
     examples: { "pgraft ctl metrics --json": "Print them as a list of samples" },
     run: async (_call, session) => {

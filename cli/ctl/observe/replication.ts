@@ -81,8 +81,7 @@ export async function fetchReplication({ client, paint }: CtlSession): Promise<W
 export const REPLICATION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl replication",
-    heading: "Failover",
-    summary: "Streaming between the members",
+    summary: "Show replication lag and slots, or set the synchronous mode",
     examples: { "pgraft ctl replication status": "Show each standby's lag" },
   },
   ctlCommand({

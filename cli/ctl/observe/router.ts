@@ -1,5 +1,5 @@
 /**
- * `ctl router`: shows and drains a router. Unlike most commands, these affect only the contacted node.
+ * `ctl node router`: shows and drains a router. Unlike most commands, these affect only the contacted node.
  *
  * @module
  */
@@ -57,35 +57,34 @@ async function drainOrResume(session: CtlSession, action: "drain" | "resume"): O
 
 export const ROUTER_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl router",
-    heading: "Administer",
+    path: "ctl node router",
     summary: "See and drain the router of the contacted node",
     examples: {
-      "pgraft ctl router status": "See where this machine's sessions are routed",
-      "pgraft ctl --api 10.0.0.2:8008 router drain": "Have the node at 10.0.0.2 take no new sessions",
+      "pgraft ctl node router status": "See where this machine's sessions are routed",
+      "pgraft ctl --api 10.0.0.2:8008 node router drain": "Have the node at 10.0.0.2 take no new sessions",
     },
   },
   ctlCommand({
-    path: "ctl router status",
+    path: "ctl node router status",
     summary: "Show sessions by node and epoch, and waiting and refused clients",
-    examples: { "pgraft ctl router status --watch": "Refresh until Ctrl-C" },
+    examples: { "pgraft ctl node router status --watch": "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
     run: ({ options: { watch } }, session) => printOrWatch(session, watch, () => fetchRouterStatus(session)),
   }),
   ctlCommand({
-    path: "ctl router drain",
+    path: "ctl node router drain",
     summary: "Stop accepting sessions on this node; existing sessions continue",
     about: [
       "Its ports refuse connections until it is resumed or the node restarts, so that clients and " +
       "balancers go to other nodes.",
     ],
-    examples: { "pgraft ctl router drain": "Before this machine is serviced" },
+    examples: { "pgraft ctl node router drain": "Before this machine is serviced" },
     run: (_call, session) => drainOrResume(session, "drain"),
   }),
   ctlCommand({
-    path: "ctl router resume",
+    path: "ctl node router resume",
     summary: "Accept sessions on this node again",
-    examples: { "pgraft ctl router resume": "When the machine is back" },
+    examples: { "pgraft ctl node router resume": "When the machine is back" },
     run: (_call, session) => drainOrResume(session, "resume"),
   }),
 ];

@@ -1,6 +1,6 @@
 /**
- * `ctl session cancel` and `ctl session terminate`. Both look the session up first and send its start time with the
- * PID, so that the signal cannot hit a later statement or a reused PID.
+ * `ctl database session cancel` and `ctl database session terminate`. Both look the session up first and send its start
+ * time with the PID, so that the signal cannot hit a later statement or a reused PID.
  *
  * @module
  */
@@ -62,7 +62,7 @@ async function sendSessionRequest(
   const body = await client.call(
     `POST /v1/nodes/:id/${kind}`,
     { id, body: { pid, start } },
-    `pgraft ctl session list ${nodeArgument(id, target.member)}`,
+    `pgraft ctl database session list ${nodeArgument(id, target.member)}`,
   );
 
   const subject = kind === "cancel" ? `The statement of session ${pid}` : `Session ${pid}`;
@@ -79,22 +79,21 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
   // `missing` has an entry if the node could not be queried, in which case the session may well exist.
   throw commandFailure(
     missing[0]?.why ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
-    "Nothing was done; pgraft ctl session list --view all shows the sessions",
+    "Nothing was done; pgraft ctl database session list --view all shows the sessions",
   );
 }
 
 /** Defines the command that cancels or terminates a session. */
 export function signalCommand(kind: SessionRequest["kind"], summary: string, about: string): CliCommand {
   return ctlCommand({
-    path: `ctl session ${kind}`,
-    aliases: [`ctl ${kind}`],
+    path: `ctl database session ${kind}`,
     summary,
     about: [about, "It exits with 4 if the signal has had no effect after 2 s."],
-    examples: { [`pgraft ctl session ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
+    examples: { [`pgraft ctl database session ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
     options: { yes: YES_OPTION, dryRun: flagOption("Only say what would happen") },
     args: {
       node: requiredArgument(NODE_TYPE, "The node that runs the session"),
-      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl session list shows it"),
+      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl database session list shows it"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
       const request = { kind, target: await findSession(session, node, pid) };

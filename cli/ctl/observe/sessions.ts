@@ -1,5 +1,5 @@
 /**
- * `ctl session`: lists the client sessions of all members, like `pg_stat_activity` across the cluster.
+ * `ctl database session`: lists the client sessions of all members, like `pg_stat_activity` across the cluster.
  *
  * Here a `backend` is a PostgreSQL session, and `session` is this command's connection to the API.
  *
@@ -67,15 +67,15 @@ function sessionLines(sessions: readonly SessionJson[], paint: Paint): string[] 
 }
 
 const LIST_COMMAND: CliCommand = ctlCommand({
-  path: "ctl session list",
+  path: "ctl database session list",
   summary: "List the sessions and their statements",
   about: [
     "The view busy leaves out idle sessions that block nobody. Only administrators see the statements. " +
     "--json adds each session's database and client. It exits with 1 if a member could not be asked.",
   ],
   examples: {
-    "pgraft ctl session list": "List the busy sessions of all members",
-    "pgraft ctl session list --view blocking": "See who blocks others",
+    "pgraft ctl database session list": "List the busy sessions of all members",
+    "pgraft ctl database session list --view blocking": "See who blocks others",
   },
   options: { view: optionWithDefault(choiceType("VIEW", VIEWS), "busy", `What to list: ${VIEWS.join(", ")}`) },
   args: { node: optionalArgument(NODE_TYPE, "Only this node's sessions") },
@@ -94,12 +94,11 @@ const LIST_COMMAND: CliCommand = ctlCommand({
 
 export const SESSION_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl session",
-    heading: "Administer",
+    path: "ctl database session",
     summary: "List the sessions, cancel a statement, or end a session",
     examples: {
-      "pgraft ctl session list": "See what runs",
-      "pgraft ctl session cancel 2 4711": "Cancel what the PID 4711 runs on node 2",
+      "pgraft ctl database session list": "See what runs",
+      "pgraft ctl database session cancel 2 4711": "Cancel what the PID 4711 runs on node 2",
     },
   },
   LIST_COMMAND,

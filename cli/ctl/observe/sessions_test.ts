@@ -14,16 +14,16 @@ const SESSIONS = [
 ].map((one) => ({ member: "node1", user: "app", state_ms: 1500, statement: "select\n  1", ...one }));
 
 function list(answer: object, ...words: string[]): ReturnType<typeof ctl> {
-  return ctl(["session", "list", ...words], fakeRoutes({ "GET /v1/sessions": answer }));
+  return ctl(["database", "session", "list", ...words], fakeRoutes({ "GET /v1/sessions": answer }));
 }
 
-Deno.test("ctl session list says what each busy session does", async (t) => {
+Deno.test("ctl database session list says what each busy session does", async (t) => {
   const { code, out, err } = await list({ sessions: SESSIONS });
   assertEquals([code, err], [0, ""]);
   await assertWording(t, out);
 });
 
-Deno.test("ctl session list --view chooses the sessions, also in JSON", async () => {
+Deno.test("ctl database session list --view chooses the sessions, also in JSON", async () => {
   const views = { running: [14], waiting: [12, 13], blocking: [11], all: [11, 12, 13, 14, 15, 16] };
   for (const [view, pids] of Object.entries(views)) {
     const { out } = await list({ sessions: SESSIONS }, "--view", view, "--json");
@@ -31,13 +31,13 @@ Deno.test("ctl session list --view chooses the sessions, also in JSON", async ()
   }
 });
 
-Deno.test("ctl session list fits 80 columns, and prints no control character", async () => {
+Deno.test("ctl database session list fits 80 columns, and prints no control character", async () => {
   const evil = `\x1b[2J\x9b${"x".repeat(200)}`;
   const { out } = await list({ sessions: [{ state: "active", user: evil, statement: evil }] });
   assertEquals(out.match(/.{81}|(?!\n)\p{Cc}/u), null);
 });
 
-Deno.test("ctl session list says what it lacks, and fails if that is a member", async (t) => {
+Deno.test("ctl database session list says what it lacks, and fails if that is a member", async (t) => {
   const { code, err } = await list({
     sessions: SESSIONS,
     totals: [{ sessions: 9 }],

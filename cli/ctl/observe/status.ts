@@ -166,9 +166,8 @@ export async function fetchClusterStatus(session: CtlSession, { wide } = { wide:
 
 export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
-  heading: "See how it is",
   aliases: ["ctl show status", "ctl show cluster", "ctl cluster status", "ctl cluster info"],
-  summary: "Say whether all is well, and if not, what to do",
+  summary: "Show the state of the cluster and its nodes",
   about: [
     "The verdict comes first, then each finding with the command that mends it, then the members. " +
     "SYNC shows whether a standby confirms commits. Exits 3 while the cluster has no leader or no " +

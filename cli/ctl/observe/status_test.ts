@@ -161,10 +161,10 @@ Deno.test("status --watch outlives a failure and says it", async () => {
   assertEquals(second.cluster, CLUSTER);
 });
 
-Deno.test("nodes list --watch draws anew on a terminal", async (t) => {
+Deno.test("node list --watch draws anew on a terminal", async (t) => {
   const nodes = { nodes: [{ id: 1, name: "n1", leader: true }] };
   const { code, out } = await ctl(
-    ["nodes", "list", "-w"],
+    ["node", "list", "-w"],
     fakeRoutes({ "GET /v1/nodes": nodes, "GET /v1/cluster": CLUSTER }),
     { isTerminal: true, onOut: (_out, interrupt) => interrupt() },
   );

@@ -1,5 +1,5 @@
 /**
- * `ctl page`: creates a single-use link that signs a browser in to the web UI.
+ * `ctl ui`: creates a single-use link that signs a browser in to the web UI.
  *
  * @module
  */
@@ -23,16 +23,15 @@ function withBaseUrl(link: string, baseUrl: string): string {
 }
 
 export const WEB_UI_COMMAND: CliCommand = ctlCommand({
-  path: "ctl page",
-  heading: "See how it is",
-  summary: "Print a link to the cluster's page, for a browser",
+  path: "ctl ui",
+  summary: "Print a sign-in link for the web UI",
   about: [
     "The link signs one browser in, once, within ten minutes. The browser stays signed in for 12 hours, or for 7 days " +
     "if it can only read. pgraft ctl token list shows it, and pgraft ctl token revoke signs it out.",
   ],
   examples: {
-    "pgraft ctl page": "Get a link with all rights",
-    "pgraft ctl page --right read --url https://localhost:8008": "Only to look, through an SSH tunnel",
+    "pgraft ctl ui": "Get a link with all rights",
+    "pgraft ctl ui --right read --url https://localhost:8008": "Only to look, through an SSH tunnel",
   },
   options: {
     right: optionWithDefault(choiceType("RIGHT", WEB_UI_PERMISSIONS), "administer", "read, operate or administer"),

@@ -69,7 +69,7 @@ function pathType(placeholder: string): ValueType<string> {
 export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
   {
     path: "archive",
-    summary: "Look into a backup target, and get stock PostgreSQL files out of it",
+    summary: "List or export backups. Use it to read a backup repository without a cluster",
     about: [
       "These commands need only the target and the key: no cluster, no configuration and no PostgreSQL. " +
       "They never change the target. On a node's machine they use its settings and its key, and root becomes its user.",

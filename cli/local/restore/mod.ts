@@ -1,5 +1,5 @@
 /**
- * The commands that read a backup repository on this machine: `restore`, `ctl rescue` and `archive`.
+ * The commands that read a backup repository on this machine: `restore`, `ctl backup restore` and `archive`.
  *
  * Start with `restore.ts`. `options.ts` parses the recovery target for all of them.
  *

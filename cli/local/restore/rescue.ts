@@ -1,5 +1,5 @@
 /**
- * `ctl rescue` and `ctl backup open`: restore a past state into a temporary, read-only instance on this machine.
+ * `ctl backup restore`: restores a past state into a temporary, read-only instance on this machine.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import { CTL_OPTIONS } from "../../ctl/options.ts";
 import { type CliCommand, type CliContext, defineCommand, type Outcome } from "../../framework/command.ts";
 import { usageFailure } from "../../framework/failure.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
-import { requiredArgument, valueOption, type Values } from "../../framework/options.ts";
+import { optionalArgument, valueOption, type Values } from "../../framework/options.ts";
 import { ProgressPrinter } from "../../framework/progress.ts";
 import { textType } from "../../framework/value_types.ts";
 import { loadLocalConfig } from "../load_config.ts";
@@ -36,7 +36,7 @@ interface RescueRequest extends Values<typeof RESCUE_OPTIONS> {
   readonly beforeDrop: TableName | null;
 }
 
-/** Rejects the options that these commands inherit from `ctl`, but cannot support. */
+/** Rejects the options that this command inherits from `ctl`, but cannot support. */
 function rejectUnsupportedOptions({ api, cluster, json, output }: RescueRequest): void {
   const selectsOtherNode = api.length > 0 || cluster !== null;
   const selectsFormat = json || output !== null;
@@ -89,46 +89,34 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
   });
 }
 
-export const RESCUE_COMMANDS: readonly CliCommand[] = [
-  defineCommand({
-    path: "ctl backup open",
-    aliases: ["ctl backup restore"],
-    summary: "Open a backup read-only beside the cluster",
-    about: [ABOUT_INSTANCE],
-    examples: { "pgraft ctl backup open before-migration": "See the database as that backup has it" },
-    options: RESCUE_OPTIONS,
-    args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
-    run: ({ options, args }, context) =>
-      rescue({ ...options, to: { kind: "name", name: args.backup }, beforeDrop: null }, context),
-  }),
-  defineCommand({
-    path: "ctl rescue",
-    heading: "Operate",
-    summary: "Open a past second beside the cluster, to get a table back",
-    about: [
-      "The past state is opened read-only, and the cluster is not changed. Copy back with pg_dump.",
-      ABOUT_INSTANCE,
-    ],
-    examples: {
-      "pgraft ctl rescue --before-drop orders": "See all databases just before the DROP TABLE",
-      "pgraft ctl rescue --time 14:05:30 --database shop": "See one database as it was before a wrong UPDATE",
-    },
-    options: {
-      time: valueOption(
-        RECOVERY_TARGET_TYPE,
-        `The state: ${RECOVERY_TARGET_TYPE.allowed}; without a zone, this machine's applies`,
-      ),
-      beforeDrop: valueOption(TABLE_TYPE, "The state just before the last commit that dropped this table"),
-      ...RESCUE_OPTIONS,
-    },
-    run: (call, context) => {
-      const { time, ...options } = call.options;
-      const hasExactlyOneTarget = (time === null) !== (options.beforeDrop === null);
-      if (!hasExactlyOneTarget) throw usageFailure("Give either --time or --before-drop");
+export const BACKUP_RESTORE_COMMAND: CliCommand = defineCommand({
+  path: "ctl backup restore",
+  summary: "Restore to a point in time in a temporary instance",
+  about: [
+    "The past state is opened read-only, and the cluster is not changed. Copy back with pg_dump.",
+    ABOUT_INSTANCE,
+  ],
+  examples: {
+    "pgraft ctl backup restore --before-drop orders": "See all databases just before the DROP TABLE",
+    "pgraft ctl backup restore --time 14:05:30 --database shop": "See one database as it was before a wrong UPDATE",
+    "pgraft ctl backup restore before-migration": "See all databases as of that backup",
+  },
+  options: {
+    time: valueOption(
+      RECOVERY_TARGET_TYPE,
+      `The state: ${RECOVERY_TARGET_TYPE.allowed}; without a zone, this machine's applies`,
+    ),
+    beforeDrop: valueOption(TABLE_TYPE, "The state just before the last commit that dropped this table"),
+    ...RESCUE_OPTIONS,
+  },
+  args: { backup: optionalArgument(textType("BACKUP"), "The ID or name of a base backup") },
+  run: ({ options: { time, ...options }, args: { backup } }, context) => {
+    const targets = [backup, time, options.beforeDrop].filter((target) => target !== null);
+    if (targets.length !== 1) throw usageFailure("Specify exactly one of BACKUP, --time and --before-drop");
+    if (backup !== null) return rescue({ ...options, to: { kind: "name", name: backup } }, context);
 
-      // With --before-drop, the drop is searched for in all WAL up to the latest.
-      const to: RestoreTarget = time === null ? { kind: "latest" } : time(context.io.now());
-      return rescue({ ...options, to }, context);
-    },
-  }),
-];
+    // With --before-drop, the drop is searched for in all WAL up to the latest.
+    const to: RestoreTarget = time === null ? { kind: "latest" } : time(context.io.now());
+    return rescue({ ...options, to }, context);
+  },
+});

@@ -100,7 +100,8 @@ async function restore(request: RestoreRequest, context: CliContext): Outcome {
 
 export const RESTORE_COMMAND: CliCommand = defineCommand({
   path: "restore",
-  summary: "Found a new cluster from a backup, at any second of its archive",
+  summary: "Create a cluster from a backup (point-in-time recovery). Use it when all nodes are lost; " +
+    "to recover a table in a running cluster, use pgraft ctl backup restore",
   about: [
     "On an empty machine it sets a node up as pgraft init does, and prints the lines with which the others join. " +
     "On nodes that have their configuration, run it on the member with the lowest ID or on all. " +

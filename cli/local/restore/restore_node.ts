@@ -38,7 +38,7 @@ const EXISTING_CONFIG_NOTES = [
 ];
 
 const COPY_SECRET_NOTE = "Before you start another node with its previous configuration, " +
-  "run pgraft ctl secret show on the restored node, and write the output to the other node's secret_file";
+  "run pgraft ctl token secret show on the restored node, and write the output to the other node's secret_file";
 
 /** The options that describe the node on which `pgraft restore` bootstraps a cluster. */
 export interface NodeRequest {

@@ -57,7 +57,7 @@ async function readJoinToken(options: InitOptions, prompt: Prompt): Promise<stri
   const answer = await prompt("Join token (empty for a new cluster)", textType("TOKEN"), "");
   if (answer !== "") return answer;
   if (options.replace !== null) {
-    throw usageFailure("--replace needs --join TOKEN: pgraft ctl join-token prints one on a member");
+    throw usageFailure("--replace needs --join TOKEN: pgraft ctl token join prints one on a member");
   }
   return null;
 }

@@ -56,6 +56,6 @@ function formatTuning(config: NodeConfig, machine: Machine): string {
   return [
     `\nPostgreSQL will be sized to ${resources}:`,
     ...tuneUnsetParameters(machine, parameters).map((parameter) => `  ${formatTuned(parameter)}`),
-    "Your own values in [postgresql.parameters] win. Later, pgraft ctl tune sizes it anew.\n",
+    "Your own values in [postgresql.parameters] win. Later, pgraft ctl config tune sizes it anew.\n",
   ].join("\n");
 }

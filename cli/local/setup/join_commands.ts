@@ -58,6 +58,6 @@ export function formatJoinLines(
   if (failureDomain.site) flags.push("--node-site NAME");
   if (flags.length > 0) lines.push(`Add ${flags.join(" and ")} to each, to say where that machine is.`);
 
-  lines.push("pgraft ctl join-token makes more.");
+  lines.push("pgraft ctl token join makes more.");
   return lines;
 }

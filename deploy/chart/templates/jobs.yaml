@@ -1,4 +1,4 @@
-{{- /* A job that runs pgraft ctl apply: (list . "NAME" "HOOKS" WANTED "A script to run first"). */ -}}
+{{- /* A job that runs pgraft ctl config apply: (list . "NAME" "HOOKS" WANTED "A script to run first"). */ -}}
 {{- define "pgraft.job" -}}
 {{- $ := first . }}{{ $wanted := index . 3 }}
 {{- include "pgraft.refuseForeign" (list $ "batch/v1" "Job" (print $.Release.Name (index . 1)) "job" "Rename that job") -}}
@@ -42,7 +42,7 @@ spec:
             - -ec
             - |
               {{- with last . }}{{ . | nindent 14 }}{{ end }}
-              printenv WANTED | pgraft ctl apply - --yes --timeout 24h
+              printenv WANTED | pgraft ctl config apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:
         - name: secrets
@@ -62,7 +62,7 @@ until [ "`getent ahostsv4 {{ $service }} | grep -c STREAM`" -ge {{ .Values.repli
 {{- /* A pod that still stops may be no member any more. The job would then wait for pods that come only after it. */}}
 {{- define "pgraft.unlessSurplus" -}}
 getent hosts {{ .Release.Name }}-{{ .Values.replicas }}.{{ .Release.Name }}-nodes || exit 0
-if members=`pgraft ctl nodes list --json`; then
+if members=`pgraft ctl node list --json`; then
   [[ $members == *\"{{ .Release.Name }}-[{{ .Values.replicas }}-9]\"* ]] || exit 0
 fi
 {{- end }}

@@ -167,7 +167,7 @@ export class Rebuild {
     });
     if (result.kind === "not_started") {
       const node = argumentFor(this.ctx.state, this.ctx.options.id);
-      throw new Error(`${result.why}. The rewind is retried; to clone instead, run pgraft ctl nodes reinit ${node}`);
+      throw new Error(`${result.why}. The rewind is retried; to clone instead, run pgraft ctl node reinit ${node}`);
     }
     if (result.kind === "failed") {
       this.rejoin.apply({ kind: "rewind_impossible" });

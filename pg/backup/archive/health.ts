@@ -284,8 +284,8 @@ function* badPageProblems({ backups }: WalArchive, nameOf: NameOf): Generator<Ba
   if (!newest?.badPage) return;
   const name = nameOf(newest.member);
   const text = `${name}: ${newest.badPage}, and the newest backup contains that page. Check the disk, switch over, ` +
-    `and run pgraft ctl backup create. If that backup is clean, run pgraft ctl nodes reinit ${name}. ` +
-    "Otherwise restore the table with pgraft ctl rescue";
+    `and run pgraft ctl backup create. If that backup is clean, run pgraft ctl node reinit ${name}. ` +
+    "Otherwise restore the table with pgraft ctl backup restore";
   yield problem("backup_bad_page", `a data page is damaged on ${name}`, text);
 }
 

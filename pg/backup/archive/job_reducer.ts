@@ -178,7 +178,7 @@ function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
 function whyNoTest(archive: WalArchive, idOrName: string | null): string | null {
   const backup = idOrName === null ? newestBackup(archive) : findBackup(archive.backups, idOrName);
   if (backup?.hasOldKey) {
-    return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup open`;
+    return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup restore`;
   }
   return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
 }

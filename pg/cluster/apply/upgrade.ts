@@ -122,7 +122,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   const nextNumber = previous ? previous.number + 1 : 1;
   if (number !== nextNumber) return "Another upgrade has begun meanwhile";
   if (phase.kind !== "open" || phase.switchover || !primary) return "The primary is being changed: try again";
-  if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl resume first";
+  if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl failover resume first";
 
   const standbys = countedMembers(state).filter(({ id }) => id !== primary.id);
   if (standbys.length < standbysNeeded(state, request)) {

@@ -151,6 +151,6 @@ async function checkSource(
 export function noSpaceForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
   return new InstanceError(
     "disk_full",
-    `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space, or delete the old copy first with pgraft ctl nodes reinit NODE --discard`,
+    `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space, or delete the old copy first with pgraft ctl node reinit NODE --discard`,
   );
 }

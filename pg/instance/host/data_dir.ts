@@ -151,7 +151,7 @@ export class DataDir {
       const version = await versionDirectory(this.path, this.options.binaries.major);
       if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
       return `The tablespace in "${location}" is missing: ` +
-        "mount its disk, or rebuild a standby with pgraft ctl nodes reinit. " +
+        "mount its disk, or rebuild a standby with pgraft ctl node reinit. " +
         `To start without its data, create the directory "${join(location, version)}"`;
     }
     return null;

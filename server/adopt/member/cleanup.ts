@@ -35,7 +35,9 @@ export async function cleanUp(record: AdoptionRecord, files: AdoptionFiles): Pro
 async function cleanUpAfterPatroni({ config, instance }: AdoptingNode, { plan, name }: AdoptionRecord): Promise<void> {
   // A refused tag must not prevent the other tags or the removal of the slots.
   const tagCommands = name === plan.primary.name ? plan.tags : [];
-  const results = await Promise.allSettled(tagCommands.map((args) => runOnMember("pgraft", ["ctl", "tags", ...args])));
+  const results = await Promise.allSettled(
+    tagCommands.map((args) => runOnMember("pgraft", ["ctl", "node", "tags", ...args])),
+  );
 
   await waitForStreaming(config);
   const slots = [plan.primary, ...plan.standbys].map((member) => quoteLiteral(patroniSlotName(member.name)));

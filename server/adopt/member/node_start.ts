@@ -65,7 +65,7 @@ function waitForMembers(
   condition: (members: readonly MemberJson[]) => boolean,
   timeoutMs = MEMBER_WAIT_MS,
 ): Promise<void> {
-  return waitOnMember(`${what}; see pgraft ctl explain`, async () => {
+  return waitOnMember(`${what}; see pgraft ctl failover status`, async () => {
     const cluster = await queryLocalCluster(config);
     return cluster !== null && condition(cluster.members);
   }, timeoutMs);

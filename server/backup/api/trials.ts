@@ -73,7 +73,7 @@ function requireSuccess({ answers, missing }: TrialReplies): void {
   }
   for (const { member } of missing) {
     reasons.push(
-      `${member} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl nodes remove ${member}`,
+      `${member} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl node remove ${member}`,
     );
   }
   if (reasons.length > 0) throw setupRefused(reasons);

@@ -69,7 +69,10 @@ export async function readRestoredCluster(
   if (conflict === null) return restored;
   const text = `This machine has less than the cluster was set up for: ${conflict.text}`;
   if (conflict.isFatal) throw new Error(`${text}. Mend that, or add --set postgresql.parameters.${conflict.setting}`);
-  return { ...restored, notes: [...restored.notes, warningNote(`${text}. Once it runs, run pgraft ctl tune --all`)] };
+  return {
+    ...restored,
+    notes: [...restored.notes, warningNote(`${text}. Once it runs, run pgraft ctl config tune --all`)],
+  };
 }
 
 /**

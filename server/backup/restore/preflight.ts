@@ -35,7 +35,7 @@ export async function refuseUsedNode(config: NodeConfig): Promise<void> {
   const { node, postgresql } = config;
   if (!await hasData(config)) return;
   throw new Error(
-    `Node ${node.id} has data, and a restore bootstraps a new cluster. Use pgraft ctl rescue to look at the past beside it, ` +
+    `Node ${node.id} has data, and a restore bootstraps a new cluster. Use pgraft ctl backup restore to look at the past beside it, ` +
       `or stop all members and move ${node.dataDir} and ${postgresql.dataDir} away on each`,
   );
 }

@@ -76,7 +76,7 @@ function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observat
  */
 export function whyIrreplaceable(state: ClusterState, id: MemberId, report: AgentReport | null): string | null {
   if (state.members.get(id)?.leaving) {
-    return `${nameOf(state, id)} is being removed: let pgraft ctl nodes remove finish, then try again`;
+    return `${nameOf(state, id)} is being removed: let pgraft ctl node remove finish, then try again`;
   }
   // A node without a registered data directory has nothing to lose.
   if (dataDirIdOf(state, id) === null) return null;
@@ -87,7 +87,7 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
   // A live primary has every acknowledged commit, so this node's data is not needed.
   if (isOpenPrimary(state, report) || awaitsStandby(state, report)) return null;
   return `No primary is open, and the cluster may need the data of ${nameOf(state, id)}: ` +
-    "pgraft ctl explain says what to do first";
+    "pgraft ctl failover status says what to do first";
 }
 
 /**

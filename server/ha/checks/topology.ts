@@ -53,7 +53,7 @@ function whyNoSiteSwitch(
   const siteNodes = nodes.filter((node) => siteOf(node) === site);
   if (siteNodes.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
   if (site === activeSite(state)) return `The primary is in site ${site} already`;
-  if (state.paused) return "Failover is paused; run pgraft ctl resume first";
+  if (state.paused) return "Failover is paused; run pgraft ctl failover resume first";
 
   const missing = siteNodes.find(({ isReached }) => !isReached);
   if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;

@@ -74,7 +74,7 @@ function commandFor(
   if (options) rule.push("OPTIONS");
 
   const newName = `${name}_${router.replaceAll(":", ".")}`;
-  return `pgraft ctl hba add ${newName} ${quoteShellWord(rule.join(" "))} --before ${name}`;
+  return `pgraft ctl config hba add ${newName} ${quoteShellWord(rule.join(" "))} --before ${name}`;
 }
 
 /** Lists the rules whose clients are rejected by a router at one of these IP addresses. */

@@ -46,7 +46,7 @@ Deno.test("the rule for a router admits the same logins, and shows no password",
   assertEquals(
     find(['host shop,"all" app 10.1.0.5 255.255.255.255 ldap ldapbindpasswd=s3cret'], ["fd00::1"])[0]?.commands,
     [
-      `pgraft ctl hba add r0_fd00..1 'host shop,"all" app fd00::1/128 ldap OPTIONS' --before r0`,
+      `pgraft ctl config hba add r0_fd00..1 'host shop,"all" app fd00::1/128 ldap OPTIONS' --before r0`,
     ],
   );
 });

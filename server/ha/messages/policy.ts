@@ -1,6 +1,6 @@
 /**
- * Formats the reasons that the failover policy returns with each decision, for `pgraft ctl explain` and the log. They
- * say what the leader is waiting for, and are unrelated to health findings.
+ * Formats the reasons that the failover policy returns with each decision, for `pgraft ctl failover status` and the
+ * log. They say what the leader is waiting for, and are unrelated to health findings.
  *
  * An epoch is the tenure of one primary. To end it, the nodes "seal": they stop confirming its commits and report
  * where their WAL ends. The leader then commits a "grant", which names the "winner" as the next primary, and that node
@@ -22,7 +22,7 @@ import {
 } from "./history.ts";
 import { describeLastEvent, describeUpgradeFailure } from "./upgrade.ts";
 
-/** One line of `pgraft ctl explain`. */
+/** One line of `pgraft ctl failover status`. */
 export interface Explanation {
   /** Null for the cluster as a whole. */
   readonly member: MemberId | null;
@@ -51,7 +51,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
     case "lost":
       return aboutCluster(describeEpochEnd(finding.detail, nodeName), finding.reason);
     case "paused":
-      return aboutCluster("Failover is paused; pgraft ctl resume lets it go on");
+      return aboutCluster("Failover is paused; pgraft ctl failover resume lets it go on");
     case "crash_loop":
       return aboutCluster("The primary was lost again and again; the next attempt waits");
     case "upgrade":
@@ -104,7 +104,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
           "To go on without it: pgraft ctl failover NODE --allow-data-loss",
       );
     case "restart": {
-      const hint = state.paused ? "; after pgraft ctl resume, another node may take over" : "";
+      const hint = state.paused ? "; after pgraft ctl failover resume, another node may take over" : "";
       return aboutCluster(`Waiting for ${target} to start again with all of its WAL${hint}`);
     }
     case "recovery":

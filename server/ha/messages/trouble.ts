@@ -104,7 +104,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "fetching_wal":
       return "It takes WAL from the archive";
     case "kept_stopped":
-      return `Stopped by an operator until pgraft ctl nodes start ${argumentFor(state, id)}`;
+      return `Stopped by an operator until pgraft ctl node start ${argumentFor(state, id)}`;
     case "error":
       return trouble.text;
     case "job":
@@ -134,7 +134,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
       return `It keeps PostgreSQL ${trouble.major} as the way back from the upgrade`;
     case "start_failed":
       return `The standby keeps failing, and is retried. ${trouble.text.replace(/\.$/, "")}. ` +
-        `Fix the cause, or replace its data with pgraft ctl nodes reinit ${argumentFor(state, id)}`;
+        `Fix the cause, or replace its data with pgraft ctl node reinit ${argumentFor(state, id)}`;
     case "holds_lost_wal": {
       // The primary that wrote this WAL. The placeholder ID 0 stands in if its grant is no longer retained.
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
@@ -143,7 +143,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
         `beyond what ${writer} had left of the WAL that it wrote. ` +
         "That node's disk has lost writes, and acknowledged commits may exist only here, " +
         "so this copy is kept as it is. " +
-        `Save what you need over its local socket, then run pgraft ctl nodes reinit ${argument}. ` +
+        `Save what you need over its local socket, then run pgraft ctl node reinit ${argument}. ` +
         "Or make it the primary, and give up all commits since the failover: " +
         `pgraft ctl failover ${argument} --allow-data-loss`;
     }

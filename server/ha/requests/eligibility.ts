@@ -38,7 +38,7 @@ export function whyIneligible(ha: Ha, id: MemberId): string | null {
 
   const member = state.members.get(id);
   if (member?.isRemote) {
-    return `${name} is in another site: pgraft ctl site switch ${siteOf(member)} moves the primary there`;
+    return `${name} is in another site: pgraft ctl switchover --site ${siteOf(member)} moves the primary there`;
   }
 
   const exclusion = whyExcludedByOperator(state, id);

@@ -116,7 +116,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   if (!hasCandidate) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
   if (phase.kind !== "sealing") return;
 
-  const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
+  const advice = state.paused ? "after pgraft ctl failover resume, any node may win it" : "see /v1/explain";
   throw new Problem("conflict", `An attempt is under way; ${advice}`);
 }
 
@@ -139,7 +139,7 @@ function refuseCommitLoss(ha: Ha, state: ClusterState): void {
   if (rules.length === 0) return;
 
   const hints = missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
-    `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
+    `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl node start ${argumentFor(state, id)} first. `
   );
   throw new Problem(
     "conflict",

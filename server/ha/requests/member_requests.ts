@@ -42,7 +42,7 @@ export function refuseWriteStop(
 
   const stopped = ha.state().members.values().find((other) => other.stopped && other.id !== id);
   const remedy = stopped
-    ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
+    ? `Run pgraft ctl node start ${argumentFor(ha.state(), stopped.id)} first`
     : "Wait until another streams";
   throw new Problem(
     "conflict",
@@ -108,7 +108,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   if (memberOf(ha, id).stopped) {
     throw new Problem(
       "conflict",
-      `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl nodes start ${argumentFor(state, id)} first`,
+      `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl node start ${argumentFor(state, id)} first`,
     );
   }
   requireLiveAgent(ha, id);
@@ -135,7 +135,10 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   const dataDirId = dataDirIdOf(state, id);
   const isSyncStandby = dataDirId !== null && isNamedInRules(state, dataDirId);
   if (kind === "reinit" && state.paused && isSyncStandby) {
-    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+    throw new Problem(
+      "conflict",
+      "During a pause, no member can leave the sync rule; run pgraft ctl failover resume first",
+    );
   }
   if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
   if (discards) checkDiscard(ha, id);

@@ -43,7 +43,10 @@ export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: 
   // The remaining checks concern data, which a witness does not have.
   if (!state.members.has(id)) return;
   if (state.paused) {
-    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+    throw new Problem(
+      "conflict",
+      "During a pause, no member can leave the sync rule; run pgraft ctl failover resume first",
+    );
   }
   // A failover is collecting the nodes' WAL positions, and this node may have the highest.
   if (state.phase.kind === "sealing") {

@@ -134,9 +134,10 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
   if (!other) return null;
 
   const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
+  const command = other.action.kind === "restart" ? "restart" : "switchover";
   const when = atMs === null ? "is under way" : "starts at that time";
   return `Job ${other.id}, a ${kind} by ${other.author}, ${when}; ` +
-    `wait for it, or cancel it with pgraft ctl job cancel ${other.id}`;
+    `wait for it, or cancel it with pgraft ctl ${command} cancel ${other.id}`;
 }
 
 function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {

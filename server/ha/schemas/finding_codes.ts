@@ -75,7 +75,7 @@ type StatusCode =
   | "alter_system"
   | "restart";
 
-/** Advice that only `pgraft ctl doctor` gives. */
+/** Advice that only `pgraft ctl health doctor` gives. */
 type DoctorCode =
   // Hosts
   | "few_voters"

@@ -1,5 +1,5 @@
 /**
- * The per-node lines of `pgraft ctl explain`: whether each node is the primary and, if not, whether it could be
+ * The per-node lines of `pgraft ctl failover status`: whether each node is the primary and, if not, whether it could be
  * promoted. They only describe the state; the policy makes its choice independently.
  *
  * @module
@@ -64,7 +64,7 @@ function explainIneligible(
     return explanation(
       id,
       "maintenance",
-      `${name} is kept stopped, and a failover may need it: pgraft ctl nodes start ${argumentFor(state, id)}`,
+      `${name} is kept stopped, and a failover may need it: pgraft ctl node start ${argumentFor(state, id)}`,
     );
   }
   if (maintenance) return explanation(id, "maintenance", `${name} must not: it is in maintenance`);

@@ -69,5 +69,5 @@ function subscriptionTrouble({ members }: ClusterState, report: AgentReport | nu
   const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
   return `The subscription ${names.join(", ")} confirms rows to its publisher before a standby has them, ` +
     "so a failover would lose rows without an error. " +
-    `Run on this node: pgraft ctl query -d ${quoteShellWord(database)} ${quoteShellWord(sql)}`;
+    `Run on this node: pgraft ctl sql query -d ${quoteShellWord(database)} ${quoteShellWord(sql)}`;
 }

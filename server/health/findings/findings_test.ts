@@ -137,21 +137,21 @@ const CASES: readonly OverviewCase[] = [
     { cluster: { sync: DEGRADED }, ids: [1, 2], member: NOSYNC },
     "warning",
     "degraded",
-    /pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
+    /pgraft ctl node tags n2 nosync=false cascade_from=none/,
   ],
   [
     "a tagged primary and one standby",
     { cluster: { sync: DEGRADED }, ids: [1, 2], each: { 1: NOSYNC } },
     "warning",
     "degraded",
-    /nodes tags n1 /,
+    /node tags n1 /,
   ],
   [
     "a tagged primary, a tagged standby and a dead one",
     { cluster: { sync: DEGRADED }, each: { 1: NOSYNC, 2: NOSYNC, 3: { state: "stopped" } } },
     "warning",
     "degraded",
-    /nodes tags n2 /,
+    /node tags n2 /,
   ],
   ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, "ok", null],
   ["WAL that does not arrive", { member: { lag_bytes: 20 * MB } }, "warning", "lag"],
@@ -183,7 +183,7 @@ const CASES: readonly OverviewCase[] = [
     },
     "warning",
     "locks",
-    /pgraft ctl session terminate n1 77/,
+    /pgraft ctl database session terminate n1 77/,
   ],
   [
     "a subscription that fails",
@@ -259,7 +259,7 @@ const CASES: readonly OverviewCase[] = [
     { each: { 2: { lackingExtensions: [{ name: "cube", database: "app" }] } } },
     "warning",
     "extension",
-    /pgraft ctl extension list --database app$/,
+    /pgraft ctl database extension list --database app$/,
   ],
   [
     "a member with another C library",
@@ -280,10 +280,10 @@ const CASES: readonly OverviewCase[] = [
     { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
     "warning",
     "server",
-    /pgraft ctl nodes start n2$/,
+    /pgraft ctl node start n2$/,
   ],
-  ["a pause", { cluster: { paused: true } }, "warning", "paused", /pgraft ctl resume/],
-  ["maintenance", { member: { maintenance: true } }, "ok", "maintenance", /pgraft ctl nodes maintenance n2 off/],
+  ["a pause", { cluster: { paused: true } }, "warning", "paused", /pgraft ctl failover resume/],
+  ["maintenance", { member: { maintenance: true } }, "ok", "maintenance", /pgraft ctl node maintenance n2 off/],
   [
     "a running job",
     { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },
@@ -707,7 +707,7 @@ Deno.test("whatever needs an operator is a problem", () => {
 Deno.test("the tag to clear is that of a member that streams", () => {
   const each = { 2: { ...NOSYNC, state: "stopped" }, 3: NOSYNC } as const;
   const { findings } = clusterWith({ cluster: { sync: DEGRADED }, each });
-  assertMatch(findings.find(({ code }) => code === "degraded")?.command ?? "", /nodes tags n3 /);
+  assertMatch(findings.find(({ code }) => code === "degraded")?.command ?? "", /node tags n3 /);
 });
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {

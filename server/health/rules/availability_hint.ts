@@ -10,7 +10,7 @@ import { describeObstacle } from "../../ha/availability/fault_tolerance.ts";
 
 const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/concepts/architecture.md";
 
-/** Only outages with a known remedy have a hint. For the others, `pgraft ctl explain` shows the cause. */
+/** Only outages with a known remedy have a hint. For the others, `pgraft ctl failover status` shows the cause. */
 const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
   no_usable_data:
     "Check each node's error. Restore a backup only if the data is lost (docs/runbooks/point-in-time-recovery.md)",

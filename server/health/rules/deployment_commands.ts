@@ -6,7 +6,7 @@
 import { quoteShellWord } from "../../../base/mod.ts";
 import type { MemberFacts } from "./facts.ts";
 
-const JOIN_TOKEN = "pgraft ctl join-token";
+const JOIN_TOKEN = "pgraft ctl token join";
 const SERVE = "pgraft serve --config FILE";
 
 interface DeploymentCommands {

@@ -25,7 +25,7 @@ export const BUSY_SHARE = 0.8;
 export type MemberFacts = MemberJson & Partial<Examination> & {
   /** The upstream to which an otherwise healthy standby cannot connect. */
   readonly unreachableUpstream?: number | null;
-  /** Whether `ctl nodes stop` keeps its PostgreSQL stopped. */
+  /** Whether `ctl node stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
   /** How long its agent or its postmaster has recently waited for a CPU. */
   readonly cpuWaitMs?: number;
@@ -69,7 +69,7 @@ interface LocalNodeFacts {
   readonly secondSite: string | undefined;
 }
 
-/** What is collected only for `pgraft ctl doctor`. */
+/** What is collected only for `pgraft ctl health doctor`. */
 interface DoctorFacts {
   /** The cluster's pg_hba rules; undefined before the bootstrap. */
   readonly hba: readonly NamedHbaRule[] | undefined;

@@ -78,7 +78,7 @@ export const CHECKS = {
 
 /** A health rule. It may examine the cluster as a whole, each member, or both. */
 export interface Rule {
-  /** The section of `pgraft ctl doctor` that lists the rule's findings. */
+  /** The section of `pgraft ctl health doctor` that lists the rule's findings. */
   readonly check: keyof typeof CHECKS;
   /** Called once per evaluation. Its findings are attributed to no node. */
   cluster?(facts: Facts): Drafts;

@@ -8,7 +8,7 @@ import { nodeArgument, quoteIdentifier, quoteShellWord } from "../../../base/mod
 import type { RoleDefault } from "../measure/server_facts.ts";
 import type { MemberFacts } from "./facts.ts";
 
-export const EXPLAIN = "pgraft ctl explain";
+export const EXPLAIN = "pgraft ctl failover status";
 /** Limits the WAL that replication slots may retain. */
 export const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
 
@@ -29,7 +29,7 @@ export function asSuperuser({ name }: MemberFacts): string {
 
 /** The start of a command that runs SQL on a member. The caller appends the shell-quoted statement. */
 export function queryOn({ id, name }: MemberFacts): string {
-  return `pgraft ctl query -m ${nodeArgument(id, name)}`;
+  return `pgraft ctl sql query -m ${nodeArgument(id, name)}`;
 }
 
 /** The options with which a client such as psql connects as the superuser. Unknown values become placeholders. */

@@ -3,7 +3,7 @@
  * the findings to the routes, the metrics and the webhook.
  *
  * Vitals are the periodic measurements of a node, such as its disk space and sessions. An examination is the larger set
- * that `pgraft ctl doctor` requests. A finding is a problem, warning or notice that a rule derives from either.
+ * that `pgraft ctl health doctor` requests. A finding is a problem, warning or notice that a rule derives from either.
  *
  * @module
  */

@@ -65,7 +65,7 @@ export function statisticsRoutes(ha: Ha): Route[] {
   return bindRoutes(HEALTH_API, {
     "GET /v1/statistics": async (_input, { identity }) => {
       const primary = primaryToJson(ha);
-      if (!primary) throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
+      if (!primary) throw new Problem("conflict", "No primary is open; pgraft ctl failover status says why");
       const statistics = await statisticsCall.ask(primary.id, null);
       if (hasPermission(identity, "administer")) return statistics;
       // A statement may contain user data.

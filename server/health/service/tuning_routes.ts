@@ -1,6 +1,6 @@
 /**
  * `GET /v1/tuning`: proposes PostgreSQL parameters for the smallest database node, and changes nothing. Values that an
- * operator has set are marked, so that `pgraft ctl tune` can leave them alone.
+ * operator has set are marked, so that `pgraft ctl config tune` can leave them alone.
  *
  * @module
  */

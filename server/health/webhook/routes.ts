@@ -35,7 +35,9 @@ export function webhookRoutes(ha: Ha): Route[] {
     },
     "POST /v1/webhook/test": async (_input, call) => {
       const { target } = await node.read(() => node.state(WEBHOOK));
-      if (target === null) throw new Problem("conflict", "There is no webhook; pgraft ctl webhook set URL sets one");
+      if (target === null) {
+        throw new Problem("conflict", "There is no webhook; pgraft ctl config webhook set URL sets one");
+      }
       await sendTest(ha, target, "Check the receiver and the network");
       return webhookToJson(ha, call);
     },

@@ -99,7 +99,7 @@ async function checkMayRejoin(config: NodeConfig, { force }: Pick<RejoinOptions,
   // A node that sees a leader is still a member. This is checked before `force`, which must not override it.
   if (status?.raft?.leader_id) {
     throw new Error(
-      `${name} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
+      `${name} is a member of a working cluster: pgraft ctl node reinit ${id} gives it a new copy of the data`,
     );
   }
   // The node may have been removed while it was down, or may only be cut off. The operator must decide.

@@ -73,7 +73,7 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
     // The hint gives the ID, because the name may now belong to a replacement.
     throw new Error(
       `${name} knows of no removal, so nothing was deleted: ` +
-        `run pgraft ctl nodes remove ${id}, and let the node hear of it`,
+        `run pgraft ctl node remove ${id}, and let the node hear of it`,
     );
   }
 

@@ -66,7 +66,7 @@ function peersOf(node: LocalNode): string[] {
 }
 
 const MEMBERS_WHY =
-  "the members are those of the Raft group: use pgraft_add_node and pgraft_remove_node, or pgraft ctl nodes";
+  "the members are those of the Raft group: use pgraft_add_node and pgraft_remove_node, or pgraft ctl node";
 
 /** Every name, in the order of `pgraft.settings`. */
 export const GUCS: readonly Guc[] = [
@@ -104,7 +104,12 @@ export const GUCS: readonly Guc[] = [
     (node) => ownOpenEpoch(node) !== 0,
     "Whether this node is PostgreSQL's primary, soon after a change",
   ),
-  readOnly("enabled", "to switch pgraft off, use pgraft ctl pause or stop its service", () => true, "Always on"),
+  readOnly(
+    "enabled",
+    "to switch pgraft off, use pgraft ctl failover pause or stop its service",
+    () => true,
+    "Always on",
+  ),
 
   ignored("worker_enabled", true),
   ignored("worker_interval", 1000),

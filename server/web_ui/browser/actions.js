@@ -234,7 +234,7 @@ export function pauseAction(subcommand) {
     title: pauses ? "Pause failover" : "Resume failover",
     verb: pauses ? "Pause" : "Resume",
     right: "operate",
-    command: () => `pgraft ctl ${subcommand}`,
+    command: () => `pgraft ctl failover ${subcommand}`,
     plan: () => ({ effects, run: () => call(`POST /v1/${subcommand}`).then(() => `Failover is ${subcommand}d.`) }),
   };
 }
@@ -262,7 +262,7 @@ export function maintenanceAction({ id, name, maintenance }) {
     title: `${verb} of ${name}`,
     verb,
     right: "operate",
-    command: () => `pgraft ctl nodes maintenance ${name} ${argument}`,
+    command: () => `pgraft ctl node maintenance ${name} ${argument}`,
     async plan() {
       const switching = maintenance ? [] : await previewSwitchoverFrom(id);
       return {

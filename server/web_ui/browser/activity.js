@@ -37,7 +37,7 @@ function signalAction(kind, session) {
     title: `${cancels ? "Cancel the statement of" : "Terminate"} session ${pid}`,
     verb: cancels ? "Cancel the statement" : "Terminate",
     right: "operate",
-    command: () => `pgraft ctl session ${kind} ${nodeName(id)} ${pid}`,
+    command: () => `pgraft ctl database session ${kind} ${nodeName(id)} ${pid}`,
     plan: () => ({
       effects,
       async run() {
@@ -139,7 +139,7 @@ function statementsTable({ statements }) {
   if (!statements) {
     return [
       quiet("This needs pg_stat_statements in the database postgres. Adding it may restart the nodes, one at a time:"),
-      commandBox("pgraft ctl extension add pg_stat_statements --database postgres"),
+      commandBox("pgraft ctl database extension add pg_stat_statements --database postgres"),
     ];
   }
   const rows = statements.map((row) => [

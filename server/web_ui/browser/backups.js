@@ -92,7 +92,7 @@ function restoreAction(newestMs) {
     }],
     command({ time }) {
       const target = time ? new Date(time).toISOString().replace(".000", "") : "TIME";
-      return `pgraft ctl rescue --time ${target}`;
+      return `pgraft ctl backup restore --time ${target}`;
     },
     async plan({ time = "" }) {
       const atMs = new Date(time).getTime();

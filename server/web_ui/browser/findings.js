@@ -139,6 +139,6 @@ export function findingsPanel(overview) {
       ["PostgreSQL", [...versions].join(", ")],
       ["Members", countText(members.length)],
     ]),
-    hasOnlyNotices && quiet("pgraft ctl doctor looks for what may cause trouble later."),
+    hasOnlyNotices && quiet("pgraft ctl health doctor looks for what may cause trouble later."),
   );
 }

@@ -22,7 +22,7 @@ export function addNodeAction({ members, layout }) {
     title: "Add a node",
     verb: "Make a join token",
     right: "administer",
-    command: () => "pgraft ctl join-token",
+    command: () => "pgraft ctl token join",
     plan() {
       const effects = [
         "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
@@ -84,7 +84,7 @@ export function replaceAction({ id, name }) {
     title: `Replace ${name}`,
     verb: "Make a join token",
     right: "administer",
-    command: () => resetCommand ?? "pgraft ctl join-token",
+    command: () => resetCommand ?? "pgraft ctl token join",
     plan: () => ({
       effects: [
         `Do this only if ${name} is lost for good. If it can start again, it catches up by itself.`,

@@ -68,7 +68,7 @@ function signInForm() {
       tag("h1", "Sign in"),
       h("p.flag", { role: "alert" }, error),
       tag("p", "Run this on any node, and open the link that it prints:"),
-      commandBox("pgraft ctl page"),
+      commandBox("pgraft ctl ui"),
       tag(
         "label",
         "Or paste a token",
@@ -120,7 +120,7 @@ function signedInPage(overview) {
       tag(`section.summary.${level}`, tag("h1", text), tag("p", detail)),
       h("p.unseen", { role: "status" }, announced),
       h("div.stack.view", { key: route.slice(0, 2).join("/"), tabindex: -1 }, currentView().render(overview)),
-      overview.right === "read" && quiet("You can only look. pgraft ctl page prints a link that allows actions."),
+      overview.right === "read" && quiet("You can only look. pgraft ctl ui prints a link that allows actions."),
     ),
     dialog && actionDialog(dialog),
   ];

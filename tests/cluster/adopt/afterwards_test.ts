@@ -31,11 +31,11 @@ Deno.test("an adopted server without TLS has its rules changed, and grows", asyn
   });
   await t.step("the dry run and health name the map by which everybody is the superuser", async () => {
     await logIn("postgres", 0);
-    assertMatch(await server.run(`${ctl} doctor || true`), /hba remove trusted/);
+    assertMatch(await server.run(`${ctl} health doctor || true`), /config hba remove trusted/);
     assertMatch(printed, ADOPT.trustRuleWarning);
   });
   await t.step("changing the rules keeps the server's own map", async () => {
-    await server.run(`${ctl} hba remove trusted --yes`);
+    await server.run(`${ctl} config hba remove trusted --yes`);
     await until(() => logIn("postgres", 2), { what: "the rules apply" });
     await logIn("app", 0);
   });

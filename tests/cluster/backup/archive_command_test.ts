@@ -353,7 +353,7 @@ Deno.test("a command that refuses duplicates, beside a backup target", async (t)
       (scene) =>
         withPreview(
           scene.cluster.node(1),
-          "pgraft ctl rescue --time latest",
+          "pgraft ctl backup restore --time latest",
           (session) => assertHasLedger(scene, session),
         ),
     ],

@@ -127,7 +127,7 @@ async function ignoresCorruptStandbys(cluster: PgCluster): Promise<void> {
   const { jobs, health } = await untilRestorable(cluster);
   assertEquals(jobs.slice(-2).map(({ member_id }) => member_id === primary.id), [true, false]);
   assertEquals(health?.problems, []);
-  await withPreview(primary, "pgraft ctl rescue --time latest", async (session) => {
+  await withPreview(primary, "pgraft ctl backup restore --time latest", async (session) => {
     assertEquals((await session.query("select count(*) from cold")).rows, [["5000"]]);
   });
   await onPrimary(cluster, "drop table cold");

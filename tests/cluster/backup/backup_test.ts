@@ -135,7 +135,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
   assertEquals((await untilRestorable(cluster)).key, key);
   const flags = flagsOfNode(cluster.node(1));
   assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), ARCHIVE.several);
-  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), RESTORE.possible);
+  assertMatch(await runWithNodeFlags(flags, "pgraft ctl backup restore --time latest --dry-run"), RESTORE.possible);
 }
 
 Deno.test("a cluster with a backup target", async (t) => {

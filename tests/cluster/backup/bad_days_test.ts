@@ -137,7 +137,7 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): P
   ) {
     const { rows } = await withPreview(
       survivor,
-      `pgraft ctl rescue --dir ${roomy} --time ${when}`,
+      `pgraft ctl backup restore --dir ${roomy} --time ${when}`,
       (session) => session.query("select string_agg(word, ' ' order by word) from notes"),
     );
     assertEquals(rows, [[words]], when);

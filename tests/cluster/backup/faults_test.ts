@@ -179,13 +179,16 @@ Deno.test("a restore keeps out of a running member's tablespace, enters no datab
     );
     await untilRestorable(cluster);
     const query = "select sum(id) || pg_relation_filepath('far') from far";
-    assertEquals(await previewValue(cluster, "ctl rescue --time latest", query), await onPrimary(cluster, query));
+    assertEquals(
+      await previewValue(cluster, "ctl backup restore --time latest", query),
+      await onPrimary(cluster, query),
+    );
     const place = "select pg_tablespace_location(oid) from pg_tablespace where spcname = 'space'";
-    assertMatch(`${await previewValue(cluster, "ctl rescue --time latest", place)}`, /^pg_tblspc\//);
+    assertMatch(`${await previewValue(cluster, "ctl backup restore --time latest", place)}`, /^pg_tblspc\//);
     assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.pagesVerified);
     await runBackupCtl(cluster, "create");
     await onPrimary(cluster, "insert into far values (2)");
-    assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select sum(id) from far"), "3");
+    assertEquals(await previewValue(cluster, "ctl backup restore --time latest", "select sum(id) from far"), "3");
     await onPrimary(
       cluster,
       // No client with UTF-8 can log in to it.
@@ -219,7 +222,7 @@ Deno.test("a restore replays a prepared transaction and replication origins for 
          from generate_series(1, 11) as n, format('origin%s', n) as name`,
       "commit prepared 'one'",
     );
-    assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select count(*) from ledger"), "1");
+    assertEquals(await previewValue(cluster, "ctl backup restore --time latest", "select count(*) from ledger"), "1");
   });
 });
 

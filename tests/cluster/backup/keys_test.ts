@@ -68,7 +68,7 @@ async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<vo
   }
   await untilRestorable(cluster);
   await runBackupCtl(cluster, "verify");
-  const line = "pgraft ctl backup open before";
+  const line = "pgraft ctl backup restore before";
   assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), BACKUP.needsOldKeys);
   await withPreview(cluster.node(1), `${line} --old-keys`, async (session) => {
     assertEquals((await session.query("select id from kept")).rows, [["7"]]);
@@ -139,7 +139,7 @@ async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Pro
 
 async function keepsItsKey(cluster: PgCluster): Promise<void> {
   const { key } = await untilRestorable(cluster);
-  await runCtl(cluster, "secret rotate");
+  await runCtl(cluster, "token secret rotate");
   const survivor = cluster.node(1);
   const { epoch } = await cluster.settled();
   const lost = [cluster.node(2), cluster.node(3)];

@@ -44,7 +44,7 @@ async function standbyOf(cluster: PgCluster): Promise<PgNode> {
 
 async function rescue(cluster: PgCluster, words: string, code = 0): Promise<string> {
   await untilRestorable(cluster);
-  return await runWithNodeFlags(flagsOfNode(await standbyOf(cluster)), `pgraft ctl rescue ${words}`, code);
+  return await runWithNodeFlags(flagsOfNode(await standbyOf(cluster)), `pgraft ctl backup restore ${words}`, code);
 }
 
 async function findsDropsInWal(cluster: PgCluster): Promise<void> {
@@ -86,7 +86,7 @@ async function findsDropsInWal(cluster: PgCluster): Promise<void> {
 async function findsAnOddName(cluster: PgCluster): Promise<void> {
   await inShop(cluster, `drop schema "Odd ""Schema""" cascade`);
   await untilRestorable(cluster);
-  const line = `pgraft ctl rescue --before-drop ${quoteShellWord(ODD)}`;
+  const line = `pgraft ctl backup restore --before-drop ${quoteShellWord(ODD)}`;
   await withPreview(await standbyOf(cluster), line, async (_session, socketDir) => {
     using shop = await connectPostgres({ place: { socket: join(socketDir, ".s.PGSQL.3") }, database: "shop" });
     assertEquals((await shop.query(`select count(*) from ${ODD}`)).rows, [["20"]]);
@@ -105,7 +105,7 @@ async function saysWhyItFails(cluster: PgCluster): Promise<void> {
 
 async function worksWithoutItsNode(cluster: PgCluster): Promise<void> {
   const flags = [...flagsOfNode(cluster.node(1)), `--api-socket=${cluster.node(1).agent.directory}/none.sock`];
-  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), RESTORE.possible);
+  assertMatch(await runWithNodeFlags(flags, "pgraft ctl backup restore --time latest --dry-run"), RESTORE.possible);
 }
 
 async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Promise<void> {
@@ -117,7 +117,7 @@ async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Pro
     await session.query("drop table orders");
   }
   await untilRestorable(cluster);
-  const line = `pgraft ctl rescue --before-drop public.orders --database shop --dir ${dir}`;
+  const line = `pgraft ctl backup restore --before-drop public.orders --database shop --dir ${dir}`;
   await withPreview(await standbyOf(cluster), line, async (session, socketDir) => {
     const place = { socket: join(socketDir, ".s.PGSQL.3") };
     using shop = await connectPostgres({ place, database: "shop" });
@@ -134,7 +134,7 @@ async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Pro
   assertEquals(await listNames(dir), []);
 }
 
-Deno.test("ctl rescue", async (t) => {
+Deno.test("ctl backup restore", async (t) => {
   await using target = await makeTestTarget();
   const [scratch, dir] = [join(target.root, "scratch"), join(target.root, "dir")];
   for (const path of [scratch, dir]) await Deno.mkdir(path);

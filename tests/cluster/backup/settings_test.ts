@@ -90,7 +90,7 @@ Deno.test(
       await runCtl(cluster, "switchover --yes");
       await onPrimary(cluster, "create table later ()");
       assertEquals((await untilRestorable(cluster)).health?.problems, []);
-      await runWithNodeFlags(flagsOfNode(node), "pgraft ctl rescue --time latest --dry-run");
+      await runWithNodeFlags(flagsOfNode(node), "pgraft ctl backup restore --time latest --dry-run");
       const shown = cluster.output() + await runCtl(cluster, "config history --json");
       assertEquals(shown.includes(s3.secretAccessKey), false);
     });
@@ -193,7 +193,7 @@ Deno.test("a rescue finds the last drop of a table, despite a long upload_interv
 
     const { rows } = await withPreview(
       cluster.node(1),
-      "pgraft ctl rescue --before-drop t",
+      "pgraft ctl backup restore --before-drop t",
       (one) => one.query("table t"),
     );
 

@@ -62,7 +62,7 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   );
   await untilRestorable(cluster);
   assertMatch(
-    await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run"),
+    await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl backup restore --time latest --dry-run"),
     BACKUP.mentioned,
   );
 }
@@ -141,9 +141,9 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   );
   await untilSound(cluster, bucket);
   await untilRestorable(cluster);
-  await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run");
+  await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl backup restore --time latest --dry-run");
   const shown = [cluster.output()];
-  for (const line of ["backup settings --json", "config history --json", "report -"]) {
+  for (const line of ["backup settings --json", "config history --json", "health report -"]) {
     shown.push(await runCtl(cluster, line));
   }
   assertEquals(shown.filter((text) => text.includes(s3.secretAccessKey)), []);

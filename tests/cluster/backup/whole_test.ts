@@ -207,7 +207,7 @@ Deno.test(
     );
     await run(`chmod 600 credentials; pgraft init ${old.flags}`);
     const firstNode = serve(old);
-    await eventually("it writes", () => ctl(old, "query 'create table if not exists ledger as select 7 as n'"));
+    await eventually("it writes", () => ctl(old, "sql query 'create table if not exists ledger as select 7 as n'"));
     await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--").replace("-file", "")} --yes`);
     await eventually("it has a backup", () => ctl(old, "backup list"), BACKUP.restorable);
     const [restore = "", preview = "", ...others] = [
@@ -215,7 +215,7 @@ Deno.test(
     ].map(([, line]) => line);
     assertEquals(others, []);
     const line = `${preview.replace("14:05:30", new Date().toISOString())} --dry-run --config ${old.config}`;
-    await ctl(old, "query 'create table later ()'");
+    await ctl(old, "sql query 'create table later ()'");
     await eventually("the preview works", () => run(line), RESTORE.possible);
     // As from a stick, whose files anybody may change.
     await run(
@@ -226,7 +226,7 @@ Deno.test(
     const printed = await run(`${restore.replace("s3://backups/shop", place)} ${one.flags} ${flags}`);
     await run("rm credentials backup_keys");
     serve(one);
-    await eventually("it has the row", () => ctl(one, "query 'table ledger'"), /7/);
+    await eventually("it has the row", () => ctl(one, "sql query 'table ledger'"), /7/);
     const [token] = /--join (\S+)/.exec(printed)?.slice(1) ?? [];
     await run(`pgraft init --join ${token} ${two.flags}`);
     serve(two);

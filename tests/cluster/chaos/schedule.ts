@@ -32,7 +32,7 @@ const LASTING_MS = { min: 500, max: 20_000 };
 const ALONE: Readonly<Record<string, Fault>> = {
   "data lost": ({ node }) => [`wipe postgres ${node}`],
   "machine replaced": ({ node }) => [`wipe ${node}`],
-  "member removed": () => ["ctl nodes remove @standby1 --yes", "wipe standby1"],
+  "member removed": () => ["ctl node remove @standby1 --yes", "wipe standby1"],
   "WAL damaged": ({ node }) => [`damage ${node}`],
   "old snapshot": ({ nodes, pick }) => {
     // Roles change on the way, so the node is named by its number.
@@ -79,11 +79,11 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "clock jumps": ({ node, pick }) => [`clock ${pick("+", "-")}${pick(5, 3600)} ${node}`],
   "starved": ({ pick }) => ["starve 12", ...pick([], ["ctl switchover --yes"])],
   "switchover": () => ["ctl switchover --yes -t 10"],
-  "leader changed": () => ["ctl transfer"],
+  "leader changed": () => ["ctl raft transfer"],
   "setting changed": (
     { pick },
   ) => [`ctl config set ${pick("work_mem=8MB", "work_mem=16MB", "max_connections=90", "max_connections=110")}`],
-  "restart or clone": ({ node, pick }) => [`ctl ${pick(`restart @${node}`, "nodes reinit @standby1")} --yes -t 10`],
+  "restart or clone": ({ node, pick }) => [`ctl ${pick(`restart @${node}`, "node reinit @standby1")} --yes -t 10`],
 };
 
 const LINK_FAULTS: Readonly<Record<string, Fault>> = {
@@ -98,9 +98,9 @@ const LAYOUT_FAULTS: Readonly<Record<"zones" | "sites", Readonly<Record<string, 
   sites: {
     ...LINK_FAULTS,
     "site lost": LOSE_PLACE,
-    "site switch": () => ["ctl site switch @far --yes -t 30"],
+    "site switch": () => ["ctl switchover --site @far --yes -t 30"],
     "site switch broken": ({ pick }) => [
-      "ctl site switch @far --yes -t 1",
+      "ctl switchover --site @far --yes -t 1",
       `wait ${pick(0, 300, 700, 1200, 2000)}ms`,
       pick("brainsplit far", "slow 250 far", "kill leader", "kill far1", "poweroff near", "poweroff far"),
     ],

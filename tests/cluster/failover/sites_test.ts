@@ -31,8 +31,8 @@ testOnCluster("a second site", {
     await until(async () => HEALTH.siteLag.test(await runCtl(cluster, "status")) || null, {
       what: "it is shown",
     });
-    assertMatch((await tryCtl(cluster, "switchover 3 --yes")).err, /site switch west/);
-    assertMatch((await tryCtl(cluster, "site switch east --yes")).err, FAILOVER.unknownSite);
+    assertMatch((await tryCtl(cluster, "switchover 3 --yes")).err, /switchover --site west/);
+    assertMatch((await tryCtl(cluster, "switchover --site east --yes")).err, FAILOVER.unknownSite);
   }],
   ...stepsUnderLoad([[
     "another member crosses the link when the first dies, and no switch begins then",
@@ -40,7 +40,7 @@ testOnCluster("a second site", {
       const relay = cluster.node(await untilRelay(cluster, WEST));
       await relay.kill();
       await untilRelay(cluster, WEST.filter((id) => id !== relay.id));
-      assertMatch((await tryCtl(cluster, "site switch west --yes")).err, HEALTH.unreachable);
+      assertMatch((await tryCtl(cluster, "switchover --site west --yes")).err, HEALTH.unreachable);
       relay.restart();
       await untilRelay(cluster, WEST);
     },
@@ -50,7 +50,7 @@ testOnCluster("a second site", {
     await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
     assert(WEST.includes((await cluster.settled()).primary.id));
     await untilRelay(cluster, [1, 2]);
-    await runCtl(cluster, "site switch main --yes");
+    await runCtl(cluster, "switchover --site main --yes");
     assert(!WEST.includes((await cluster.settled()).primary.id));
     assertEquals(countClones(), clones);
   }]], "light"),

@@ -104,7 +104,7 @@ Deno.test({
     assertMatch((await primary.query("show server_version")).rows[0]?.[0] ?? "", /^14\./);
     await runCtl(cluster, "switchover --yes");
     await cluster.settled();
-    const { out } = await tryCtl(cluster, "doctor");
+    const { out } = await tryCtl(cluster, "health doctor");
     assert(!HEALTH.measurementFailed.test(out), out);
     await until(async () => assertEquals((await tryCtl(cluster, "health")).code, 0), { what: "health passes" });
   }));

@@ -28,7 +28,7 @@ testOnCluster("two zones of two and a witness", {
     await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#survive"));
     await cluster.settled();
     assertMatch(await runCtl(cluster, "status"), HEALTH.zoneLossTolerated);
-    assertMatch((await tryCtl(cluster, "nodes remove 5 --yes")).err, HEALTH.needsWitness);
+    assertMatch((await tryCtl(cluster, "node remove 5 --yes")).err, HEALTH.needsWitness);
     assertMatch((await tryCtl(cluster, "config set synchronous_mode=off --yes")).err, MEMBERS.zoneLossNotTolerated);
     assertMatch((await tryCtl(cluster, "config set preferred_zone=c --yes")).err, MEMBERS.emptyZone);
   }],

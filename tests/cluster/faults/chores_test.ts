@@ -22,7 +22,7 @@ Deno.test("R29: the operator's own pg.old outlasts a clone", () =>
       await Deno.mkdir(own);
       await Deno.writeTextFile(join(own, "PG_VERSION"), "13\n");
       await giveToNodes(own);
-      await runCtl(cluster, `nodes reinit ${standby.id} --yes`);
+      await runCtl(cluster, `node reinit ${standby.id} --yes`);
       await untilLogged(standby, AGENT.replacedDataDeleted);
       await standby.agent.terminate();
       assertEquals(await listNames(own), ["PG_VERSION"]);

@@ -64,7 +64,7 @@ test("a tablespace on another disk does not count against the room for a clone",
       LONG_STATEMENT_MS,
     );
     await cluster.settled();
-    await runCtl(cluster, "nodes reinit 2 --discard --yes");
+    await runCtl(cluster, "node reinit 2 --discard --yes");
     await cluster.settled();
   }));
 
@@ -92,7 +92,7 @@ for (
       standby.restart();
       if (needsOperator) {
         await untilLogged(standby, AGENT.anyCloneFailure);
-        await runCtl(cluster, `nodes reinit ${standby.id} --discard --yes --timeout 60`);
+        await runCtl(cluster, `node reinit ${standby.id} --discard --yes --timeout 60`);
       }
       await untilLogged(standby, AGENT.cloned);
       await cluster.settled();
@@ -104,7 +104,7 @@ Deno.test("reinit replaces a data directory whose postgresql.auto.conf is unread
     const [standby] = await bothStandbys(cluster);
     const autoConf = join(standby.dataDir, "postgresql.auto.conf");
     await Deno.chmod(autoConf, 0);
-    await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
+    await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 60`);
     await cluster.settled();
     assertEquals(await valueOn(standby, "select pg_read_file('postgresql.auto.conf') ~ 'primary_conninfo'"), "t");
   }));
@@ -113,12 +113,12 @@ Deno.test("a clone from a standby that hangs tries another source", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     const [cloned, source] = await bothStandbys(cluster);
-    await runCtl(cluster, `nodes tags ${source.id} clonefrom=true`);
+    await runCtl(cluster, `node tags ${source.id} clonefrom=true`);
     await primary.query(
       "create table big with (fillfactor = 10) as select repeat('x', 700) from generate_series(1, 8000)",
     );
     await cluster.settled();
-    const asked = tryCtl(cluster, `nodes reinit ${cloned.id} --yes --timeout 120`);
+    const asked = tryCtl(cluster, `node reinit ${cloned.id} --yes --timeout 120`);
     await freezeTitled(source, /sending backup|BASE_BACKUP/);
     source.freeze();
     try {
@@ -176,7 +176,7 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
       await untilState(cluster, standbys[0], /failed/);
       for (const { id } of standbys) {
         const command = await until(
-          async () => new RegExp(`nodes reinit \\S*${id} --discard`).exec((await tryCtl(cluster, "status")).out),
+          async () => new RegExp(`node reinit \\S*${id} --discard`).exec((await tryCtl(cluster, "status")).out),
           { what: "status names the command" },
         );
         await runCtl(cluster, `${command} --yes`);
@@ -200,7 +200,7 @@ testUnderLoad(
   { flags: LONG_TIMEOUT_FLAGS },
   async ({ cluster, before: { primary } }) => {
     const [cloned, damaged] = await bothStandbys(cluster);
-    await runCtl(cluster, `nodes tags ${damaged.id} clonefrom=true`);
+    await runCtl(cluster, `node tags ${damaged.id} clonefrom=true`);
     await primary.query("create table cold with (autovacuum_enabled = off) as select generate_series(1, 1000)");
     await primary.query("checkpoint");
     const path = join(damaged.dataDir, await valueOn(primary, "select pg_relation_filepath('cold')"));
@@ -210,7 +210,7 @@ testUnderLoad(
     });
     await damaged.query("checkpoint");
     await Deno.writeFile(path, (await Deno.readFile(path)).fill(0xff, 4000, 4100));
-    await runCtl(cluster, `nodes reinit ${cloned.id} --yes --timeout 40`);
+    await runCtl(cluster, `node reinit ${cloned.id} --yes --timeout 40`);
     assertMatch(cloned.agent.output(), AGENT.clonedAfterChecksumError(primary.id));
     await cluster.settled();
   },
@@ -231,8 +231,8 @@ Deno.test("a standby that starts well and dies late in its replay, every time, i
     using session = await primary.connect("other");
     await session.query("create table fatal ()");
     sendSignal(startup, "SIGCONT");
-    await untilTrouble(cluster, standby, /Permission denied[^]*nodes reinit/);
-    await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
+    await untilTrouble(cluster, standby, /Permission denied[^]*node reinit/);
+    await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 60`);
     await cluster.settled();
   }));
 
@@ -244,13 +244,13 @@ test("R29: a restart tries a standby again that has kept dying, and whose clone 
     await Deno.mkdir(`${standby.dataDir}.pgraft-new/kept/kept`, { recursive: true });
     const location = join(cluster.root, "space");
     const makeLocation = (): Promise<void> => Deno.mkdir(location).then(() => giveToNodes(location));
-    await runCtl(cluster, `nodes stop ${standby.id} --yes`);
+    await runCtl(cluster, `node stop ${standby.id} --yes`);
     await makeLocation();
     await primary.query("create table filler as select generate_series(1, 1500000)", LONG_STATEMENT_MS);
     await primary.query(`create tablespace gone location '${location}'`);
     await primary.query("drop tablespace gone");
     await Deno.remove(location, { recursive: true });
-    await tryCtl(cluster, `nodes start ${standby.id} --timeout 1`);
+    await tryCtl(cluster, `node start ${standby.id} --timeout 1`);
     await untilTrouble(cluster, standby, HEALTH.repeatedFailure);
     await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
     await untilLogged(standby, AGENT.cloneFailed);
@@ -267,7 +267,7 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
     const [standby] = await bothStandbys(cluster);
     for (
       const [path, mode, error] of [
-        [standby.dataDir, 0o777, /invalid permissions[^]*nodes reinit/],
+        [standby.dataDir, 0o777, /invalid permissions[^]*node reinit/],
         [join(standby.dataDir, "global"), 0, HEALTH.unreadable],
         [standby.dataDir, 0, HEALTH.unreadable],
       ] as const
@@ -291,11 +291,11 @@ Deno.test("R21: reinit replaces a standby that fails to start while the promoted
       const standby = present((await cluster.standbys())[0], "a standby");
       await Deno.remove(join(standby.dataDir, "pg_notify"));
       standby.killPostmaster();
-      await untilTrouble(cluster, standby, /pg_notify[^]*nodes reinit/);
+      await untilTrouble(cluster, standby, /pg_notify[^]*node reinit/);
       primary.killPostmaster();
       await untilLogged(primary, AGENT.promotedTwice);
 
-      await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
+      await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 60`);
 
       await cluster.opened(epoch);
     },

@@ -132,12 +132,12 @@ testUnderLoad(
     const look = async (): Promise<unknown> => [await secretOf(before.primary.agent), (await cluster.explain()).rules];
     const original = await look();
     await dead.kill();
-    await until(async () => (await tryCtl(cluster, `nodes remove ${healthy.id} --dry-run`)).code === 1 || null, {
+    await until(async () => (await tryCtl(cluster, `node remove ${healthy.id} --dry-run`)).code === 1 || null, {
       what: "the leader misses it",
     });
     for (const flag of ["--yes", "--dry-run"]) {
-      assertEquals((await tryCtl(cluster, `nodes remove ${healthy.id} ${flag}`)).code, 1);
-      assertEquals((await tryCtl(cluster, `nodes remove 9 ${flag}`)).code, 1);
+      assertEquals((await tryCtl(cluster, `node remove ${healthy.id} ${flag}`)).code, 1);
+      assertEquals((await tryCtl(cluster, `node remove 9 ${flag}`)).code, 1);
       assertEquals(await look(), original);
     }
     await ledger.untilAcknowledged(ROWS);
@@ -157,9 +157,9 @@ testUnderLoad(
     const lines = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
       .flatMap((line) => [`${line} --dry-run`, `${line} --yes`]);
     for (const line of [...lines, `tags ${live.id} nosync=true`]) {
-      assertMatch((await tryCtl(cluster, `nodes ${line}`)).err, MEMBERS.writesWouldStop, line);
+      assertMatch((await tryCtl(cluster, `node ${line}`)).err, MEMBERS.writesWouldStop, line);
     }
-    await runCtl(cluster, `nodes reinit ${live.id} --allow-downtime --yes`);
+    await runCtl(cluster, `node reinit ${live.id} --allow-downtime --yes`);
     dead.restart();
     await cluster.settled();
   },
@@ -173,7 +173,7 @@ testUnderLoad("A removal that a later step refuses is taken back", { flags: LONG
   // The leader still counts on the frozen node when the command begins, and no longer when the sync rule has changed.
   // That change takes failover_timeout, which is as long as the default timeout of ctl.
   other.freeze();
-  assertMatch((await tryCtl(cluster, `nodes remove ${removed.id} --yes --timeout 60`)).err, MEMBERS.tooFewVoters);
+  assertMatch((await tryCtl(cluster, `node remove ${removed.id} --yes --timeout 60`)).err, MEMBERS.tooFewVoters);
   assertEquals(await secretOf(primary.agent), secret);
   other.thaw();
   await cluster.settled();

@@ -64,7 +64,7 @@ Deno.test("a shell in the data directory does not hold up a restart", () =>
     const { primary } = await cluster.settled();
     await using _shell = new Deno.Command("tail", { args: ["-f", "/dev/null"], cwd: primary.dataDir, ...nodeAccount() })
       .spawn();
-    await runCtl(cluster, "nodes restart 1 --in-place --yes --timeout 30");
+    await runCtl(cluster, "node restart 1 --in-place --yes --timeout 30");
   }));
 
 Deno.test("the configuration changes while a step keeps failing", () =>
@@ -158,7 +158,7 @@ Deno.test("a standby that has lost a tablespace waits until an operator has it r
     }
     standby.restart();
     await untilTrouble(cluster, standby, HEALTH.diskNotMounted);
-    await runCtl(cluster, "nodes reinit 2 --yes --timeout 60");
+    await runCtl(cluster, "node reinit 2 --yes --timeout 60");
     await cluster.settled();
     assertEquals((await standby.queryLocally("select * from spaced")).rows, [["0"]]);
   }));
@@ -209,7 +209,7 @@ Deno.test("R42: a logical consumer that confirms nothing does not turn a restart
       await primary.query("create table unconfirmed as select");
       // A reload makes the agent look again.
       await runCtl(cluster, "config set work_mem=17MB");
-      await runCtl(cluster, "nodes restart 1 --in-place --yes --timeout 120");
+      await runCtl(cluster, "node restart 1 --in-place --yes --timeout 120");
       assertEquals(await valueOf(primary, "select count(*) from kept"), "1");
     } finally {
       reader.kill("SIGKILL");

@@ -72,14 +72,14 @@ Deno.test("R6: a primary that its only standby cannot reach continues alone, and
 testWithProxies(
   "R32: the target of a failover wins, although the old primary has more WAL",
   async ({ cluster, before }, proxies) => {
-    await runCtl(cluster, "pause");
+    await runCtl(cluster, "failover pause");
     const [, target] = await bothStandbys(cluster);
     proxies.cut(before.primary);
     await untilTrouble(cluster, target, HEALTH.postgresUnreachable);
-    assertMatch(await runCtl(cluster, "explain"), HEALTH.postgresUnreachable);
+    assertMatch(await runCtl(cluster, "failover status"), HEALTH.postgresUnreachable);
     await runCtl(cluster, `failover ${target.id} --yes`);
     assertEquals((await cluster.opened(before.epoch)).primary, target);
-    await runCtl(cluster, "resume");
+    await runCtl(cluster, "failover resume");
   },
 );
 
@@ -99,12 +99,12 @@ testUnderLoad(
   {},
   async ({ cluster, ledger, before }) => {
     const [, target] = await bothStandbys(cluster);
-    await runCtl(cluster, "pause");
+    await runCtl(cluster, "failover pause");
     await freezeTitled(before.primary, new RegExp(`walsender ${roleName(target.id)} `));
     await ledger.untilAcknowledged(20);
     await runCtl(cluster, `failover ${target.id} --yes`);
     assertEquals((await cluster.opened(before.epoch)).primary, target);
-    await runCtl(cluster, "resume");
+    await runCtl(cluster, "failover resume");
   },
 );
 

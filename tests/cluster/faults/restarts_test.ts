@@ -61,7 +61,7 @@ Deno.test("a majority that is silent is reported as lost, with the way to recove
       const { out } = await tryCtl(cluster, "status");
       return HEALTH.noQuorumWithHint.test(out) || null;
     }, { what: "node 1 names the missing majority" });
-    const { out } = await tryCtl(cluster, "nodes list --json");
+    const { out } = await tryCtl(cluster, "node list --json");
     assertEquals(JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active), [true, false, false]);
   }));
 
@@ -75,7 +75,7 @@ Deno.test("T40: health fails on a subscription that a failover would cost rows, 
     await untilTrouble(cluster, primary, HEALTH.ordersSubscription);
     const { code, out } = await tryCtl(cluster, "health");
     assertEquals(code, 1);
-    await runCtl(cluster, present(/pgraft ctl (query .*)/.exec(out)?.[1], "a command"));
+    await runCtl(cluster, present(/pgraft ctl (sql query .*)/.exec(out)?.[1], "a command"));
     await until(async () => {
       const { findings } = await cluster.view();
       return String(findings.map(({ title }) => title)) === "the subscription orders fails" || null;

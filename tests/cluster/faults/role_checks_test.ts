@@ -78,7 +78,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
     await t.step("its lag is unknown while the primary is not heard", async () => {
       const hasLag = async (): Promise<boolean> =>
         /^pgraft_postgresql_lag_bytes /m.test((await ask(standby, "/metrics")).text);
-      await runCtl(cluster, "pause");
+      await runCtl(cluster, "failover pause");
       assertEquals(await hasLag(), true);
       primary.agent.freeze();
       await until(async () => !await hasLag() || null, { what: "the metric is absent" });

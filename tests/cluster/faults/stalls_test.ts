@@ -49,7 +49,7 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
     `R39: the slow primary of ${what} is not stopped`,
     { size, flags: SHORT_TIMEOUT_FLAGS },
     async ({ cluster, before }) => {
-      if (size > 1) await runCtl(cluster, "pause");
+      if (size > 1) await runCtl(cluster, "failover pause");
       using session = await before.primary.connect();
       before.primary.freezePostgres();
       await untilFinding(cluster, size > 1 ? /^paused$/ : /^watch$/);
@@ -64,7 +64,7 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
     `R33: the crashed primary of ${what} restarts where it is`,
     { size },
     async ({ cluster, ledger, before }) => {
-      await runCtl(cluster, "pause");
+      await runCtl(cluster, "failover pause");
       const sinceMs = performance.now();
       await killBackend(before.primary);
       assertEquals((await cluster.opened(before.epoch)).primary, before.primary);
@@ -76,13 +76,13 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
 }
 
 testUnderLoad("R33: a primary that is shut down by hand during a pause stays down", {}, async ({ cluster, before }) => {
-  await runCtl(cluster, "pause");
+  await runCtl(cluster, "failover pause");
   sendSignal(present(before.primary.postmaster(), "its postmaster"), "SIGINT");
   await before.primary.stopped();
   await untilFinding(cluster, /^shut_down$/);
   await stall(1500);
   assertEquals(before.primary.postmaster(), null);
-  await runCtl(cluster, "resume");
+  await runCtl(cluster, "failover resume");
   await cluster.opened(before.epoch);
 });
 
@@ -90,14 +90,14 @@ Deno.test("R33: what a pause holds up is refused, with the way out", () =>
   withPgCluster({}, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
     const [standby] = await bothStandbys(cluster);
-    await runCtl(cluster, "pause");
-    assertMatch((await tryCtl(cluster, `nodes reinit ${standby.id} --yes`)).err, /pgraft ctl resume/);
+    await runCtl(cluster, "failover pause");
+    assertMatch((await tryCtl(cluster, `node reinit ${standby.id} --yes`)).err, /pgraft ctl failover resume/);
     await Deno.remove(`${primary.dataDir}/pg_notify`, { recursive: true });
     primary.killPostmaster();
     await untilFinding(cluster, /^restart$/);
     await untilTrouble(cluster, primary, HEALTH.startFailed);
-    assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl resume/);
-    await runCtl(cluster, "resume");
+    assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl failover resume/);
+    await runCtl(cluster, "failover resume");
     await cluster.opened(epoch);
   }));
 

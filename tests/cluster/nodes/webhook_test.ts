@@ -54,7 +54,7 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
   const kill = async (machine: InitMachine): Promise<void> => await running.get(machine)?.[Symbol.asyncDispose]();
   const settled = (machine: InitMachine): Promise<string> => at(machine, "pgraft ctl bootstrap run --timeout 120");
   const add = async (machine: InitMachine, name: string): Promise<void> => {
-    const [token] = joinTokensIn(await at(one, "pgraft ctl join-token"));
+    const [token] = joinTokensIn(await at(one, "pgraft ctl token join"));
     await shell.run(`pgraft init --join ${token} ${machine.flags} --node-name ${name}`);
     start(machine);
     await settled(machine);
@@ -68,9 +68,9 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
   await t.step("a URL is tried first, and never repeated", async () => {
     const refusals = await at(
       one,
-      `! pgraft ctl webhook set ftp://host/hidden-key
-      ! pgraft ctl webhook set http://127.0.0.1:${allocatePorts(1)[0]}/hidden-key
-      pgraft ctl webhook show`,
+      `! pgraft ctl config webhook set ftp://host/hidden-key
+      ! pgraft ctl config webhook set http://127.0.0.1:${allocatePorts(1)[0]}/hidden-key
+      pgraft ctl config webhook show`,
     );
     assertMatch(refusals, WEBHOOK.setupErrors);
     const set = await at(
@@ -118,7 +118,10 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
 
   await t.step("messages, ctl and the log use names, also for a member that was removed", async () => {
     await settled(one);
-    const said = await at(one, "pgraft ctl nodes remove birch --yes; pgraft ctl explain; pgraft ctl history --wide");
+    const said = await at(
+      one,
+      "pgraft ctl node remove birch --yes; pgraft ctl failover status; pgraft ctl history --wide",
+    );
     assertMatch(said, WEBHOOK.namesInHistory);
     for (const text of [said, ...received.map(({ message }) => message.text)]) assert(!/nodes? \d/i.test(text), text);
     assertMatch(running.get(three)?.output() ?? "", WEBHOOK.leaderName);

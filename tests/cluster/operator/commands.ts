@@ -24,13 +24,14 @@ async function aStandby(cluster: PgCluster): Promise<PgNode> {
 }
 
 async function readsEverything(cluster: PgCluster): Promise<void> {
-  for (const line of ["log append a", "kv put a 1"]) {
+  for (const line of ["raft log append a", "kv put a 1"]) {
     await runCtl(cluster, line);
   }
   const lines =
-    "status,nodes list,nodes show 2,failover status,failover history,mode,tags 1,config show,config history," +
-    "config export,config validate,token list,secret show,router status,kv list,kv get a,log read 1,log-level,metrics," +
-    "schedule,version,upgrade --check,upgrade status,restart --check,user list,database list,bootstrap run,query 'select 1'";
+    "status,node list,nodes show 2,failover status,failover history,replication mode,node tags 1,config show," +
+    "config history,config export,config validate,token list,token secret show,node router status,kv list,kv get a," +
+    "raft log read 1,logs level,metrics,restart jobs,version,upgrade --check,upgrade status,restart --check," +
+    "database user list,database list,bootstrap run,sql query 'select 1'";
   for (const line of lines.split(",")) {
     const rows = (await runCtl(cluster, line)).split("\n").filter((row) => /\S {2,}\S.* {2,}\S/.test(row));
     assertEquals(rows.filter((row) => row.length > 80), [], line);
@@ -51,9 +52,9 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
       "demote primary",
       "restart",
       "restart primary",
-      `nodes reinit ${id}`,
+      `node reinit ${id}`,
       `stop ${id}`,
-      `nodes remove ${id}`,
+      `node remove ${id}`,
       "maintenance primary on",
     ]
   ) {
@@ -67,12 +68,13 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
 
 async function makesUsers(cluster: PgCluster): Promise<void> {
   const api = ctlSocketOf(cluster, (await aStandby(cluster)).id);
-  const created = await runMain(["ctl", "--api", api, "user", "create", "bob"]);
+  const created = await runMain(["ctl", "--api", api, "database", "user", "create", "bob"]);
   const logIn = async (PGPASSWORD: string): Promise<string> => {
     const { out, err } = await runMain([
       "ctl",
       "--api",
       api,
+      "sql",
       "query",
       "-Ubob",
       "-d",
@@ -87,35 +89,37 @@ async function makesUsers(cluster: PgCluster): Promise<void> {
   assertEquals(await logIn(created.out.trim()), "user,?column?,?column?_3\nbob,,1\n");
   const PGPASSFILE = join(cluster.root, "pgpass");
   await Deno.writeTextFile(PGPASSFILE, `*:*:*:*:${created.out}`, { mode: 0o600 });
-  const { code } = await runMain(["ctl", "--api", api, "query", "-Ubob", "-c", "select"], { env: { PGPASSFILE } });
+  const { code } = await runMain(["ctl", "--api", api, "sql", "query", "-Ubob", "-c", "select"], {
+    env: { PGPASSFILE },
+  });
   assertEquals(code === 0, Deno.uid() !== 0, "root gives a local node none of its own passwords");
-  await runCtl(cluster, "user password bob --force --password-file -", "grün'\n");
+  await runCtl(cluster, "database user password bob --force --password-file -", "grün'\n");
   assertMatch(await logIn(created.out.trim()), /password authentication failed/);
   assertMatch(await logIn("grün'"), /^user/);
-  assertMatch(await runCtl(cluster, "user list"), /\nbob +no +no +yes/);
+  assertMatch(await runCtl(cluster, "database user list"), /\nbob +no +no +yes/);
   assertMatch(await runCtl(cluster, "database list"), /\na"; b +bob/);
-  await refuses(cluster, "user create bob", /already exists/);
-  await refuses(cluster, "user password pgraft_1 --yes", CTL.managedRole);
-  await refuses(cluster, "query 'select pg_terminate_backend(pg_backend_pid())'", CTL.outcomeUnknown);
+  await refuses(cluster, "database user create bob", /already exists/);
+  await refuses(cluster, "database user password pgraft_1 --yes", CTL.managedRole);
+  await refuses(cluster, "sql query 'select pg_terminate_backend(pg_backend_pid())'", CTL.outcomeUnknown);
   assert(cluster.nodes.every((node) => !node.serverLog().includes("SCRAM-SHA-256$")));
 }
 
 async function replicates(cluster: PgCluster): Promise<void> {
-  await runCtl(cluster, "query 'create table seen as select 7 as n'");
-  await until(async () => assertEquals(await runCtl(cluster, "query -r standby 'table seen'"), "n\n7\n"), {
+  await runCtl(cluster, "sql query 'create table seen as select 7 as n'");
+  await until(async () => assertEquals(await runCtl(cluster, "sql query -r standby 'table seen'"), "n\n7\n"), {
     what: "a standby has the row",
   });
-  await refuses(cluster, "query -r standby 'delete from seen'", /read-only/);
+  await refuses(cluster, "sql query -r standby 'delete from seen'", /read-only/);
   assertEquals(
     await runCtl(
       cluster,
-      "query 'select 1; select state from pg_stat_replication join pg_replication_slots on pid = active_pid'",
+      "sql query 'select 1; select state from pg_stat_replication join pg_replication_slots on pid = active_pid'",
     ),
     "state\nstreaming\nstreaming\n",
   );
   for (const [mode, names] of [["async", /names\n\n$/], ["strict", /ANY 1/], ["sync", /ANY 1/]] as const) {
     await runCtl(cluster, `replication set-mode ${mode}`);
-    await until(async () => assertMatch(await runCtl(cluster, "query 'show synchronous_standby_names'"), names), {
+    await until(async () => assertMatch(await runCtl(cluster, "sql query 'show synchronous_standby_names'"), names), {
       what: `PostgreSQL has mode ${mode}`,
     });
   }
@@ -125,7 +129,7 @@ async function replicates(cluster: PgCluster): Promise<void> {
 
 async function promptsInTerminal(cluster: PgCluster): Promise<void> {
   await using terminal = await openTerminal(
-    "pgraft ctl switchover; pgraft ctl user create ann -W; (PATH=/none; pgraft ctl sql -U ann -W); echo ended $?",
+    "pgraft ctl switchover; pgraft ctl database user create ann -W; (PATH=/none; pgraft ctl sql -U ann -W); echo ended $?",
     { directory: cluster.root, env: { PGRAFT_API: ctlSocketOf(cluster) } },
   );
   const dialogue = [
@@ -149,7 +153,7 @@ async function schedules(cluster: PgCluster): Promise<void> {
   const after = (seconds: number): string => new Date(Date.now() + seconds * 1000).toISOString();
   await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", CTL.scheduleTooFar);
   await runCtl(cluster, `restart --at ${after(3600)} --force`);
-  assertMatch(await runCtl(cluster, "job cancel restart"), CTL.jobCancelled);
+  assertMatch(await runCtl(cluster, "restart cancel"), CTL.jobCancelled);
   const { id } = await aStandby(cluster);
   const job = JSON.parse(await runCtl(cluster, `switchover ${id} --at ${after(5)} --wait --yes --json`));
   const { history: [record] } = JSON.parse(await runCtl(cluster, "history --json"));
@@ -163,7 +167,7 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
     onListen: (run) => interrupt = run,
   });
   const shows = (text: RegExp): Promise<void> =>
-    until(async () => assertMatch(await runCtl(cluster, "schedule"), text), {
+    until(async () => assertMatch(await runCtl(cluster, "restart jobs"), text), {
       what: `the job is ${text}`,
       timeoutMs: WORK_TIMEOUT_MS,
     });
@@ -171,9 +175,9 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
   interrupt();
   await refuses(cluster, "restart --all --yes", CTL.jobInProgress);
   assertEquals((await first).code, 130);
-  await runCtl(cluster, "transfer");
+  await runCtl(cluster, "raft transfer");
   await shows(CTL.jobEnded);
-  assertMatch(await runCtl(cluster, "schedule"), CTL.jobDone);
+  assertMatch(await runCtl(cluster, "restart jobs"), CTL.jobDone);
   for (const node of cluster.nodes) {
     await until(async () => assertEquals((await node.query("show max_connections")).rows, [["61"]]), {
       what: "the lower limit applies",
@@ -188,24 +192,24 @@ async function stopsAndStarts(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "cluster stop --node=primary --force");
   await assertRejects(() => primary.query("select"));
   await refuses(cluster, "stop primary --yes", CTL.postgresOn(primary.id));
-  await refuses(cluster, `restart ${primary.id} --yes`, /ctl nodes start/);
-  await runCtl(cluster, "query 'create table meanwhile ()'");
+  await refuses(cluster, `restart ${primary.id} --yes`, /ctl node start/);
+  await runCtl(cluster, "sql query 'create table meanwhile ()'");
   assertEquals(primary.postmaster(), null);
   await runCtl(cluster, `start ${primary.id}`);
 }
 
 async function pauses(cluster: PgCluster): Promise<void> {
   const { epoch } = await cluster.settled();
-  await runCtl(cluster, "pause --wait");
+  await runCtl(cluster, "failover pause --wait");
   const { primary } = await cluster.settled();
-  await refuses(cluster, `nodes remove ${primary.id % 3 + 1} --yes`, CTL.paused);
+  await refuses(cluster, `node remove ${primary.id % 3 + 1} --yes`, CTL.paused);
   await primary.kill();
   const api = ctlSocketOf(cluster, primary.id % 3 + 1);
   await until(async () => assertMatch((await runMain(["ctl", "--api", api, "health"])).out, HEALTH.unreachable), {
     what: "the loss is noticed",
   });
   assertEquals((await cluster.history())[0]?.epoch, epoch);
-  assertEquals((await runMain(["ctl", "--api", api, "resume", "-t", "60"])).code, 0);
+  assertEquals((await runMain(["ctl", "--api", api, "failover", "resume", "-t", "60"])).code, 0);
   await cluster.opened(epoch);
   primary.restart();
 }

@@ -102,12 +102,12 @@ async function resolvesLock(scene: Scene): Promise<void> {
   assertFits(
     await shows(
       scene,
-      "session list",
+      "database session list",
       `${held.pid} .* idle, blocking +begin`,
       `${pid} .* wait ${held.pid} +select`,
     ),
   );
-  const waiting = await shows(scene, "session list --view waiting --json", /exit 0$/);
+  const waiting = await shows(scene, "database session list --view waiting --json", /exit 0$/);
   const sessions: SessionJson[] = JSON.parse(waiting).sessions;
   assertEquals(sessions.find((one) => one.pid === pid)?.blocked_by, [held.pid]);
   for (const kind of ["cancel", "terminate"]) {
@@ -120,17 +120,20 @@ async function resolvesLock(scene: Scene): Promise<void> {
     await shows(scene, `${kind} ${primary.id} ${pid}`, CTL.needsYes, /exit 2$/);
     await shows(scene, `${kind} ${primary.id} ${pid} --dry-run`, /select pg_advisory_lock/, /exit 0$/);
   }
-  await shows(scene, `cancel ${primary.id} ${held.pid} --yes`, CTL.sessionIdle, /exit 1$/);
-  assertEquals(JSON.parse((await tryCtl(scene, `cancel ${primary.id} ${pid} --yes --json`)).out).pid, pid);
+  await shows(scene, `database session cancel ${primary.id} ${held.pid} --yes`, CTL.sessionIdle, /exit 1$/);
+  assertEquals(
+    JSON.parse((await tryCtl(scene, `database session cancel ${primary.id} ${pid} --yes --json`)).out).pid,
+    pid,
+  );
   assertMatch(await outcome, /^failed: .*canceling statement/);
   assertEquals(
-    JSON.parse((await tryCtl(scene, `terminate ${primary.id} ${held.pid} --force --json`)).out).pid,
+    JSON.parse((await tryCtl(scene, `database session terminate ${primary.id} ${held.pid} --force --json`)).out).pid,
     held.pid,
   );
   await waiter.query("select pg_advisory_lock(1)");
   const own = await primary.query("select pid from pg_stat_activity where application_name like 'pgraft%'");
   for (const [pid] of own.rows) {
-    await shows(scene, `terminate ${primary.id} ${pid} --yes`, CTL.unknownSession);
+    await shows(scene, `database session terminate ${primary.id} ${pid} --yes`, CTL.unknownSession);
   }
 }
 
@@ -140,7 +143,7 @@ async function listsOtherEncodings(scene: Scene): Promise<void> {
   await client.query("set client_encoding = 'UTF8'");
   const { pid, outcome } = await start(client, "select 'café' -- é");
   await outcome;
-  await shows(scene, "session list --view all", `${pid} .* idle +select 'caf`);
+  await shows(scene, "database session list --view all", `${pid} .* idle +select 'caf`);
 }
 
 async function sparesWaitingCommit(scene: Scene): Promise<void> {
@@ -156,10 +159,10 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
       }, { what: "replay pauses" });
     }
     const { pid, outcome } = await start(client, "create table waits ()");
-    await shows(scene, "session list --view waiting", `${pid} .* wait standbys`);
-    const refused = await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`);
+    await shows(scene, "database session list --view waiting", `${pid} .* wait standbys`);
+    const refused = await tryCtl(scene, `database session cancel ${primary.id} ${pid} --yes`);
     assertMatch(refused.err, CTL.cancelRefusedDuringCommit);
-    const { out } = await tryCtl(scene, `terminate ${primary.id} ${pid} --yes`);
+    const { out } = await tryCtl(scene, `database session terminate ${primary.id} ${pid} --yes`);
     assertMatch(out, CTL.commitNotRolledBack);
     assertMatch(await outcome, /^failed/);
     await until(() => primary.query("table waits"), { what: "others read the commit" });
@@ -174,8 +177,8 @@ async function sparesCommittingLoop(scene: Scene): Promise<void> {
   const { primary } = scene;
   using client = await primary.connect();
   const { pid, outcome } = await start(client, "do $$ begin loop perform pg_sleep(0.02); commit; end loop; end $$");
-  await shows(scene, "session list --view running", `${pid} .* running`);
-  const refusal = (await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`)).err;
+  await shows(scene, "database session list --view running", `${pid} .* running`);
+  const refusal = (await tryCtl(scene, `database session cancel ${primary.id} ${pid} --yes`)).err;
   await primary.query(`select pg_terminate_backend(${pid})`);
   await outcome;
   assertMatch(refusal, CTL.sessionMayCommit);
@@ -195,9 +198,16 @@ async function keepsRights(scene: Scene): Promise<void> {
       files: { [ca]: Deno.readTextFileSync(ca) },
     });
   await until(async () => {
-    assertMatch((await asReader("session list")).out, CTL.queryHidden(pid));
-    assertEquals((await asReader("session list --json")).out.match(/private/), null);
-    for (const line of ["logs", "doctor", "report -", `terminate ${primary.id} ${pid} --yes`]) {
+    assertMatch((await asReader("database session list")).out, CTL.queryHidden(pid));
+    assertEquals((await asReader("database session list --json")).out.match(/private/), null);
+    for (
+      const line of [
+        "logs",
+        "health doctor",
+        "health report -",
+        `database session terminate ${primary.id} ${pid} --yes`,
+      ]
+    ) {
       assertMatch((await asReader(line)).err, /forbidden/);
     }
   }, { what: "a reader sees no statement", ...POLLING });
@@ -220,7 +230,7 @@ async function mendsFindings(scene: Scene): Promise<void> {
   assertFits(
     await shows(
       scene,
-      "doctor --strict",
+      "health doctor --strict",
       /members +ok\nreachability +ok/,
       /clocks +ok/,
       /hba +warning/,
@@ -228,10 +238,10 @@ async function mendsFindings(scene: Scene): Promise<void> {
       /exit 1$/,
     ),
   );
-  const { checks }: DoctorJson = JSON.parse(await shows(scene, "doctor --json", /forgotten/, /alter role/));
+  const { checks }: DoctorJson = JSON.parse(await shows(scene, "health doctor --json", /forgotten/, /alter role/));
   const commands = checks.flatMap(({ findings }) => findings).map(({ command }) => command);
-  await runWithoutPassword(primary, commands.filter((one) => one.startsWith("pgraft ctl query")).join("\n"));
-  await shows(scene, "doctor", /slots +ok/, /database +ok/);
+  await runWithoutPassword(primary, commands.filter((one) => one.startsWith("pgraft ctl sql query")).join("\n"));
+  await shows(scene, "health doctor", /slots +ok/, /database +ok/);
 }
 
 /** After `pgraft init` the superuser has no password. */
@@ -244,7 +254,7 @@ async function findsReadOnlyDefault(scene: Scene): Promise<void> {
   const mend = async (): Promise<void> => {
     const [finding] = await untilProblems(scene, `read_only ${primary.id}`);
     await shows(scene, "status", HEALTH.readOnlySummary);
-    await shows(scene, "explain", HEALTH.writesRefused);
+    await shows(scene, "failover status", HEALTH.writesRefused);
     await untilResponse(scene.near, "/api/v1/cluster/status", v.object({ status: v.literal("degraded") }), () => {});
     await runWithoutPassword(primary, present(finding, "a finding").command);
     await untilProblems(scene);
@@ -312,13 +322,13 @@ async function reportsWithoutSecrets(scene: Scene): Promise<void> {
   );
   await runBesideNode(near.agent, docBlock("docs/runbooks/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
-  await shows(scene, `report ${file}`, CTL.notCreatedYet, /exit 1$/);
+  await shows(scene, `health report ${file}`, CTL.notCreatedYet, /exit 1$/);
   const text = await until(async () => {
     await Deno.remove(file);
-    assertEquals(JSON.parse((await tryCtl(scene, `report ${file} --json`)).out), { file, missing: [] });
+    assertEquals(JSON.parse((await tryCtl(scene, `health report ${file} --json`)).out), { file, missing: [] });
     return await Deno.readTextFile(file);
   }, { what: "the report is complete" });
-  const { secret } = JSON.parse((await tryCtl(scene, "secret show --json")).out);
+  const { secret } = JSON.parse((await tryCtl(scene, "token secret show --json")).out);
   for (const hidden of ["hunter2", secret, near.agent.token, "SCRAM-SHA-256$"]) assert(!text.includes(hidden), hidden);
   assertMatch(text, /invalid input syntax for type integer/);
   assertEquals(JSON.parse(text).parts.members[primary.id].links.length, 4);
@@ -370,15 +380,23 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
   const sentence = HEALTH.nodeUnreachable(far.id);
-  for (const line of [`logs ${far.id}`, "session list", "replication slots", "doctor", `cancel ${far.id} 1 --yes`]) {
+  for (
+    const line of [
+      `logs ${far.id}`,
+      "database session list",
+      "replication slots",
+      "health doctor",
+      `database session cancel ${far.id} 1 --yes`,
+    ]
+  ) {
     await shows(scene, line, sentence, /exit 1$/);
   }
   await primary.kill();
-  await shows(scene, "doctor", HEALTH.noQuorum, /clocks +incomplete/);
+  await shows(scene, "health doctor", HEALTH.noQuorum, /clocks +incomplete/);
   await untilProblems(scene, "no_majority null", "paused null");
-  await shows(scene, "session list", sentence, /exit 1$/);
+  await shows(scene, "database session list", sentence, /exit 1$/);
   const file = join(scene.cluster.root, "alone.json");
-  assertMatch((await tryCtl(scene, `report ${file}`)).err, new RegExp(sentence));
+  assertMatch((await tryCtl(scene, `health report ${file}`)).err, new RegExp(sentence));
   const { parts } = JSON.parse(await Deno.readTextFile(file));
   assertEquals(Object.keys(parts.agent_logs), [String(near.id)]);
 }
@@ -402,8 +420,8 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
     await step("uses the keys . and ..", takesDotKeys);
     // On a busy machine a failover would end the sessions that the steps look at.
     await step("is told of a pause", async (scene) => {
-      await shows(scene, "pause", /exit 0$/);
-      await shows(scene, "doctor", /\$ pgraft ctl resume/);
+      await shows(scene, "failover pause", /exit 0$/);
+      await shows(scene, "health doctor", /\$ pgraft ctl failover resume/);
     });
     await step("reads and follows any member's logs", readsLogs);
     await step("sees who blocks whom, and signals only what was shown", resolvesLock);

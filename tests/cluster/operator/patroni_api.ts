@@ -81,7 +81,7 @@ async function schedules(cluster: PgCluster): Promise<void> {
     assertEquals<unknown>(body.scheduled_switchover, { at, from: leader });
     assertEquals<unknown>(body.members.flatMap((one) => one.scheduled_restart ?? []), [{ schedule, role: "replica" }]);
   });
-  for (const kind of ["switchover", "restart"]) await runCtl(cluster, `job cancel ${kind}`);
+  for (const kind of ["switchover", "restart"]) await runCtl(cluster, `${kind} cancel`);
 }
 
 async function showsHistory(cluster: PgCluster): Promise<void> {

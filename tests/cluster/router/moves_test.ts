@@ -224,7 +224,7 @@ async function looksWithoutHarm(cluster: PgCluster): Promise<void> {
       end loop; end $$`,
       120_000,
     );
-    for (const command of ["switchover --dry-run", "doctor"]) {
+    for (const command of ["switchover --dry-run", "health doctor"]) {
       const beganMs = performance.now();
       const { out, err } = await tryCtl(cluster, command);
       const tookMs = Math.round(performance.now() - beganMs);

@@ -349,7 +349,7 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
   for (const { ends, later } of opened) {
     if (ends && !later) assertMatch(dryRun, ends);
   }
-  await until(async () => /function\s+public.set_context/.test((await tryCtl(cluster, "doctor")).out) || null, {
+  await until(async () => /function\s+public.set_context/.test((await tryCtl(cluster, "health doctor")).out) || null, {
     what: "the doctor names the function",
   });
   await switchOverAndSettle(cluster);

@@ -19,7 +19,7 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
       "dsn --role primary": `^host=127.0.0.1 port=${port}\n$`,
       "leader": `^Primary: node${id}\nRaft leader: node`,
       "health": "^Healthy\n$",
-      "hba list": " scram-sha-256\n",
+      "config hba list": " scram-sha-256\n",
     };
     for (const [line, pattern] of Object.entries(expected)) {
       const table = await runCtl(cluster, line);
@@ -35,13 +35,13 @@ async function changesRules(cluster: PgCluster): Promise<void> {
   const logIn = async (): Promise<void> => {
     using _session = await connectPostgres({ place: present(cluster.hosts()[1], "node 2"), database: "template1" });
   };
-  const [{ name }] = JSON.parse(await runCtl(cluster, "hba list --json")).rules;
-  assertMatch((await tryCtl(cluster, "hba add bad 'host all all all nonsense'")).err, /nonsense/);
-  await runCtl(cluster, `hba add closed 'host template1 all all reject' --before ${name}`);
+  const [{ name }] = JSON.parse(await runCtl(cluster, "config hba list --json")).rules;
+  assertMatch((await tryCtl(cluster, "config hba add bad 'host all all all nonsense'")).err, /nonsense/);
+  await runCtl(cluster, `config hba add closed 'host template1 all all reject' --before ${name}`);
   await until(() => assertRejects(logIn, Error, "reject"), { what: "the rule applies" });
-  assertEquals((await tryCtl(cluster, "hba remove closed")).code, 2);
-  await runCtl(cluster, "hba remove closed --dry-run");
-  await runCtl(cluster, "hba remove closed --force");
+  assertEquals((await tryCtl(cluster, "config hba remove closed")).code, 2);
+  await runCtl(cluster, "config hba remove closed --dry-run");
+  await runCtl(cluster, "config hba remove closed --force");
   await until(logIn, { what: "the rule is gone" });
 }
 

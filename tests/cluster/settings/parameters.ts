@@ -236,7 +236,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await primary.query("alter system set temp_buffers = '9MB'");
       await standby.query("alter system set temp_buffers = '10MB'");
       await standby.query("alter system set geqo_effort = 7");
-      assertMatch((await tryCtl(cluster, "doctor")).out, SETTINGS.alterSystemUsed);
+      assertMatch((await tryCtl(cluster, "health doctor")).out, SETTINGS.alterSystemUsed);
       await runCtl(cluster, "config set geqo_effort=6");
       await runCtl(cluster, "config adopt --yes");
       for (const node of cluster.nodes) {

@@ -48,9 +48,9 @@ END`);
   });
 
   await t.step("it joins with a secret that was changed twice", async () => {
-    await ctl(one, "secret rotate");
-    await ctl(one, "secret rotate");
-    await ctl(one, "secret show > b/secret");
+    await ctl(one, "token secret rotate");
+    await ctl(one, "token secret rotate");
+    await ctl(one, "token secret show > b/secret");
     shell.serve(two);
     await eventually(() => ctl(one, "status"), /streaming/);
   });
@@ -77,7 +77,7 @@ END`);
   });
 
   await t.step("a removal names what the machine still knows", async () => {
-    const printed = await ctl(one, "nodes remove 2 --yes");
+    const printed = await ctl(one, "node remove 2 --yes");
     assertMatch(printed, TLS.rotationCaveats);
   });
 });

@@ -80,7 +80,7 @@ class Scene {
 
   async join(name: string, flags = ""): Promise<InitMachine> {
     const machine = this.shell.machine(name);
-    const [token] = joinTokensIn(await this.ctl("join-token"));
+    const [token] = joinTokensIn(await this.ctl("token join"));
     await this.shell.run(`pgraft init ${machine.flags} --join ${token} ${flags}`);
     this.shell.serve(machine);
     return machine;
@@ -142,7 +142,7 @@ const KINDS: readonly Kind[] = [
       const link = signLink(secret, lifeMs);
       return {
         isAccepted: async () => await scene.openLink(link) !== undefined,
-        revoke: async () => assertMatch(await scene.ctl("secret rotate"), TLS.caKept),
+        revoke: async () => assertMatch(await scene.ctl("token secret rotate"), TLS.caKept),
       };
     },
   },
@@ -216,12 +216,12 @@ const KINDS: readonly Kind[] = [
     afterDeparture: "valid",
     async issue(scene, lifeMs): Promise<Credential> {
       const [name, end] = [uniqueName(), new Date(Date.now() + lifeMs).toISOString()];
-      await scene.ctl(`query -c "create user ${name} password 'secret' valid until '${end}'"`);
+      await scene.ctl(`sql query -c "create user ${name} password 'secret' valid until '${end}'"`);
       const uri = `postgres://${name}:secret@127.0.0.1:${scene.first.routerPort}/postgres`;
       return {
         isAccepted: async () =>
           await scene.shell.run(`${findProgram("psql")} ${uri} -Atc 'select 1' || true`) === "1\n",
-        revoke: () => scene.ctl(`user password ${name} --yes`),
+        revoke: () => scene.ctl(`database user password ${name} --yes`),
       };
     },
   },
@@ -231,7 +231,7 @@ const KINDS: readonly Kind[] = [
     afterDeparture: "invalid",
     async issue(scene): Promise<Credential> {
       const sql = `select rolpassword from pg_authid where rolname = 'pgraft_replication_${scene.leavingId}'`;
-      const readVerifier = async () => /SCRAM\S+/.exec(await scene.ctl(`query -c "${sql}"`))?.[0];
+      const readVerifier = async () => /SCRAM\S+/.exec(await scene.ctl(`sql query -c "${sql}"`))?.[0];
       const verifier = present(await readVerifier(), "a verifier");
       return {
         isAccepted: async () => await readVerifier() === verifier,
@@ -252,13 +252,13 @@ async function checkExpiryAndRevocation(scene: Scene, { issue, expires }: Kind):
 
 /** Does what an operator's deployment does, or the operator after a restore. */
 async function distributeSecret(scene: Scene, machines: readonly InitMachine[]): Promise<void> {
-  for (const { directory } of machines) await scene.ctl(`secret show > ${directory}/secret`);
+  for (const { directory } of machines) await scene.ctl(`token secret show > ${directory}/secret`);
 }
 
 async function checkDeparture(scene: Scene, isSupplied: boolean, depart: () => Promise<void>): Promise<void> {
   const isWarned = async (): Promise<boolean> =>
     (await scene.call<ClusterJson>("/v1/cluster")).findings.some(({ code }) => code === "secret_exposed");
-  await scene.ctl("secret rotate");
+  await scene.ctl("token secret rotate");
   assertEquals(await isWarned(), false);
   await distributeSecret(scene, [scene.first]);
   const issued = new Map<Kind, Credential>();
@@ -304,7 +304,7 @@ for (const isSupplied of [false, true]) {
 
     await t.step("a node removes itself, and another joins", () =>
       checkDeparture(scene, isSupplied, async () => {
-        const output = await scene.ctl("nodes remove 3 --yes", third);
+        const output = await scene.ctl("node remove 3 --yes", third);
         assertMatch(output, aboutSecret);
         assertMatch(output, TLS.dropApiAddress(third.api));
         await scene.stop(third);

@@ -94,7 +94,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
 
   await t.step("a machine replaces the first node, whose removal revokes older tokens", async () => {
     const older = await newToken();
-    await eventually("node 1 is removed", () => ctl(two, "nodes remove 1 --yes || true"), MEMBERS.removedOrUnknown);
+    await eventually("node 1 is removed", () => ctl(two, "node remove 1 --yes || true"), MEMBERS.removedOrUnknown);
     assertMatch(await joinAs(four, older, 1), INIT.tokenRevoked);
     assertMatch(await joinAs(four, await newToken()), INIT.configuredNode4);
     await Deno.remove(join(four.directory, "data", "node.crt"));

@@ -21,32 +21,32 @@ Deno.test("what only one member has wrong:", async (t) => {
     });
   const [token] = joinTokensIn(await shell.run(`pgraft init ${one.flags} --raft-election-timeout 5s`));
   shell.serve(one);
-  await eventually("query 'select 7'", /7/);
+  await eventually("sql query 'select 7'", /7/);
   const binDir = await makeInstallation(join(shell.root, "other"));
   await shell.run(`pgraft init --join ${token} ${two.flags} --postgresql-bin-dir ${binDir}`);
   shell.serve(two);
   await eventually("status", /streaming/);
 
   await t.step("the files of an extension, or only its library", async () => {
-    for (const name of ["cube", "hstore", "intagg"]) await ctl(`extension add ${name} -d app`);
-    assertNotMatch(await ctl("doctor || true"), CATALOG.filesMissing);
+    for (const name of ["cube", "hstore", "intagg"]) await ctl(`database extension add ${name} -d app`);
+    assertNotMatch(await ctl("health doctor || true"), CATALOG.filesMissing);
     await shell.run(
       "mkdir aside; find other -name cube.control -o -name hstore.so -o -name pg_trgm.so | xargs mv -t aside",
     );
-    assertMatch(await ctl("extension add pg_trgm", 1), CATALOG.trgmMissing);
-    assertMatch(await ctl("extension list -d app"), /hstore +\S+ +\S+ +node ?2/i);
-    await eventually("doctor", CATALOG.extensionFilesMissing);
+    assertMatch(await ctl("database extension add pg_trgm", 1), CATALOG.trgmMissing);
+    assertMatch(await ctl("database extension list -d app"), /hstore +\S+ +\S+ +node ?2/i);
+    await eventually("health doctor", CATALOG.extensionFilesMissing);
     await eventually("status", CATALOG.extensionFilesMissing);
-    for (const name of ["cube", "hstore"]) await ctl(`extension drop ${name} -d app --yes`);
-    await until(async () => assertNotMatch(await ctl("doctor || true"), CATALOG.filesMissing), {
+    for (const name of ["cube", "hstore"]) await ctl(`database extension drop ${name} -d app --yes`);
+    await until(async () => assertNotMatch(await ctl("health doctor || true"), CATALOG.filesMissing), {
       what: "the finding ends",
     });
   });
 
   await t.step("a value of ALTER SYSTEM that can't be adopted, or that pgraft overrides", async () => {
-    await ctl("query -m 2 'alter system set pre_auth_delay = 1'");
+    await ctl("sql query -m 2 'alter system set pre_auth_delay = 1'");
     assertMatch(await ctl("config adopt --yes", 1), SETTINGS.authDelayNotAdoptable);
-    await ctl("query -m 2 'alter system set fsync = off'");
+    await ctl("sql query -m 2 'alter system set fsync = off'");
     await eventually("status", SETTINGS.fsyncIgnored);
     await ctl("config adopt --discard --yes");
     assertMatch(await ctl("config adopt"), SETTINGS.nothingToAdopt);
@@ -54,14 +54,14 @@ Deno.test("what only one member has wrong:", async (t) => {
 
   await t.step("a value of ALTER SYSTEM with which the server does not start", async () => {
     await ctl("config set work_mem=11MB");
-    await ctl(`query -m 2 "alter system set shared_preload_libraries = 'pg_stat_statements,auto_explain'"`);
-    await ctl("query -m 2 'alter system set geqo_effort = 7'");
+    await ctl(`sql query -m 2 "alter system set shared_preload_libraries = 'pg_stat_statements,auto_explain'"`);
+    await ctl("sql query -m 2 'alter system set geqo_effort = 7'");
     await ctl("restart 2 --yes");
     await eventually("status", SETTINGS.alterSystemValueUnusable);
     assertNotMatch(await ctl("status || true"), SETTINGS.refusedByNode);
-    const values = await ctl(`query -m 2 "select current_setting('work_mem') || current_setting('geqo_effort')"`);
+    const values = await ctl(`sql query -m 2 "select current_setting('work_mem') || current_setting('geqo_effort')"`);
     assertMatch(values, /11MB7/);
-    await ctl("query -m 2 'alter system reset shared_preload_libraries'");
+    await ctl("sql query -m 2 'alter system reset shared_preload_libraries'");
     await until(async () => assertNotMatch(await ctl("status || true"), SETTINGS.valueUnusable), {
       what: "the finding ends",
     });

@@ -25,7 +25,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
       timeoutMs: 120_000,
       vain: shell.failure,
     });
-  const query = (sql: string, at = one): Promise<string> => ctl(`query -m ${at === one ? 1 : 2} "${sql}"`, at);
+  const query = (sql: string, at = one): Promise<string> => ctl(`sql query -m ${at === one ? 1 : 2} "${sql}"`, at);
   const backups = join(shell.root, "backups");
   await run(`mkdir -m 777 ${backups}`);
 
@@ -43,7 +43,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     assertMatch(firstNode.output(), TUNING.sharedBuffers);
     assertNotMatch(await ctl("config show"), /restart/);
     assertMatch(await block("docs/operate/configuration.md#propose"), TUNING.nothingToChange);
-    assertMatch(await ctl("doctor || true"), /backups +warning/);
+    assertMatch(await ctl("health doctor || true"), /backups +warning/);
   });
 
   await t.step("a restore onto a smaller machine says so", async () => {
@@ -66,10 +66,10 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), TUNING.memoryWarning);
     serve(two);
     await eventually(() => ctl("status"), /streaming/);
-    assertMatch(await ctl("doctor || true"), HEALTH.tooLittleMemory);
+    assertMatch(await ctl("health doctor || true"), HEALTH.tooLittleMemory);
   });
 
-  await t.step("ctl tune sizes to the smallest member, and keeps what an operator has set", async () => {
+  await t.step("ctl config tune sizes to the smallest member, and keeps what an operator has set", async () => {
     await ctl("config set shared_preload_libraries=auto_explain");
     await query("alter system set random_page_cost = 3");
     const proposal = await block("docs/operate/configuration.md#propose");
@@ -77,16 +77,16 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     await query("alter system reset random_page_cost");
     assertMatch(proposal, TUNING.retuned);
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
-    assertMatch(await ctl("tune --all --dry-run"), TUNING.operatorValue);
+    assertMatch(await ctl("config tune --all --dry-run"), TUNING.operatorValue);
     await block("docs/operate/configuration.md#json");
     await block("docs/operate/configuration.md#accept");
     await eventually(() => query("show shared_buffers", two), /256MB/);
-    assertMatch(await ctl("tune --yes"), TUNING.nothingToChange);
-    assertNotMatch(await ctl("doctor || true"), /memory|ALTER SYSTEM/);
+    assertMatch(await ctl("config tune --yes"), TUNING.nothingToChange);
+    assertNotMatch(await ctl("health doctor || true"), /memory|ALTER SYSTEM/);
   });
 
   await t.step("PostgreSQL also logs as JSON, and ctl logs goes on", async () => {
-    await run(on(one, `pgraft ctl query -m 1 "select 'marked'::int" || true`));
+    await run(on(one, `pgraft ctl sql query -m 1 "select 'marked'::int" || true`));
     await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
     await eventually(() => Deno.readTextFile(join(one.directory, "data/run/server.json")), /"message":".*marked/);
     await block("docs/operate/configuration.md#syslog");

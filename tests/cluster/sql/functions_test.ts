@@ -34,7 +34,9 @@ const FUNCTIONS_THERE =
 async function installs({ settled }: PgCluster): Promise<void> {
   const { primary } = await settled();
   await rowsOf(primary, "create database plain");
-  const { stdout } = await new Deno.Command(Deno.execPath(), { args: [...RUN_PGRAFT, "ctl", "functions", "sql"] })
+  const { stdout } = await new Deno.Command(Deno.execPath(), {
+    args: [...RUN_PGRAFT, "ctl", "sql", "functions", "sql"],
+  })
     .output();
   const script = new TextDecoder().decode(stdout);
   for (let time = 0; time < 2; time++) {

@@ -60,7 +60,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
       const listed = await run("pgraft ctl backup list");
       assertMatch(listed, UPGRADE.formerArchive(id, OLD.major));
       assertStringIncludes(listed, `--archive ${id}`);
-      assertEquals(await notesAt(`pgraft ctl rescue --time ${new Date(firstMs ?? 0).toISOString()}`), "first");
+      assertEquals(await notesAt(`pgraft ctl backup restore --time ${new Date(firstMs ?? 0).toISOString()}`), "first");
     });
     await step("the latest state is in the new archive, on the first timeline", async () => {
       const restored = { size: 1, flags: { ...flags, "postgresql-bin-dir": NEW.dir } };
@@ -148,7 +148,7 @@ Deno.test(`restores on both sides of an upgrade match a ledger, despite a long u
           assertEquals((await session.query(NOTES)).rows, [["last"]]);
         }),
     );
-    for (const command of ["restore --preview --to", "ctl rescue --time"]) {
+    for (const command of ["restore --preview --to", "ctl backup restore --time"]) {
       await t.step(`${command} chooses the archive by the time`, async () => {
         for (const time of [before, after]) {
           await withPreview(

@@ -264,7 +264,7 @@ Deno.test(
       const clones = countClones();
       await runBesideNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
       await assertWhole(cluster, NEW.major, sums);
-      await runBesideNode(primary.agent, "pgraft ctl site switch west --yes");
+      await runBesideNode(primary.agent, "pgraft ctl switchover --site west --yes");
       await assertWhole(cluster, NEW.major, sums);
       assertEquals(countClones(), clones);
     }),

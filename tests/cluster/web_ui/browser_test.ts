@@ -239,7 +239,7 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
     standbys.map(async (one) => Number((await one.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0])),
   );
   await showView(tab, "activity");
-  await runCtl(cluster, "pause");
+  await runCtl(cluster, "failover pause");
   for (const pid of receivers) sendSignal(pid, "SIGSTOP");
   const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
   try {
@@ -249,7 +249,7 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
   } finally {
     for (const pid of receivers) sendSignal(pid, "SIGCONT");
     await commit;
-    await runCtl(cluster, "resume");
+    await runCtl(cluster, "failover resume");
   }
 }
 

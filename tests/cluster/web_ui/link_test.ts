@@ -42,7 +42,7 @@ Deno.test({
         const balancer = balance(cluster, seen);
         const home = `http://127.0.0.1:${balancer.addr.port}/db/`;
         const linkFor = async (right: string): Promise<string> =>
-          (await runCtl(cluster, `page --name ann --right ${right} --url ${home}`)).trim();
+          (await runCtl(cluster, `ui --name ann --right ${right} --url ${home}`)).trim();
         const open = async (url: string): Promise<BrowserTab> => {
           const tab = await browser.openTab();
           await tab.goTo(url);
@@ -62,7 +62,7 @@ Deno.test({
           await showView(tab, "activity");
           await tab.untilText("table", "pg_sleep");
           await runCtl(cluster, "config set api.page_url=https://lb.example/db");
-          assertMatch(await runCtl(cluster, "page"), /^https:\/\/lb.example\/db\/page#link=/);
+          assertMatch(await runCtl(cluster, "ui"), /^https:\/\/lb.example\/db\/page#link=/);
         });
         await t.step("is refused a second time by every node", async () => {
           const headers = { authorization: `Bearer ${link.split("#link=")[1]}` };

@@ -15,7 +15,7 @@ import { SETTINGS } from "../../wording/patterns/settings.ts";
 const WAIT_MS = 120_000;
 
 const AS_SHOP = "export PGPASSWORD=$(cat shop.password)\n";
-const SLEEPERS = `pgraft ctl query "select 'count', count(*) from pg_stat_activity where wait_event = 'PgSleep'"`;
+const SLEEPERS = `pgraft ctl sql query "select 'count', count(*) from pg_stat_activity where wait_event = 'PgSleep'"`;
 
 interface Cluster {
   readonly one: InitMachine;
@@ -45,7 +45,7 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
     await run(`pgraft init ${one.flags} --raft-election-timeout 5s --postgresql-superuser boss`),
   );
   const firstNode = serve(one);
-  await eventually(`pgraft ctl --config ${one.config} query 'select 7'`, /7/);
+  await eventually(`pgraft ctl --config ${one.config} sql query 'select 7'`, /7/);
   const binDir = await makeInstallation(join(root, "other"));
   await run("find other -name 'cube.control' -delete -o -name _int.so -delete");
   await run(`pgraft init --join ${tokens[0]} ${two.flags}`);
@@ -65,12 +65,12 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
     await run(docBlock("docs/operate/connect.md#create"));
-    assertMatch(await ctl("hba add late 'hostssl shop shop all reject' 2>&1"), SETTINGS.shadowedRuleWithHint);
-    await ctl("hba remove late --yes");
+    assertMatch(await ctl("config hba add late 'hostssl shop shop all reject' 2>&1"), SETTINGS.shadowedRuleWithHint);
+    await ctl("config hba remove late --yes");
     const rules = await run(docBlock("docs/operate/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
-    assertNotMatch(rules + await ctl("doctor || true"), SETTINGS.shadowedRule);
+    assertNotMatch(rules + await ctl("health doctor || true"), SETTINGS.shadowedRule);
     assertMatch(await run(docBlock("docs/operate/connect.md#query")), /count \n-+\n +0/);
-    assertMatch(await ctl("query 'select user, pg_is_in_recovery()'"), /boss +f/);
+    assertMatch(await ctl("sql query 'select user, pg_is_in_recovery()'"), /boss +f/);
     const copied = await run(
       `seq 1000000 > rows; pgraft ctl sql -d shop -- -qc '\\copy notes from rows' -c '\\copy notes to back' -c 'drop table notes'
        cmp rows back; stat -c %a ${two.directory}/data/run/sql`,
@@ -80,7 +80,7 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     const asked = `curl -s --cacert ${two.directory}/ca.crt -H "Authorization: Bearer $(cat token)"`;
     assertMatch(await run(`${asked} https://${two.api}/v1/local-login`), /"socket": ?null/);
     const remote = `--api ${two.api} --ca-file ${two.directory}/ca.crt --token-file token`;
-    assertMatch(await ctl(`${remote} query -U boss 'select 1'`, 1), HEALTH.loginFails);
+    assertMatch(await ctl(`${remote} sql query -U boss 'select 1'`, 1), HEALTH.loginFails);
   });
 
   await t.step("Ctrl-C cancels a statement in psql, and a silent session lives on", async () => {
@@ -92,7 +92,7 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     await terminal.type("select pg_sleep(1000); ", "Enter");
     await eventually(SLEEPERS, /count +1/);
     // Longer than a download may be silent.
-    assertMatch(await ctl("query \"select pg_sleep(32), 'awake'\""), /awake/);
+    assertMatch(await ctl("sql query \"select pg_sleep(32), 'awake'\""), /awake/);
     await terminal.type("C-c");
     await terminal.shows(/canceling statement due to user request *\npostgres=#$/);
     await terminal.type("\\q", "Enter");
@@ -100,27 +100,27 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
   });
 
   await t.step("an extension is added only if all members have it, with its preload", async () => {
-    assertMatch(await ctl("extension add earthdistance", 1), CATALOG.cubeMissing);
-    assertMatch(await ctl("extension add intarray", 1), CATALOG.intarrayMissing);
-    assertMatch(await ctl("extension add pg_trmg", 1), CATALOG.extensionSuggestion);
-    assertMatch(await ctl("extension add pg_trgm -d ap", 1), CATALOG.appSuggestion);
+    assertMatch(await ctl("database extension add earthdistance", 1), CATALOG.cubeMissing);
+    assertMatch(await ctl("database extension add intarray", 1), CATALOG.intarrayMissing);
+    assertMatch(await ctl("database extension add pg_trmg", 1), CATALOG.extensionSuggestion);
+    assertMatch(await ctl("database extension add pg_trgm -d ap", 1), CATALOG.appSuggestion);
     await run(docBlock("docs/operate/configuration.md#add"));
     assertMatch(await run(docBlock("docs/operate/configuration.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
     await ctl("config set shared_preload_libraries=auto_explain");
-    assertMatch(await ctl("extension add pg_prewarm --preload", 2), CATALOG.preloadListChanged);
+    assertMatch(await ctl("database extension add pg_prewarm --preload", 2), CATALOG.preloadListChanged);
     assertMatch(await run(docBlock("docs/operate/configuration.md#preload")), CATALOG.prewarmReady);
     for (const id of [1, 2, 3]) {
-      assertMatch(await ctl(`query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
+      assertMatch(await ctl(`sql query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
     }
-    assertMatch(await ctl("extension add pg_prewarm --preload -d shop"), CATALOG.extensionReady);
+    assertMatch(await ctl("database extension add pg_prewarm --preload -d shop"), CATALOG.extensionReady);
     await run(docBlock("docs/operate/configuration.md#update"));
     await ctl(
-      "query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
+      "sql query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
     );
-    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), CATALOG.extensionInUse);
-    await ctl("query -d app 'drop table t'");
+    assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), CATALOG.extensionInUse);
+    await ctl("sql query -d app 'drop table t'");
     await run(docBlock("docs/operate/configuration.md#drop"));
-    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), CATALOG.extensionNotInstalled);
+    assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), CATALOG.extensionNotInstalled);
   });
 
   await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
@@ -132,8 +132,8 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     firstNode.signal("SIGKILL");
     await firstNode.ended;
     await run(`pgraft stop --postgres --config ${one.config}`);
-    await eventually("pgraft ctl query 'select pg_is_in_recovery()'", /\nf/);
-    assertMatch(await ctl("extension add pg_trgm", 1), CATALOG.availabilityUnknown);
+    await eventually("pgraft ctl sql query 'select pg_is_in_recovery()'", /\nf/);
+    assertMatch(await ctl("database extension add pg_trgm", 1), CATALOG.availabilityUnknown);
     assertMatch(await run(docBlock("docs/operate/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
     assertMatch(await run(docBlock("docs/operate/connect.md#psql")), /shop[^]*shop/);
     await run(docBlock("docs/operate/connect.md#env"));
@@ -160,9 +160,9 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
       psql "$(pgraft ctl dsn -U shop -d $db)" -c 'select pg_sleep(1000)' > /dev/null 2>&1 & done`);
     await eventually(SLEEPERS, /count +2/);
     const refusals = [
-      ["user drop shpo", CATALOG.shopSuggestion],
-      ["user drop shop", CATALOG.userOwnsObjects],
-      ["user drop boss", CATALOG.requiredByPgraft],
+      ["database user drop shpo", CATALOG.shopSuggestion],
+      ["database user drop shop", CATALOG.userOwnsObjects],
+      ["database user drop boss", CATALOG.requiredByPgraft],
       ["database drop postgres", CATALOG.requiredByPgraft],
       ["database drop shop", CATALOG.databaseHasSessions],
     ] as const;
@@ -175,6 +175,6 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     await ctl("database create shop");
     assertMatch(await run(docBlock("docs/operate/connect.md#drop")), CATALOG.dropUserPlan);
     await eventually(SLEEPERS, /count +0/);
-    assert(!(await run("pgraft ctl user list; pgraft ctl database list")).includes("shop"));
+    assert(!(await run("pgraft ctl database user list; pgraft ctl database list")).includes("shop"));
   });
 });

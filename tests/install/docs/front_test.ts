@@ -34,10 +34,10 @@ async function followsRouter(nodes: readonly DocMachine[], client: DocMachine): 
   await write();
   assertEquals(await untilHolder(nodes), first);
 
-  await first.run("pgraft ctl router drain");
+  await first.run("pgraft ctl node router drain");
   const second = await untilHolder(nodes.filter((one) => one !== first));
   await write();
-  await first.run("pgraft ctl router resume");
+  await first.run("pgraft ctl node router resume");
 
   // Clients and VRRP still reach this node, but Raft does not.
   await second.run(`nft 'add table ip cut; add chain ip cut out { type filter hook output priority 0; }
@@ -69,7 +69,7 @@ async function outlivesReplacement(
   for (const [at, old] of nodes.entries()) {
     const successor = await join(`10.0.0.${at + 4}`, old);
     await successor.retry(`pgraft ctl switchover --yes ${at + 4}`);
-    await successor.retry(`pgraft ctl nodes remove ${at + 1} --yes`);
+    await successor.retry(`pgraft ctl node remove ${at + 1} --yes`);
     await old.run("systemctl disable --now pgraft");
     assertEquals(await ask("select current_setting('app.tenant'), inet_server_addr()", at + 2), `b|10.0.0.${at + 4}`);
   }
@@ -88,7 +88,7 @@ Deno.test(name, { ignore: ignore || !canMakeNetworks() }, () =>
       return machine;
     };
     const join = async (address: string, by: DocMachine): Promise<DocMachine> => {
-      const [token] = (await by.retry("pgraft ctl join-token")).match(/pgraft_join_\S+/) ?? [];
+      const [token] = (await by.retry("pgraft ctl token join")).match(/pgraft_join_\S+/) ?? [];
       return await start(await add(address), `--join ${token}`);
     };
     const first = await start(await add("10.0.0.1"), "--address 10.0.0.1");

@@ -115,7 +115,7 @@ Deno.test(
       });
 
       await step(t, "a new machine replaces the dead primary, and commits never need fewer standbys", async () => {
-        await one.run("pgraft ctl tags node2 failover_priority=7");
+        await one.run("pgraft ctl node tags node2 failover_priority=7");
         await two[Symbol.asyncDispose]();
         await untilMissed(one, 2);
         assertMatch(await refusal(five, "node2 --postgresql-managed false"), MEMBERS.isDatabaseNode);
@@ -127,7 +127,7 @@ Deno.test(
         await replace(one, five, "node2");
         await commitRow([one, five, three, four], 3);
         assertEquals(await one.run("touch done; grep -o '^ANY [0-9]' rules | sort -u"), "ANY 2");
-        assertMatch(await one.run("pgraft ctl tags node2"), /failover_priority\W+7/);
+        assertMatch(await one.run("pgraft ctl node tags node2"), /failover_priority\W+7/);
       });
 
       await step(t, "the loser of two replacements never takes the winner's place", async () => {
@@ -214,7 +214,7 @@ Deno.test(
         await three.run(`ip addr flush eth0; ip addr add 10.1.0.9/24 dev eth0
         ${docBlock("docs/operate/maintenance.md#move-one", { "10.0.0.": "10.1.0." })}`);
         await commitRow(machines, 5);
-        assertEquals((await one.run("pgraft ctl nodes list --json")).match(/10\.0\.0\.\d|10\.1\.0\.3/g), null);
+        assertEquals((await one.run("pgraft ctl node list --json")).match(/10\.0\.0\.\d|10\.1\.0\.3/g), null);
       });
     }),
 );
@@ -266,7 +266,9 @@ Deno.test(
       await step(t, "a node with a hand-written file joins by the secret", async () => {
         const four = await network.add("10.0.0.4");
         await four.run(
-          `echo ${await one.run("pgraft ctl secret show")} | install -g postgres -m 640 /dev/stdin /etc/pgraft/secret
+          `echo ${await one.run(
+            "pgraft ctl token secret show",
+          )} | install -g postgres -m 640 /dev/stdin /etc/pgraft/secret
         echo '${docBlock("docs/operate/configuration.md#secret-join")}' > /etc/pgraft/pgraft.conf
         ${START}`,
         );

@@ -41,7 +41,7 @@ function refusal(machine: DocMachine, token: string, flags = ""): Promise<string
 
 async function replace(member: DocMachine, machine: DocMachine, name: string): Promise<string> {
   await member.retry(
-    `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl nodes list | grep ${name}`,
+    `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl node list | grep ${name}`,
   );
   return await machine.run(
     docBlock("docs/runbooks/replace-node.md#replace", { TOKEN: await newToken(member), node2: name }),
@@ -134,7 +134,7 @@ Deno.test(
 
       await step(t, "so does one that takes the name of a removed member", async () => {
         await two.retry("pgraft ctl config set survive=node --yes");
-        await two.retry("pgraft ctl nodes remove node1 --yes");
+        await two.retry("pgraft ctl node remove node1 --yes");
         await four[Symbol.asyncDispose]();
         assertMatch(await replace(two, five, "node1"), INIT.inZone);
         await untilStreaming(two, 2);
@@ -223,7 +223,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
     });
 
     await t.step("pgraft_add_node refuses a node without a place, and gives no vote to another site", async () => {
-      const addNode = `pgraft ctl query "select pgraft_add_node(4, '10.0.0.4', 7400)"`;
+      const addNode = `pgraft ctl sql query "select pgraft_add_node(4, '10.0.0.4', 7400)"`;
       await four.run(`pgraft init --join ${await newToken(one)} --node-zone e --node-site main`);
       // It must not join by itself first.
       await editConfig(four, "/^zone = /d; s/^join = .*/join = 10.0.0.4:1/");
@@ -235,9 +235,9 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       await restartWith(four, "s/^site = main/site = west/");
       await one.retry(addNode);
       await restartWith(four, "s/^join = .*/join = 10.0.0.1:7400/");
-      await four.retry(`pgraft ctl query --member node4 "select pgraft_kv_put('from', 'west')"`);
+      await four.retry(`pgraft ctl sql query --member node4 "select pgraft_kv_put('from', 'west')"`);
       assertEquals(await one.run("pgraft ctl kv get from"), "west");
-      assertMatch(await one.run("pgraft ctl nodes list"), /node4 .*learner/);
+      assertMatch(await one.run("pgraft ctl node list"), /node4 .*learner/);
       for (const voter of [one, two, witness]) await voter.run("! grep code=raft_roles_adjusted /run/pgraft.log");
     });
 

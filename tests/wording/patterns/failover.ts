@@ -12,7 +12,7 @@ export const FAILOVER = {
   pausedEvent: "paused Automatic failover is paused",
   possiblyLost: /Possibly lost/,
   possiblyLostInEpoch: /Possibly lost in epoch/,
-  possiblyOnlyCopy: /may exist only here.*pgraft ctl nodes reinit/,
+  possiblyOnlyCopy: /may exist only here.*pgraft ctl node reinit/,
   powerOffHint: /Power\s+it\s+off[^]*synchronous_commit/,
   primaryInEpoch: /is the primary in epoch/,
   resumedEvent: "paused Automatic failover is resumed",

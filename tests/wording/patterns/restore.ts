@@ -1,4 +1,4 @@
-/** Output of restores, exports and `pgraft ctl rescue`. */
+/** Output of restores, exports and `pgraft ctl backup restore`. */
 export const RESTORE = {
   changedSinceInterruption: "was changed since the earlier restore",
   copying: /Copying/,

@@ -9,5 +9,5 @@ export const TUNING = {
   retuned: /~ shared_buffers = 256MB \(was 512MB\): a quarter[^]*work_mem = 32MB stays/,
   sharedBuffers: /code=parameter_tuned parameter=shared_buffers value=512MB reason="a quarter/,
   sharedMachinePlan: /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +a quarter/,
-  smallerMachine: /Warning: This machine has less.*ctl tune --all/,
+  smallerMachine: /Warning: This machine has less.*ctl config tune --all/,
 };

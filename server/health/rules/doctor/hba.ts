@@ -37,7 +37,7 @@ function* checkIdentMaps(hba: readonly NamedHbaRule[]): Drafts {
       code: "hba_trust",
       title: `the rule ${name} is unsafe`,
       text: "It lets every user of a member's machine in as the superuser",
-      command: `pgraft ctl hba remove ${quoteShellWord(name)}`,
+      command: `pgraft ctl config hba remove ${quoteShellWord(name)}`,
     };
   }
 }
@@ -49,7 +49,7 @@ function* checkAnyClientAdmitted(rules: readonly ParsedHbaRule[]): Drafts {
       code: "hba_closed",
       title: "clients can't log in",
       text: "No rule lets a client in over TCP",
-      command: `pgraft ctl hba add NAME ${RULE_TEMPLATE}`,
+      command: `pgraft ctl config hba add NAME ${RULE_TEMPLATE}`,
     };
   }
 }
@@ -67,7 +67,7 @@ function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
         code: "hba_unused",
         title: `the rule ${name} never applies`,
         text: `${shadowing.name} comes first and matches all its clients`,
-        command: `pgraft ctl hba remove ${quoteShellWord(name)}`,
+        command: `pgraft ctl config hba remove ${quoteShellWord(name)}`,
       };
     } else if (method === "trust" && isLocalAddress(address)) {
       yield {

@@ -12,7 +12,7 @@ import type { Drafts, Rule } from "../rule.ts";
 /** With less memory, tuning would not even double the stock buffers. */
 const MIN_TUNED_BYTES = 1024 * MB;
 const DEFAULT_SHARED_BUFFERS = "128MB";
-const TUNE = "pgraft ctl tune";
+const TUNE = "pgraft ctl config tune";
 
 export const SETUP_RULES: readonly Rule[] = [
   { check: "backups", cluster: checkBackupsConfigured },

@@ -27,7 +27,7 @@ function* checkRouterAccess({ unroutable }: Facts): Drafts {
     title: `routers reject the clients of pg_hba rule ${rule.name}`,
     text:
       "The rules must also admit each router, with the same method. Replace trust and ident with passwords; client certificates need passthrough. See docs/operate/router.md",
-    command: rule.commands.join(" && ") || "pgraft ctl hba list",
+    command: rule.commands.join(" && ") || "pgraft ctl config hba list",
   };
 }
 
@@ -39,7 +39,7 @@ function* checkClusterSecret({ isSecretExposed }: Facts): Drafts {
     title: "a former member may know the cluster secret",
     text: "The secret is still valid after a removal, replacement or restore. " +
       "Rotate it, and store the new one in secret_file, PGRAFT_SECRET or the chart's Secret",
-    command: "pgraft ctl secret rotate",
+    command: "pgraft ctl token secret rotate",
   };
 }
 

@@ -88,7 +88,7 @@ function* checkFaultTolerance(facts: Facts): Drafts {
       title: "commits wait for no standby",
       text:
         "New commits are only on the primary's disk, because the tags nosync and cascade_from leave fewer than two members that count",
-      command: `pgraft ctl nodes tags ${nodeArgument(tagged.id, tagged.name)} nosync=false cascade_from=none`,
+      command: `pgraft ctl node tags ${nodeArgument(tagged.id, tagged.name)} nosync=false cascade_from=none`,
     };
   } else if (sync?.degraded) {
     yield {

@@ -55,7 +55,9 @@ function* checkLocks({ id, name, locks, nowMs = 0 }: MemberFacts): Drafts {
     code: "locks",
     title: `statements on ${name} are blocked by a lock`,
     text: `${describeWaiters(locks)}. ${describeHolder(locks)}`,
-    command: holderPid ? `pgraft ctl session terminate ${node} ${holderPid}` : `pgraft ctl session list ${node}`,
+    command: holderPid
+      ? `pgraft ctl database session terminate ${node} ${holderPid}`
+      : `pgraft ctl database session list ${node}`,
     since_ms: nowMs - locks.longestMs,
   };
 }
@@ -100,7 +102,7 @@ function* checkReplicationLag(member: MemberFacts, facts: Facts): Drafts {
     code: isReplaySlow ? "replay_lag" : "lag",
     title: `the standby ${name} lags`,
     text: `It is ${formatRoundedBytes(bytes)}${time} behind, so reads there give old data. ${advice}`,
-    command: `pgraft ctl session list ${nodeArgument(id, name)}`,
+    command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
     causes,
   };
 }

@@ -81,7 +81,7 @@ interface Remedy {
 function recloneRemedy({ id, name }: MemberFacts): Remedy {
   return {
     advice: ". Enlarge the disk. Or, if the primary's data fits on it, delete this copy and clone it anew",
-    command: `pgraft ctl nodes reinit ${nodeArgument(id, name)} --discard`,
+    command: `pgraft ctl node reinit ${nodeArgument(id, name)} --discard`,
   };
 }
 

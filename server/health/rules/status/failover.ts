@@ -55,7 +55,7 @@ function* checkSingleSurvivor(facts: Facts): Drafts {
     code: "one_copy",
     title: "the data exists only once",
     text: "Bring each lost node back: make a token, and run pgraft init --join TOKEN --replace NAME on its machine",
-    command: "pgraft ctl join-token",
+    command: "pgraft ctl token join",
   };
 }
 

@@ -61,7 +61,7 @@ function* checkCpu(member: MemberFacts): Drafts {
     title: `${name} is short of processor time`,
     text:
       `Its processes wait up to ${cpuWaitMs} ms for a processor. ${remedy}, or find the statements that keep it busy`,
-    command: `pgraft ctl session list ${nodeArgument(id, name)}`,
+    command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
   };
 }
 

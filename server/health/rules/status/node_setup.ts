@@ -30,7 +30,7 @@ function* checkInstallation(member: MemberFacts): Drafts {
       title: `${name} lacks the files of ${lacking.map((extension) => extension.name).join(", ")}`,
       text:
         `In the database ${database}, statements that need them fail on ${name}, also as the primary. Install the same packages on every member`,
-      command: `pgraft ctl extension list --database ${quoteShellWord(database)}`,
+      command: `pgraft ctl database extension list --database ${quoteShellWord(database)}`,
     };
   }
 
@@ -59,7 +59,7 @@ function* checkCollations(member: MemberFacts): Drafts {
       text: `The collation of ${databases} has version ${first.recorded}, ` +
         `and ${name} has ${first.here}. Queries there can give wrong answers. Give all members the same release of ` +
         "the operating system. If they have it, REINDEX each database, and ALTER DATABASE … REFRESH COLLATION VERSION",
-      command: `pgraft ctl nodes tags ${nodeArgument(id, name)} nofailover=true`,
+      command: `pgraft ctl node tags ${nodeArgument(id, name)} nofailover=true`,
     };
   }
 }
@@ -115,7 +115,7 @@ function* checkOperatorFlags({ id, name, leaving, maintenance, isKeptStopped }: 
       code: "leaving",
       title: `${name} is being removed`,
       text: "It leaves the sync rule, and then gets no more WAL. If the command was interrupted, run it again",
-      command: `pgraft ctl nodes remove ${nodeArgument(id, name)}`,
+      command: `pgraft ctl node remove ${nodeArgument(id, name)}`,
     };
   }
   if (maintenance) {
@@ -125,8 +125,8 @@ function* checkOperatorFlags({ id, name, leaving, maintenance, isKeptStopped }: 
       title: `maintenance is on for ${name}`,
       text: "It gets no clients, and is never promoted",
       command: isKeptStopped
-        ? `pgraft ctl nodes start ${nodeArgument(id, name)}`
-        : `pgraft ctl nodes maintenance ${nodeArgument(id, name)} off`,
+        ? `pgraft ctl node start ${nodeArgument(id, name)}`
+        : `pgraft ctl node maintenance ${nodeArgument(id, name)} off`,
       causes: isKeptStopped ? [{ code: "server", memberId: id }] : [],
     };
   }

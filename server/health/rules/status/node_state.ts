@@ -93,7 +93,7 @@ function stoppedByOperatorDraft({ id, name }: MemberFacts): Draft {
     code: "server",
     title: `an operator has stopped the server of ${name}`,
     text: "It counts as lost until you start it",
-    command: `pgraft ctl nodes start ${nodeArgument(id, name)}`,
+    command: `pgraft ctl node start ${nodeArgument(id, name)}`,
   };
 }
 
@@ -153,7 +153,7 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
     code: "unmeasured",
     title: `the state of ${name} is unknown`,
     text: `It can't be measured, so a full disk or a lock there may not be shown. ${reason}`,
-    command: `pgraft ctl session list ${nodeArgument(id, name)}`,
+    command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
     causes,
   };
   // If nothing has failed, the first measurement is just not there yet, which is expected after a start.

@@ -17,7 +17,7 @@ export const SETTING_RULES: readonly Rule[] = [
 function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts): Drafts {
   if (sync?.mode === "off") {
     yield {
-      // The mode is a deliberate choice, so only `pgraft ctl doctor` warns about it.
+      // The mode is a deliberate choice, so only `pgraft ctl health doctor` warns about it.
       severity: doctor ? "warning" : "notice",
       code: "asynchronous",
       title: "replication is asynchronous",
@@ -31,7 +31,7 @@ function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts):
       code: "webhook",
       title: "the webhook fails",
       text: `Its messages wait, because ${webhookFailure}`,
-      command: "pgraft ctl webhook test",
+      command: "pgraft ctl config webhook test",
     };
   }
   if (paused) {
@@ -40,7 +40,7 @@ function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts):
       code: "paused",
       title: "failover is paused",
       text: "A primary that is lost is not replaced",
-      command: "pgraft ctl resume",
+      command: "pgraft ctl failover resume",
     };
   }
 }

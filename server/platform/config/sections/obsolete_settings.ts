@@ -57,7 +57,7 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "health_check_retries",
     "recovery_timeout_ms",
   ],
-  "failover is on; pgraft ctl pause suspends it": [
+  "failover is on; pgraft ctl failover pause suspends it": [
     "auto_failover_enabled",
     "maintenance_mode_enabled",
     "maintenance_drain_timeout_ms",

@@ -94,7 +94,7 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
       return {
         code: INVALID_AUTHORIZATION,
         message: detail,
-        hint: "The router checks the client's address and its own against the rules in pgraft ctl hba list.",
+        hint: "The router checks the client's address and its own against the rules in pgraft ctl config hba list.",
       };
     case "no_certificate":
       return {

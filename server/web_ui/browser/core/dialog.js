@@ -64,7 +64,7 @@ export function actionButton(label, action) {
   return h("button", {
     type: "button",
     disabled: !isPermitted,
-    title: isPermitted ? action.title : `This needs the right to ${action.right}: run pgraft ctl page`,
+    title: isPermitted ? action.title : `This needs the right to ${action.right}: run pgraft ctl ui`,
     onclick: () => dryRun(action, values),
   }, label);
 }

@@ -45,7 +45,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "30s",
     summary: "No node knows a primary that takes new clients and commits",
     advice:
-      "The first line of `pgraft ctl status` gives the reason. `pgraft ctl explain` names what a failover waits for.",
+      "The first line of `pgraft ctl status` gives the reason. `pgraft ctl failover status` names what a failover waits for.",
   },
   {
     name: "PgraftNoLeader",
@@ -80,7 +80,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "30s",
     summary: "Prometheus cannot scrape the node",
     advice:
-      "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl nodes remove NODE`.",
+      "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl node remove NODE`.",
   },
   {
     name: "PgraftNodeIsolated",
@@ -115,7 +115,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "5m",
     summary: "No streaming standby may replace the primary",
     advice:
-      "`pgraft ctl explain` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag.",
+      "`pgraft ctl failover status` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag.",
   },
   {
     name: "PgraftDegraded",
@@ -132,7 +132,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofCluster("paused"),
     after: "30m",
     summary: "Automatic failover is paused",
-    advice: "Run `pgraft ctl resume` when the work is done.",
+    advice: "Run `pgraft ctl failover resume` when the work is done.",
   },
   {
     name: "PgraftPrimaryChanged",
@@ -340,7 +340,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofMember("maintenance"),
     after: "1h",
     summary: "The node is still in maintenance",
-    advice: "Run `pgraft ctl nodes maintenance NODE off` when the work is done.",
+    advice: "Run `pgraft ctl node maintenance NODE off` when the work is done.",
   },
   {
     name: "PgraftRouterDrained",
@@ -348,7 +348,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: "pgraft_router_drained == 1",
     after: "1h",
     summary: "The router takes no new sessions",
-    advice: "Run `pgraft ctl router resume` on that node.",
+    advice: "Run `pgraft ctl node router resume` on that node.",
   },
   {
     name: "PgraftRouterRefusesClients",
@@ -357,7 +357,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "5m",
     summary: "The router keeps refusing clients",
     advice:
-      "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`.",
+      "Run `pgraft ctl node router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`.",
   },
   {
     name: "PgraftMixedVersions",
