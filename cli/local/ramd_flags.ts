@@ -10,7 +10,7 @@ import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
 export const RAMD_HELP = `Run a node: pgraft serve, with ramd's flags and keys
 
 Usage:
-  ramd [options] [SETTING...]
+  ramd [start] [options] [SETTING...]
 
 Options:
   -c, --config FILE      The configuration file; else ${DEFAULT_CONFIG_FILE}
@@ -67,7 +67,9 @@ function requireFile(flag: string, value: string | null): string {
 /** Separates ramd's own flags from the node's settings. Of conflicting flags, the last one wins. */
 export function parseRamdFlags(args: readonly string[]): RamdFlags {
   const flags: RamdFlags = { action: "run", configFile: null, pidFile: null, daemonize: null, settings: [] };
-  for (const token of splitArguments(args, takesValue)) {
+  // `ramd start` is the same as `ramd`. In any later position, the word may be the value of a setting.
+  const options = args[0] === "start" ? args.slice(1) : args;
+  for (const token of splitArguments(options, takesValue)) {
     if (token.flag === null) {
       flags.settings.push(formatArgument(token));
       continue;

@@ -47,7 +47,7 @@ novelty = 1
   await t.step("ramd -D leaves one node in the background, which its PID file stops", async () => {
     using cleanup = new DisposableStack();
     cleanup.defer(() => processesNaming(root).forEach((pid) => sendSignal(pid, "SIGKILL")));
-    const start = `ramd -Dc ${root}/ramd.conf -l notice -L ${root}/data/log`;
+    const start = `ramd start -Dc ${root}/ramd.conf -l notice -L ${root}/data/log`;
     await run(start);
     assertMatch(await run(start, 1), SERVE.alreadyRunning);
     const response = await until(() => fetch(`http://127.0.0.1:${api}/livez`), { what: "the node answers" });

@@ -1,0 +1,12 @@
+import { assertEquals } from "@std/assert";
+import { parseRamdFlags } from "./ramd_flags.ts";
+
+Deno.test("ramd start is the same as ramd", () => {
+  for (const args of [[], ["-Dc", "ramd.conf"], ["--check"]]) {
+    assertEquals(parseRamdFlags(["start", ...args]), parseRamdFlags(args));
+  }
+});
+
+Deno.test("ramd keeps the word start where it is the value of a setting", () => {
+  assertEquals(parseRamdFlags(["--node-name", "start"]).settings, ["--node-name", "start"]);
+});
