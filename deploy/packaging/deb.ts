@@ -7,6 +7,8 @@
 import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
+import { NEWEST_MAJOR, OLDEST_MAJOR } from "../../pg/instance/mod.ts";
+import { extensionFiles } from "../../pg/sql/mod.ts";
 import { buildBundle } from "./bundle.ts";
 import { readDependencies, thirdPartyNotices } from "./dependencies.ts";
 import { sampleConfiguration } from "./sample_config.ts";
@@ -17,6 +19,9 @@ const COMPLETIONS = {
   zsh: "usr/share/zsh/vendor-completions/_pgraft",
   fish: "usr/share/fish/vendor_completions.d/pgraft.fish",
 };
+
+/** The launcher selects its behavior by the name of the link. */
+const PROGRAM_NAMES = ["pgraft", "ramctrl", "ramd"];
 
 const DOC_FOLDER = "usr/share/doc/pgraft";
 
@@ -38,12 +43,25 @@ export function packagedDocuments(): string[] {
   return globSync(DOCUMENTS, { cwd: SOURCE_ROOT });
 }
 
+/**
+ * The service's sandbox prevents the node from writing these files. They are installed for every supported major
+ * version, because PostgreSQL may be installed or upgraded after this package.
+ */
+async function stageExtension(root: string): Promise<void> {
+  for (let major = OLDEST_MAJOR; major <= NEWEST_MAJOR; major++) {
+    for (const { name, text } of extensionFiles()) {
+      await stageText(join(root, `usr/share/postgresql/${major}/extension`, name), text);
+    }
+  }
+}
+
 async function stageContent(root: string): Promise<void> {
   const lib = join(root, "usr/lib/pgraft");
   await buildBundle(lib);
   await Deno.copyFile(Deno.execPath(), join(lib, "deno"));
   await Deno.mkdir(join(root, "usr/bin"));
-  await Deno.symlink("../lib/pgraft/pgraft", join(root, "usr/bin/pgraft"));
+  for (const name of PROGRAM_NAMES) await Deno.symlink("../lib/pgraft/pgraft", join(root, "usr/bin", name));
+  await stageExtension(root);
   await Deno.mkdir(join(root, "etc/pgraft"), { recursive: true });
   for (const [shell, to] of Object.entries(COMPLETIONS)) {
     const script = await runBuildTool(join(lib, "pgraft"), ["completions", shell]);

@@ -54,7 +54,7 @@ export * from "./host/sockets.ts";
 export * from "./host/subprocess.ts";
 export * from "./host/tablespaces.ts";
 export * from "./host/unlogged.ts";
-export { endOfLifeWarning, syncRaceFixedIn } from "./host/versions.ts";
+export { endOfLifeWarning, NEWEST_MAJOR, OLDEST_MAJOR, syncRaceFixedIn } from "./host/versions.ts";
 export * from "./host/wal_disk.ts";
 export * from "./initial_content.ts";
 export * from "./instance.ts";

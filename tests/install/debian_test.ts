@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
+import { NEWEST_MAJOR, OLDEST_MAJOR } from "../../pg/instance/mod.ts";
 import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
@@ -15,8 +16,8 @@ function property(machine: TestContainer, name: string): Promise<string> {
   return sh(machine, `systemctl show pgraft --value -p ${name}`);
 }
 
-function query(machine: TestContainer, sql: string): Promise<string> {
-  return machine.exec(..."sudo -u postgres psql -h /var/lib/pgraft/run -Atc".split(" "), sql);
+function query(machine: TestContainer, sql: string, database = "postgres"): Promise<string> {
+  return machine.exec(..."sudo -u postgres psql -h /var/lib/pgraft/run -Atc".split(" "), sql, database);
 }
 
 /** Waits until systemd shows one open primary and streaming standbys, and returns the primary. */
@@ -81,6 +82,21 @@ async function formsCluster(machines: Machines): Promise<void> {
     what: "a client logs in through the router",
     timeoutMs: TIMEOUT_MS,
   });
+}
+
+async function createsExtension(machines: Machines): Promise<void> {
+  const primary = await untilSettled(machines);
+  await query(primary, "create database with_extension");
+  await query(primary, "create extension pgraft", "with_extension");
+  assertMatch(await query(primary, "select pgraft_get_leader()", "with_extension"), /^\d+$/);
+  for (let major = OLDEST_MAJOR; major <= NEWEST_MAJOR; major++) {
+    await sh(primary, `cd /usr/share/postgresql/${major}/extension; ls pgraft.control pgraft--*.sql`);
+  }
+}
+
+async function providesRamCommands([machine]: Machines): Promise<void> {
+  await sh(machine, "sudo ramctrl show nodes");
+  await sh(machine, "sudo ramd start --check");
 }
 
 async function keepsPostgres(machines: Machines): Promise<void> {
@@ -153,6 +169,7 @@ async function stopsAndStartsAll(machines: Machines): Promise<void> {
 async function keepsData([machine]: Machines): Promise<void> {
   await sh(machine, docBlock("docs/start/quick-start.md#remove"));
   await sh(machine, `test ! -e ${PID_FILE}; test ! -e /usr/lib/pgraft`);
+  assertEquals(await sh(machine, "find /usr/bin /usr/share/postgresql -name 'pgraft*' -o -lname '*/pgraft'"), "");
   await sh(machine, "ls /var/lib/pgraft/pg/PG_VERSION /etc/pgraft/pgraft.conf");
 }
 
@@ -160,6 +177,8 @@ const STEPS = {
   "the service does not start without a valid configuration": refusesToStart,
   "bash completes the command": completes,
   "three machines form a cluster, and systemd shows their roles": formsCluster,
+  "CREATE EXTENSION works, and every supported major version has the files": createsExtension,
+  "ramctrl and ramd are installed": providesRamCommands,
   "PostgreSQL lives through a restart and an upgrade": keepsPostgres,
   "the sandbox still holds that PostgreSQL": confinesPostgres,
   "a stop ends PostgreSQL, and another node takes over": switchesOver,
