@@ -4,6 +4,7 @@ import { VERSION } from "../../cli/mod.ts";
 import { bundleProgram } from "./bundle.ts";
 import { readDependencies, thirdPartyNotices } from "./dependencies.ts";
 import { readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
+import { requireVersion } from "./verify.ts";
 
 /** Compiles the bundle, with the flags that its launcher has. */
 export async function compileBinary(file: string, env: Record<string, string> = {}): Promise<void> {
@@ -13,6 +14,12 @@ export async function compileBinary(file: string, env: Record<string, string> = 
   // A binary would keep its code cache in /tmp, where another user could plant code.
   const args = ["compile", "--no-check", "--no-code-cache", ...BUNDLE_FLAGS, ...includes, "-o", file, script];
   await runBuildTool(Deno.execPath(), args, { cwd: staging.path, env });
+}
+
+/** Compiles the binary and runs it, because the compiler also succeeds with a runtime that cannot start the program. */
+export async function buildBinary(file: string): Promise<void> {
+  await compileBinary(file);
+  await requireVersion("The binary", file);
 }
 
 /** Checks the flags and the embedded files without the compiler's runtime. The result cannot run. */

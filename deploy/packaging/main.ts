@@ -5,7 +5,7 @@
  * @module
  */
 import { join, resolve } from "node:path";
-import { compileBinary } from "./binary.ts";
+import { buildBinary } from "./binary.ts";
 import { buildBundle } from "./bundle.ts";
 import { buildDeb } from "./deb.ts";
 import { readDependencies, thirdPartyNotices } from "./dependencies.ts";
@@ -14,7 +14,7 @@ import { DIST, printBuilt, stageText } from "./tools.ts";
 
 const [form, folder = DIST] = Deno.args;
 if (form === "bundle") await buildBundle(join(resolve(folder), "bundle"));
-else if (form === "binary") await compileBinary(join(resolve(folder), "pgraft"));
+else if (form === "binary") await buildBinary(join(resolve(folder), "pgraft"));
 else if (form === "notice") await stageText(join(folder, "NOTICE"), thirdPartyNotices(await readDependencies()));
 else if (form === "deb") await printBuilt(await buildDeb(resolve(folder)));
 else if (form === "npm") {

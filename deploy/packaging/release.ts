@@ -15,6 +15,7 @@ import { billOfMaterials, type Dependencies, readDependencies } from "./dependen
 import { buildNpmPackage } from "./npm.ts";
 import { releaseBlockers, releaseNotes, type ReleaseSource } from "./release_rules.ts";
 import { DIST, printBuilt, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
+import { requireVersion } from "./verify.ts";
 
 async function readSource({ hasStandIns }: Dependencies): Promise<ReleaseSource> {
   const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
@@ -30,14 +31,6 @@ async function readSource({ hasStandIns }: Dependencies): Promise<ReleaseSource>
     hasStandIns,
     hasPassedGate: gate.success,
   };
-}
-
-async function requireVersion(what: string, program: string): Promise<void> {
-  const said = await runBuildTool(program, ["--version"]);
-  if (!said.startsWith(`pgraft ${VERSION} `)) {
-    throw new Error(`${what} is not pgraft ${VERSION}, but ${said}`);
-  }
-  await printBuilt(`${what} runs: ${said.trim()}`);
 }
 
 async function releaseNpmPackage(folder: string): Promise<void> {
