@@ -17,7 +17,7 @@ import { StopListener } from "../lab/stop_listener.ts";
 import { checkDemo } from "./check.ts";
 import { printReport } from "./check_report.ts";
 import { DemoCluster } from "./cluster.ts";
-import { type Demo, startDemo } from "./demo.ts";
+import { CHECK_LIMITS, type Demo, INTERACTIVE_LIMITS, startDemo, type StartupLimits } from "./demo.ts";
 import { LiveDemo } from "./live.ts";
 
 /** With a longer temporary directory, the paths of the nodes' sockets would exceed the kernel's limit. */
@@ -31,11 +31,11 @@ async function shortTempDirectory(): Promise<string> {
 
 /** Starts a demo, calls `run`, and always cleans up afterwards. */
 async function withDemo<T>(
-  options: LabOptions,
+  options: LabOptions & { readonly limits: StartupLimits },
   { signal, forceSignal }: StopListener,
   run: (demo: Demo) => Promise<T>,
 ): Promise<T> {
-  const { printLine } = options;
+  const { printLine, limits } = options;
   // Cleanup runs in reverse order: stop the client and the nodes, remove the directory, and release the ports last.
   using portReservations = new DisposableStack();
   await using stack = new AsyncDisposableStack();
@@ -51,7 +51,7 @@ async function withDemo<T>(
 
   const cluster = new DemoCluster(root, await findLabPostgres(root, options), signal, portReservations);
   signal.throwIfAborted();
-  return await run(await startDemo(cluster, stack, printLine));
+  return await run(await startDemo(cluster, stack, printLine, limits));
 }
 
 /** Runs `pgraft demo`, and returns the exit code. */
@@ -67,15 +67,17 @@ export async function runDemo(
     await io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(nullIfSystemError);
   };
 
+  const options = { major, printLine, limits: check ? CHECK_LIMITS : INTERACTIVE_LIMITS };
+
   try {
     if (check) {
-      const report = await withDemo({ major, printLine }, stop, (demo) => checkDemo(demo, startedMs, printLine));
+      const report = await withDemo(options, stop, (demo) => checkDemo(demo, startedMs, printLine));
       // An uncaught error in the background fails the run, even if the check has completed.
       if (stop.failure) throw stop.failure;
       return await printReport(report, { json }, io);
     }
 
-    await withDemo({ major, printLine }, stop, (demo) => new LiveDemo(demo, io).run());
+    await withDemo(options, stop, (demo) => new LiveDemo(demo, io).run());
     await printLine(CLEANED_UP);
     if (stop.failure) throw stop.failure;
     return stop.signal.aborted ? EXIT.interrupted : EXIT.ok;

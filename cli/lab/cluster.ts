@@ -117,7 +117,7 @@ export async function launchCluster(
   for (const node of nodes) node.start();
 }
 
-/** Makes an error that ends with the last log lines of each node. */
+/** Creates an error with the end of each node's log. The message comes last, so that it stays on the screen. */
 export async function errorWithLogs(message: string, nodes: readonly LocalNode[]): Promise<Error> {
   const tails: string[] = [];
   for (const node of nodes) {
@@ -125,7 +125,7 @@ export async function errorWithLogs(message: string, nodes: readonly LocalNode[]
     const log = await node.readLog();
     tails.push(heading, ...log.slice(-LOG_LINES));
   }
-  return new Error(`${message}. The nodes logged\n${tails.join("\n")}`);
+  return new Error(["The last log lines of each node:", ...tails, "", message].join("\n"));
 }
 
 /** Formats the time since a start, for the margin of a progress line. */
