@@ -14,7 +14,6 @@ import { RequestHandler } from "./http/request_handler.ts";
 import type { Route } from "./http/route.ts";
 import type { LocalNode } from "./local_node.ts";
 import { logger } from "./observe/logger.ts";
-import { OTHER_LABEL } from "./observe/metrics.ts";
 import { MEMBER_TABLE } from "./state/member_table.ts";
 import { logTlsFailures } from "./tls/handshake_log.ts";
 import { accessRules } from "./token_auth.ts";
@@ -29,10 +28,6 @@ const LOG = logger("api");
 
 function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandler {
   const { config, metrics, audit } = node;
-  // The key null stands for requests that match no route.
-  const recorders = new Map(
-    [...routes, null].map((route) => [route, metrics.responseRecorder(route?.path ?? OTHER_LABEL)]),
-  );
   return new RequestHandler({
     routes,
     rules: accessRules(node),
@@ -40,10 +35,10 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
     onRequest: () => metrics.requestsInFlight.add(1),
-    onResponse: (route, { method }, status, tookMs) => {
+    onResponse: ({ method }, status, tookMs) => {
       node.activity.countRequest({ succeeded: status < 400 });
       metrics.requestsInFlight.add(-1);
-      recorders.get(route)?.(method, status, tookMs);
+      metrics.recordResponse(method, status, tookMs);
     },
     audit,
     onError: (error, requestId) =>

@@ -87,8 +87,10 @@ export class NodeMetrics {
   readonly observer: DriverObserver;
   readonly proposals: Readonly<Record<ProposalOutcome, Counter>>;
   readonly requestsInFlight: Gauge;
-  readonly #requests: MetricFamily<"route" | "method" | "status", Counter>;
-  readonly #durations: MetricFamily<"route", Histogram>;
+  readonly #requests: MetricFamily<"method" | "status", Counter>;
+  readonly #durations: Histogram;
+  /** Cached by method label, then by status class, so that a lookup allocates nothing. */
+  readonly #requestCounters: Record<string, Counter[]> = {};
   readonly #elections: Counter;
   readonly #delays: Histogram;
   #lastTerm = 0;
@@ -108,13 +110,12 @@ export class NodeMetrics {
     this.observer = defineDriverMetrics(collectors);
     this.#requests = collectors.counters({
       name: "pgraft_http_requests_total",
-      help: "HTTP requests by route, method and class of status",
-      labels: ["route", "method", "status"],
+      help: "HTTP requests by method and status class",
+      labels: ["method", "status"],
     });
-    this.#durations = collectors.histograms({
+    this.#durations = collectors.histogram({
       name: "pgraft_http_request_duration_seconds",
-      help: "Time until a response was handed over, by route",
-      labels: ["route"],
+      help: "Time from an HTTP request to the start of its response",
       bounds: LATENCY_BUCKETS_SECONDS,
     });
     this.requestsInFlight = collectors.gauge({
@@ -145,24 +146,14 @@ export class NodeMetrics {
     });
   }
 
-  /**
-   * Returns the function that counts a route's responses.
-   *
-   * @param route The route's pattern, never a path that a client has chosen.
-   */
-  responseRecorder(route: string): (method: string, status: number, tookMs: number) => void {
-    const duration = this.#durations.with({ route });
-    // Cached by method label, then by status class, so that a lookup allocates nothing.
-    const counters: Record<string, Counter[]> = {};
-    return (method, status, tookMs) => {
-      const methodLabel = METHODS.includes(method) ? method : OTHER_LABEL;
-      const statusClass = Math.min(Math.max(Math.trunc(status / 100), 1), 5);
-      const byStatus = counters[methodLabel] ?? [];
-      counters[methodLabel] = byStatus;
-      byStatus[statusClass] ??= this.#requests.with({ route, method: methodLabel, status: `${statusClass}xx` });
-      byStatus[statusClass].add();
-      duration.observe(tookMs / 1000);
-    };
+  /** Counts a response. There is no label for the route, because that would add hundreds of series. */
+  recordResponse(method: string, status: number, tookMs: number): void {
+    const methodLabel = METHODS.includes(method) ? method : OTHER_LABEL;
+    const statusClass = Math.min(Math.max(Math.trunc(status / 100), 1), 5);
+    const byStatus = this.#requestCounters[methodLabel] ??= [];
+    byStatus[statusClass] ??= this.#requests.with({ method: methodLabel, status: `${statusClass}xx` });
+    byStatus[statusClass].add();
+    this.#durations.observe(tookMs / 1000);
   }
 
   /** Call it whenever the leader may have changed. Each new term with a leader counts as one election. */

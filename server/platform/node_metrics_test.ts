@@ -201,29 +201,27 @@ Deno.test("an unknown outcome never counts as refused", () => {
   assertEquals(PROPOSAL_OUTCOMES.storage_failed, "unknown");
 });
 
-Deno.test("an HTTP recorder counts by route, method and class of status", () => {
+Deno.test("HTTP responses are counted by method and status class", () => {
   const metrics = create();
-  const keys = metrics.responseRecorder("/v1/kv/{key}");
-  const status = metrics.responseRecorder("/v1/status");
   metrics.requestsInFlight.add(1);
-  keys("PUT", 200, 3);
-  keys("PUT", 204, 3);
-  status("BREW", 418, 0.1);
+  metrics.recordResponse("PUT", 200, 3);
+  metrics.recordResponse("PUT", 204, 3);
+  metrics.recordResponse("BREW", 418, 0.1);
 
   assertLines(render(metrics), [
-    'pgraft_http_requests_total{route="/v1/kv/{key}",method="PUT",status="2xx"} 2',
-    'pgraft_http_requests_total{route="/v1/status",method="other",status="4xx"} 1',
-    'pgraft_http_request_duration_seconds_bucket{route="/v1/kv/{key}",le="0.005"} 2',
-    'pgraft_http_request_duration_seconds_count{route="/v1/status"} 1',
+    'pgraft_http_requests_total{method="PUT",status="2xx"} 2',
+    'pgraft_http_requests_total{method="other",status="4xx"} 1',
+    'pgraft_http_request_duration_seconds_bucket{le="0.002"} 1',
+    'pgraft_http_request_duration_seconds_bucket{le="0.005"} 3',
+    "pgraft_http_request_duration_seconds_count 3",
     "pgraft_http_requests_in_flight 1",
   ]);
 });
 
-Deno.test("an HTTP recorder has a bounded number of series, whatever clients send", () => {
+Deno.test("HTTP metrics have a bounded number of series, whatever clients send", () => {
   const metrics = create();
-  const route = metrics.responseRecorder("/v1/status");
   for (let i = 0; i < 50; i++) {
-    route(`M${i}`, i * 37, 1);
+    metrics.recordResponse(`M${i}`, i * 37, 1);
   }
   const counters = render(metrics).match(/\npgraft_http_requests_total\{/g);
   assertEquals(counters?.length, 5);

@@ -23,7 +23,7 @@ Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
     }
   }));
 
-Deno.test("metrics are a sound exposition that counts requests by route", () =>
+Deno.test("metrics are a sound exposition that counts requests, also for unknown paths", () =>
   withNode(async ({ ask }) => {
     await ask("PUT", "/v1/kv/a", { value: "1" });
     await ask("GET", "/v1/kv/b");
@@ -34,8 +34,8 @@ Deno.test("metrics are a sound exposition that counts requests by route", () =>
     assertMatch(headers.get("content-type") ?? "", /^text\/plain; version=0\.0\.4/);
     const text = String(body.text);
     assertEquals(checkExposition(text), []);
-    assertMatch(text, /route="\/v1\/kv\/:key\*"/);
-    assertMatch(text, /route="other"/);
+    assertMatch(text, /^pgraft_http_requests_total\{method="PUT",status="2xx"\} 1$/m);
+    assertMatch(text, /^pgraft_http_requests_total\{method="GET",status="4xx"\} 2$/m);
     assertEquals((await ask("HEAD", "/metrics")).status, 200);
   }));
 

@@ -43,7 +43,7 @@ export interface RequestHandlerOptions {
   /** Called when a request starts. */
   readonly onRequest: () => void;
   /** Called when a request has been answered. */
-  readonly onResponse: (route: Route | null, request: RouteRequest, status: number, tookMs: number) => void;
+  readonly onResponse: (request: RouteRequest, status: number, tookMs: number) => void;
   /** Records changes, refusals, and reads that need the permission `administer`. */
   readonly audit: AuditLog;
   /** Called for unexpected errors. */
@@ -135,7 +135,7 @@ export class RequestHandler {
     holdUntilSent(context, response);
     if (!route?.isForKeys) this.#addMemberNames(context, response);
     const tookMs = nowMs() - startedAtMs;
-    onResponse(route, request, response.status, tookMs);
+    onResponse(request, response.status, tookMs);
     if (route) this.#audit(context, route, outcome, tookMs);
 
     if (method === "HEAD" || method === "OPTIONS") return await withoutBody(response, method);

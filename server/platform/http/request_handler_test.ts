@@ -253,21 +253,21 @@ Deno.test("a node that stops answers health only", async () => {
   assertEquals((await handler(get("/open"))).status, 200);
 });
 
-Deno.test("every request is observed once, with its route, status and time", async () => {
+Deno.test("every request is observed once, with its method, status and time", async () => {
   const seen: unknown[] = [];
   let begun = 0;
   let nowMs = 0;
   const handler = handlerOf(() => jsonResponse({}, 201), {
     nowMs: () => nowMs += 5,
     onRequest: () => begun += 1,
-    onResponse: (route, request, status, tookMs) => seen.push([route?.path ?? null, request.method, status, tookMs]),
+    onResponse: (request, status, tookMs) => seen.push([request.method, status, tookMs]),
   });
 
   await handler(get());
   await handler(get("/b"));
   await handler(post("x".repeat(11)));
 
-  assertEquals(seen, [["/a", "GET", 201, 5], [null, "GET", 404, 5], ["/a", "POST", 413, 5]]);
+  assertEquals(seen, [["GET", 201, 5], ["GET", 404, 5], ["POST", 413, 5]]);
   assert(begun === seen.length);
 });
 
