@@ -9,7 +9,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No node knows a primary that takes new clients and commits"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No node knows a primary that takes new clients and commits"
           description: "The first line of `pgraft ctl status` gives the reason. `pgraft ctl failover status` names what a failover waits for."
 
       - alert: PgraftNoLeader
@@ -18,7 +18,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No node knows a Raft leader, so routers take no writers and nothing fails over"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No node knows a Raft leader, so routers take no writers and nothing fails over"
           description: "Start the missing nodes, or repair the network between them. Only if a majority is lost for good, use the `pgraft recover` command that `pgraft ctl status` names."
 
       - alert: PgraftClusterDown
@@ -27,7 +27,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Prometheus reaches no node"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Prometheus reaches no node"
           description: "Run `pgraft ctl status` on a node. If the cluster works, check `listen` in `[api]`, the firewall, the token and the certificates."
 
       - alert: PgraftNotScraped
@@ -36,7 +36,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No scrape job has a name that begins with pgraft, so a dead cluster would raise no alert"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No scrape job has a name that begins with pgraft, so a dead cluster would raise no alert"
           description: "Rename the job, or repair its service discovery."
 
       - alert: PgraftNodeDown
@@ -45,7 +45,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Prometheus cannot scrape the node"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Prometheus cannot scrape the node"
           description: "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl node remove NODE`."
 
       - alert: PgraftNodeIsolated
@@ -54,16 +54,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The node runs, but has no contact with the leader"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The node runs, but has no contact with the leader"
           description: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed."
 
-      - alert: PgraftMemberSilent
-        expr: max by (job, member) (pgraft_findings{code="silent",cause="",severity!="work"}) unless on (job) (up == 0 or pgraft_has_leader == 0)
+      - alert: PgraftNodeUnreachable
+        expr: max by (job, node) (pgraft_findings{code="silent",cause="",severity!="work"}) unless on (job) (up == 0 or pgraft_has_leader == 0)
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A member does not answer the others, though no node that Prometheus knows is down or isolated"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A member does not answer the others, though no node that Prometheus knows is down or isolated"
           description: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it."
 
       - alert: PgraftNoSpareNode
@@ -72,7 +72,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: One more failure may stop writes, or the evidence against that is missing"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One more failure may stop writes, or the evidence against that is missing"
           description: "Bring back the nodes that `pgraft ctl status` shows as missing, and restart no other. A cluster of two needs a witness."
 
       - alert: PgraftNoFailoverCandidate
@@ -81,7 +81,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No streaming standby may replace the primary"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No streaming standby may replace the primary"
           description: "`pgraft ctl failover status` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag."
 
       - alert: PgraftDegraded
@@ -90,7 +90,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: New commits exist only on the primary"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: New commits exist only on the primary"
           description: "Bring the standby back. The protection returns when it has caught up. `pgraft ctl replication mode strict` makes commits wait in future."
 
       - alert: PgraftFailoverPaused
@@ -99,7 +99,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Automatic failover is paused"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Automatic failover is paused"
           description: "Run `pgraft ctl failover resume` when the work is done."
 
       - alert: PgraftPrimaryChanged
@@ -108,7 +108,7 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The primary changed or restarted in the last ten minutes"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The primary changed or restarted in the last ten minutes"
           description: "`pgraft ctl history` shows the reason and how long writes stopped. Check that the old primary streams again."
 
       - alert: PgraftFrequentElections
@@ -117,52 +117,52 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The Raft leader changed more than five times in 15 minutes"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The Raft leader changed more than five times in 15 minutes"
           description: "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`."
 
       - alert: PgraftPostgresNotServing
-        expr: max by (job, member) (pgraft_findings{code="server",cause="",severity!="work"})
+        expr: max by (job, node) (pgraft_findings{code="server",cause="",severity!="work"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault"
           description: "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory."
 
       - alert: PgraftReplicationLag
-        expr: max by (job, member) (pgraft_findings{code="lag",cause="",severity!="work"})
+        expr: max by (job, node) (pgraft_findings{code="lag",cause="",severity!="work"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The standby is 16 MB or 10 s behind, because WAL does not arrive"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The standby is 16 MB or 10 s behind, because WAL does not arrive"
           description: "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
 
       - alert: PgraftReplayLag
-        expr: max by (job, member) (pgraft_findings{code="replay_lag",cause="",severity!="work"})
+        expr: max by (job, node) (pgraft_findings{code="replay_lag",cause="",severity!="work"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly"
           description: "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`."
 
       - alert: PgraftSlotRetainsWal
-        expr: max by (job, member) (pgraft_findings{code=~"slot"})
+        expr: max by (job, node) (pgraft_findings{code=~"slot"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A slot is not read, or keeps more than half of the WAL that it may"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A slot is not read, or keeps more than half of the WAL that it may"
           description: "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs."
 
       - alert: PgraftSlotLost
-        expr: max by (job, member) (pgraft_findings{code=~"slot_lost"})
+        expr: max by (job, node) (pgraft_findings{code=~"slot_lost"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A replication slot has lost WAL that it needs"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A replication slot has lost WAL that it needs"
           description: "pgraft recreates its own slots. Drop any other, and set its consumer up again. Consider a higher `max_slot_wal_keep_size`."
 
       - alert: PgraftArchiveBehind
@@ -171,7 +171,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: WAL is not archived, or the archive is over a minute later than upload_interval allows"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: WAL is not archived, or the archive is over a minute later than upload_interval allows"
           description: "`pgraft ctl backup list` says why. Fix the repository before the unarchived WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
@@ -180,25 +180,25 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive has a gap, is damaged or was claimed by another cluster"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive has a gap, is damaged or was claimed by another cluster"
           description: "`pgraft ctl backup list` names the problem and its remedy."
 
       - alert: PgraftDiskLow
-        expr: max by (job, member) (pgraft_findings{code=~"disk"})
+        expr: max by (job, node) (pgraft_findings{code=~"disk"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A disk has less than 15% free, or less than max_wal_size"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A disk has less than 15% free, or less than max_wal_size"
           description: "Enlarge it, or free space. Look for unused slots, a failing `archive_command`, and data that was moved aside. A clone needs room for a second copy."
 
       - alert: PgraftDiskFull
-        expr: max by (job, member) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1
+        expr: max by (job, node) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A disk has less than 5% free, or refuses writes"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A disk has less than 5% free, or refuses writes"
           description: "Free space now, and check the other nodes: they hold the same data. Never delete files in `pg_wal` or `raft`."
 
       - alert: PgraftDiskSlow
@@ -207,7 +207,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: One in ten writes to the Raft log takes over 256 ms"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One in ten writes to the Raft log takes over 256 ms"
           description: "Each step of a failover waits for such a write. Check the disk, or give the node's directory its own."
 
       - alert: PgraftNodeOverloaded
@@ -216,34 +216,34 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: One in ten of the node's timers runs over 100 ms late"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One in ten of the node's timers runs over 100 ms late"
           description: "A late node may be taken for dead. Check CPU limits and swapping, and let pgraft raise its priority (`nice` in `[node]`)."
 
       - alert: PgraftConnectionsHigh
-        expr: max by (job, member) (pgraft_findings{code=~"connections"})
+        expr: max by (job, node) (pgraft_findings{code=~"connections"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: 80% of PostgreSQL's connections are in use"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: 80% of PostgreSQL's connections are in use"
           description: "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`."
 
       - alert: PgraftCertificateExpiresSoon
-        expr: max by (job, member) (pgraft_findings{code=~"certificate|certificate_ends"})
+        expr: max by (job, node) (pgraft_findings{code=~"certificate|certificate_ends"})
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A certificate expires within 14 days"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A certificate expires within 14 days"
           description: "Replace the files that `pgraft ctl health` names. The node loads them without a restart."
 
       - alert: PgraftCertificateExpiring
-        expr: max by (job, member) (pgraft_findings{code=~"certificate_ends"})
+        expr: max by (job, node) (pgraft_findings{code=~"certificate_ends"})
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A certificate expires within a day, or has expired"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A certificate expires within a day, or has expired"
           description: "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one."
 
       - alert: PgraftTokenExpiresSoon
@@ -252,7 +252,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A named token expires within 14 days"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A named token expires within 14 days"
           description: "Replace and then revoke the tokens that `pgraft ctl health` names. A standalone router terminates its sessions when its token expires."
 
       - alert: PgraftKeysNearQuota
@@ -261,7 +261,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Keys take more than 80 % of their quota"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Keys take more than 80 % of their quota"
           description: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused."
 
       - alert: PgraftRestartPending
@@ -270,34 +270,34 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: Changed parameters wait for a restart"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Changed parameters wait for a restart"
           description: "`pgraft ctl restart --pending` restarts one node at a time, the primary last."
 
       - alert: PgraftConfigRefused
-        expr: max by (job, member) (pgraft_findings{code=~"config"})
+        expr: max by (job, node) (pgraft_findings{code=~"config"})
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: PostgreSQL refuses the cluster's parameters or pg_hba rules"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: PostgreSQL refuses the cluster's parameters or pg_hba rules"
           description: "`pgraft ctl config show` gives the reason. Correct the value, or run `pgraft ctl config rollback VERSION`."
 
       - alert: PgraftRoleHookFailed
-        expr: max by (job, member) (pgraft_findings{code=~"role_hook"})
+        expr: max by (job, node) (pgraft_findings{code=~"role_hook"})
         for: 30s
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The on_role_change program failed"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The on_role_change program failed"
           description: "The node's log has its error. pgraft does not retry: repair the program and restart pgraft, which runs it again."
 
       - alert: PgraftLongMaintenance
-        expr: max by (job, member) (pgraft_findings{code=~"maintenance"})
+        expr: max by (job, node) (pgraft_findings{code=~"maintenance"})
         for: 1h
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The node is still in maintenance"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The node is still in maintenance"
           description: "Run `pgraft ctl node maintenance NODE off` when the work is done."
 
       - alert: PgraftRouterDrained
@@ -306,7 +306,7 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The router takes no new sessions"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router takes no new sessions"
           description: "Run `pgraft ctl node router resume` on that node."
 
       - alert: PgraftRouterRefusesClients
@@ -315,7 +315,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The router keeps refusing clients"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router keeps refusing clients"
           description: "Run `pgraft ctl node router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`."
 
       - alert: PgraftMixedVersions
@@ -324,14 +324,14 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The nodes run different versions of pgraft"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The nodes run different versions of pgraft"
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_ends|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_ends|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The cluster has a problem that no other alert names"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The cluster has a problem that no other alert names"
           description: "`pgraft ctl health` gives its cause and its remedy."

@@ -60,7 +60,7 @@ export function defineListenerMetrics(collectors: MetricRegistry, servers: () =>
       (listeners) => listeners.flatMap(({ name, stats }) => labelledSample("server", name, stats && stats.connections)),
     ),
     counterOf(
-      "pgraft_server_connections_cut_total",
+      "pgraft_server_connections_dropped_total",
       "Connections that were closed for exceeding a limit",
       (listeners) =>
         listeners.flatMap(({ name, stats }) =>

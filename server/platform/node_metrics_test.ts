@@ -117,7 +117,7 @@ Deno.test("a node's metrics show its Raft status at the time of the scrape", () 
     'pgraft_member_match_index{peer="2"} 40',
     'pgraft_member_last_contact_seconds{peer="2"} 0.012',
     'pgraft_member_active{peer="2"} 1',
-    'pgraft_member_gone{peer="3"} 1',
+    'pgraft_member_down{peer="3"} 1',
   ]);
 
   status = { ...STATUS, role: "follower", leaderId: 0 };

@@ -44,14 +44,14 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
     ({ longest_wait_ms }) => longest_wait_ms / 1000,
   ),
   gaugeOf(
-    "pgraft_router_in_contact",
+    "pgraft_router_has_quorum",
     "Whether this node routes writers: it had contact with a majority within the election timeout",
     field("in_contact"),
   ),
   gaugeOf("pgraft_router_drained", "Whether the router takes no new sessions", field("drained")),
   counterOf("pgraft_router_accepted_total", "Accepted client connections", field("accepted")),
   counterOf("pgraft_router_refused_total", "Clients that were turned away", ({ refused }) => byReason(refused)),
-  counterOf("pgraft_router_ended_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
+  counterOf("pgraft_router_terminated_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
   counterOf(
     "pgraft_router_moved_total",
     "Sessions that went on with another server after a switchover or restart",

@@ -22,7 +22,7 @@ export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
     ({ archive }) => secondsSince(archive?.archived_at_ms),
   ),
   gaugeOf(
-    "pgraft_backup_archive_gaps",
+    "pgraft_backup_missing_wal_ranges",
     "Gaps in the WAL since the oldest backup",
     ({ archive }) => archive?.gaps.length ?? null,
   ),

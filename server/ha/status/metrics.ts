@@ -39,7 +39,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
     ({ report }) => ROLES.map((role) => ({ labels: { role }, value: Number(role === report?.role) })),
   ),
   gaugeOf(
-    "pgraft_postgresql_open",
+    "pgraft_postgresql_accepting_writes",
     "Whether this node's PostgreSQL is the primary and lets clients in",
     ({ report }) => Number(acceptsClients(report)),
   ),
@@ -90,7 +90,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   ),
   gaugeOf("pgraft_postgresql_paused", "Whether failover is paused", ({ state }) => Number(state.paused)),
   gaugeOf(
-    "pgraft_postgresql_last_gap_seconds",
+    "pgraft_postgresql_last_downtime_seconds",
     "Write downtime of the last change of primary",
     ({ state }) => {
       const gapsMs = state.history.map(({ gapMs }) => gapMs).filter((gapMs) => gapMs !== null);

@@ -607,8 +607,8 @@ Deno.test("a cause that stops writes does so in every renderer", async (t) => {
   await assertWording(t, cluster.findings[0]?.text);
   assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
   assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
-    { labels: { code: "silent", severity: "problem", member: "n1", cause: "" }, value: 1 },
-    { labels: { code: "not_writable", severity: "problem", member: "", cause: "silent" }, value: 1 },
+    { labels: { code: "silent", severity: "problem", node: "n1", cause: "" }, value: 1 },
+    { labels: { code: "not_writable", severity: "problem", node: "", cause: "silent" }, value: 1 },
   ]);
 });
 
@@ -671,7 +671,7 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
       FINDINGS_GAUGE.read(findings),
       findings.flatMap((one) =>
         [one, ...one.consequences].map(({ code, severity, member }, at) => ({
-          labels: { code, severity, member: member ?? "", cause: at === 0 ? "" : one.code },
+          labels: { code, severity, node: member ?? "", cause: at === 0 ? "" : one.code },
           value: 1,
         }))
       ),

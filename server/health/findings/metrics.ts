@@ -11,7 +11,7 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   name: "pgraft_findings",
   type: "gauge",
   help:
-    "The cluster's findings as this node sees them, by code, severity (or work) and member; absent for none. A consequence has its finding's code as cause",
+    "The cluster's findings as this node sees them, by code, severity (or work) and node; absent for none. A consequence has its finding's code as cause",
   read: (findings) => {
     // A rule may yield the same code several times for a node. Such symptoms share a series, which counts them.
     const samples = new Map<string, MetricSample>();
@@ -19,7 +19,7 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
       for (const symptom of symptomsOf([finding])) {
         const { code, member } = symptom;
         const severity = symptom.is_work ? "work" : symptom.severity;
-        const labels = { code, severity, member: member ?? "", cause: symptom === finding ? "" : finding.code };
+        const labels = { code, severity, node: member ?? "", cause: symptom === finding ? "" : finding.code };
         const key = Object.values(labels).join();
         samples.set(key, { labels, value: (samples.get(key)?.value ?? 0) + 1 });
       }

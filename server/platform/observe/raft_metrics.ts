@@ -89,7 +89,7 @@ export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
     perMember(({ active }) => active === null ? null : Number(active)),
   ),
   gaugeOf(
-    "pgraft_member_gone",
+    "pgraft_member_down",
     "Whether the member's process is gone, as this node's streams show",
     perMember(({ gone }) => Number(gone)),
   ),

@@ -51,7 +51,7 @@ const STEPS: Readonly<Record<string, Step>> = {
       }
     }
     assertEquals(await healthyRules(), ALERT_RULES.map(({ name }) => name));
-    await shows(firing("CertificateExpiresSoon", 'member="node1"'));
+    await shows(firing("CertificateExpiresSoon", 'node="node1"'));
     await shows(`absent(ALERTS{alertname!~"${EXCUSED}"})`);
   },
 

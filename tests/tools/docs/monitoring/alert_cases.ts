@@ -97,7 +97,7 @@ export const ALERT_CASES: readonly AlertCase[] = [
   clusterCase("PgraftTokenExpiresSoon", "token_expiry"),
   clusterCase("PgraftKeysNearQuota", "kv_quota"),
   {
-    alert: "PgraftMemberSilent",
+    alert: "PgraftNodeUnreachable",
     fires: { 'pgraft_findings{code="silent"}': 1, up: 1, pgraft_has_leader: 1 },
     quiet: [{ 'up{instance="b"}': 0 }, { 'pgraft_has_leader{instance="b"}': 0 }],
   },

@@ -14,12 +14,12 @@ export interface AlertRule {
 
 /** Findings about a member count from any node, so that they raise an alert also without a leader. */
 function ofMember(...codes: FindingCode[]): string {
-  return `max by (job, member) (pgraft_findings{code=~"${codes.join("|")}"})`;
+  return `max by (job, node) (pgraft_findings{code=~"${codes.join("|")}"})`;
 }
 
 /** Leaves out what is only a consequence, since its cause raises an alert. The others are urgent whatever their cause. */
 function ofCause(code: FindingCode): string {
-  return `max by (job, member) (pgraft_findings{code="${code}",cause="",severity!="work"})`;
+  return `max by (job, node) (pgraft_findings{code="${code}",cause="",severity!="work"})`;
 }
 
 function ofCluster(...codes: FindingCode[]): string {
@@ -91,7 +91,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     advice: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed.",
   },
   {
-    name: "PgraftMemberSilent",
+    name: "PgraftNodeUnreachable",
     severity: "warning",
     expr: `${ofCause("silent")} unless on (job) (up == 0 or pgraft_has_leader == 0)`,
     after: "2m",
@@ -241,7 +241,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     name: "PgraftDiskFull",
     severity: "critical",
     expr:
-      'max by (job, member) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1',
+      'max by (job, node) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1',
     after: "30s",
     summary: "A disk has less than 5% free, or refuses writes",
     advice:
@@ -380,9 +380,7 @@ const NAMED_CODES = new Set([
 export const ALERT_RULES: readonly AlertRule[] = [...NAMED_ALERTS, {
   name: "PgraftProblem",
   severity: "warning",
-  expr: `max by (job, member, code) (pgraft_findings{code!~"${
-    [...NAMED_CODES].join("|")
-  }",severity="problem",cause=""})`,
+  expr: `max by (job, node, code) (pgraft_findings{code!~"${[...NAMED_CODES].join("|")}",severity="problem",cause=""})`,
   after: "5m",
   summary: "The cluster has a problem that no other alert names",
   advice: "`pgraft ctl health` gives its cause and its remedy.",

@@ -27,7 +27,7 @@ function rulesYaml(): string {
         labels:
           severity: ${rule.severity}
         annotations:
-          summary: ${JSON.stringify(`{{ or $labels.member $labels.instance $labels.job "pgraft" }}: ${rule.summary}`)}
+          summary: ${JSON.stringify(`{{ or $labels.node $labels.instance $labels.job "pgraft" }}: ${rule.summary}`)}
           description: ${JSON.stringify(rule.advice)}`);
   return `# pgraft's alerts. See docs/operate/monitoring.md.
 # "deno task docs monitoring" writes this file from tests/tools/docs/monitoring/alerts.ts.

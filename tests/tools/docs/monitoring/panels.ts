@@ -30,7 +30,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
     {
       title: "Primary",
       expr:
-        'topk(1, pgraft_postgresql_epoch{job="$job"} and pgraft_postgresql_open{job="$job"} == 1) * on (job, instance) group_left (name) pgraft_node_info{job="$job"}',
+        'topk(1, pgraft_postgresql_epoch{job="$job"} and pgraft_postgresql_accepting_writes{job="$job"} == 1) * on (job, instance) group_left (name) pgraft_node_info{job="$job"}',
       kind: "name",
       legend: "{{name}}",
     },
@@ -52,7 +52,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
     {
       title: "Last write gap",
       expr:
-        'max(pgraft_postgresql_last_gap_seconds{job="$job"} and on (job, instance) topk(1, pgraft_postgresql_epoch{job="$job"}))',
+        'max(pgraft_postgresql_last_downtime_seconds{job="$job"} and on (job, instance) topk(1, pgraft_postgresql_epoch{job="$job"}))',
       kind: "number",
       unit: "s",
       colors: ["text", "text"],
@@ -60,7 +60,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
     {
       title: "Roles",
       expr:
-        '(1 + pgraft_postgresql_streaming{job="$job"} + 2 * pgraft_postgresql_open{job="$job"}) or 0 * (up{job="$job"} == 0)',
+        '(1 + pgraft_postgresql_streaming{job="$job"} + 2 * pgraft_postgresql_accepting_writes{job="$job"}) or 0 * (up{job="$job"} == 0)',
       kind: "states",
       legend: "{{instance}}",
       states: [["down", "red"], ["not serving", "orange"], ["standby", "blue"], ["primary", "green"]],
