@@ -12,7 +12,7 @@ x-node: &node
     PGRAFT_API_PAGE_URL: http://localhost:${PAGE_PORT:-8008}
     PGRAFT_API_ROUTE_TOKEN_FILE: /tmp/pgraft/route_token
     # Shared at bootstrap. Change it later with pgraft ctl backup setup.
-    PGRAFT_BACKUP_TARGET: ${PGRAFT_BACKUP_TARGET-/var/backups/pgraft}
+    PGRAFT_BACKUP_REPOSITORY: ${PGRAFT_BACKUP_REPOSITORY-/var/backups/pgraft}
     PGRAFT_RESTORE_TO: ${PGRAFT_RESTORE_TO:-}
     PGRAFT_RESTORE_OPTIONS: ${PGRAFT_RESTORE_OPTIONS:-}
   networks:

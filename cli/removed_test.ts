@@ -1,7 +1,8 @@
-import { assert, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../tests/wording/mod.ts";
 import { buildCommandTree } from "./commands.ts";
 import { parseCommandLine } from "./framework/parse.ts";
+import { CommandScan } from "./framework/scan.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -38,4 +39,10 @@ Deno.test("a removed command or option fails with its replacement", async (t) =>
     messages[line] = parsed.message;
   }
   await assertWording(t, messages);
+});
+
+Deno.test("restore accepts --target as an alias of --repository", () => {
+  const scan = new CommandScan(buildCommandTree());
+  scan.read(["restore", "--target", "/mnt/shop", "--to", "latest"]);
+  assertEquals([scan.occurrences.get("repository"), scan.words], [["/mnt/shop"], []]);
 });

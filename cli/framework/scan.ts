@@ -25,6 +25,9 @@ const RAMCTRL_OPTIONS: ReadonlyMap<string, string> = new Map([
   ["--verbose", "--wide"],
 ]);
 
+/** Former names of options that recovery scripts use. They still work, but the help omits them. */
+const FORMER_OPTIONS: ReadonlyMap<string, string> = new Map([["--target", "--repository"]]);
+
 /** Options of ramctrl that are positional arguments here, with the placeholders that they can fill. */
 const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
   ["--node-id", ["ID", "NODE", "TARGET"]],
@@ -119,14 +122,14 @@ export class CommandScan {
     for (const [position, text] of byPosition) this.words.splice(position, 0, text);
   }
 
-  /** Finds the current command's option by its long name, its short name or, failing those, its name in ramctrl. */
+  /** Finds the current command's option by its long name, its short name or, failing those, an alias. */
   #findOption(flag: string): { key: string; spec: OptionSpec<unknown> } | null {
     // Search backwards, so that a command's short option shadows that of its group.
     for (const [key, spec] of Object.entries(this.node.options).reverse()) {
       const isShortName = spec.short !== undefined && flag === `-${spec.short}`;
       if (isShortName || flag === longOptionName(key)) return { key, spec };
     }
-    const equivalent = RAMCTRL_OPTIONS.get(flag);
+    const equivalent = RAMCTRL_OPTIONS.get(flag) ?? FORMER_OPTIONS.get(flag);
     return equivalent ? this.#findOption(equivalent) : null;
   }
 

@@ -41,7 +41,7 @@ hba:
 
 backup:
   # s3://BUCKET/PREFIX, rclone:REMOTE:PATH, or /backups together with claimName.
-  target: ""
+  repository: ""
   # Further keys of [backup], such as keep_for, s3_region and s3_endpoint.
   settings: {}
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. Without one, the pods use their workload identity.
@@ -50,7 +50,7 @@ backup:
   claimName: ""
 
 restore:
-  # Empty volumes get the state that backup.target had at this time, or "latest".
+  # Empty volumes get the state that backup.repository had at this time, or "latest".
   to: ""
   # Further options of pgraft restore, such as --archive=ID if the repository has several archives.
   options: []

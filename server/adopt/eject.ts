@@ -98,7 +98,7 @@ async function convertDataDir(
   await ejectDataDir(instance, {
     config: newest && { parameters: new Map(Object.entries(newest.parameters)), hba: newest.hba },
     newestTimeline: Math.max(0, ...assignedTimelines),
-    backupTarget: config.backup.target,
+    backupTarget: config.backup.repository,
     note,
   }).catch((cause) => {
     throw new Error(`${messageOf(cause)}. The ejection did not finish: mend that, and run pgraft eject again`, {

@@ -42,7 +42,7 @@ export async function describeEjection(
   ];
   if (isRemoved) lines.push(`${name} was removed, so it lacks all that the cluster has committed since`);
   lines.push(...await describeMissingCommits(config, cluster, database));
-  if (config.backup.target !== null) {
+  if (config.backup.repository !== null) {
     lines.push(
       "The backup target is not read, and may have later commits. pgraft makes no more backups of this database",
     );

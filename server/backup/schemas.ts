@@ -58,7 +58,7 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
   warnings: described(v.array(v.string()), "What is wrong, though the present can be restored"),
   archive: v.nullable(v.object({
     id: v.string(),
-    target: v.string(),
+    repository: v.string(),
     timeline: UINT,
     lsn: described(v.string(), "How far WAL is archived"),
     archived_at_ms: described(v.nullable(v.number()), "All commits before this time are archived"),
@@ -68,7 +68,7 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
     ),
     tested_at_ms: described(v.nullable(v.number()), "The last test restore that passed"),
     test_took_ms: v.nullable(v.number()),
-    audited_at_ms: described(v.nullable(v.number()), "When the target was last compared with the catalog"),
+    audited_at_ms: described(v.nullable(v.number()), "When the repository was last compared with the catalog"),
     abandoned_timelines: described(
       v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), until_ms: v.number() })),
       "Archived WAL that failovers have abandoned",
@@ -182,7 +182,7 @@ export type BackupSettingsJson = JsonOf<typeof BACKUP_SETTINGS_RESPONSE>;
 const CREDENTIAL = v.pipe(v.string(), v.regex(/^[!-~]{1,256}$/, "a credential has 1 to 256 characters, and no space"));
 
 const SETTINGS_CHANGE = v.strictObject({
-  settings: described(v.record(v.string(), v.string()), "Keys of [backup]; an empty target turns backups off"),
+  settings: described(v.record(v.string(), v.string()), "Keys of [backup]; an empty repository turns backups off"),
   s3_credentials: v.optional(v.nullable(v.strictObject({ access_key_id: CREDENTIAL, secret_access_key: CREDENTIAL }))),
 });
 /** A change of the cluster's backup settings. */
@@ -194,7 +194,7 @@ export const BACKUP_SETUP_API = {
   "PATCH /v1/backup-settings": {
     isDryRun: hasDryRunParameter,
     access: "administer",
-    summary: "Change the backup settings of all nodes, after each has checked the target",
+    summary: "Change the backup settings of all nodes, after each has checked the repository",
     params: { dry_run: booleanParameter("Only check the change") },
     body: SETTINGS_CHANGE,
     response: responseSchema("The settings after the change", {

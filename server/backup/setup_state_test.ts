@@ -8,11 +8,11 @@ import { applySetup, localSetup, locationKeyOf, setupOf, type SetupState } from 
 const EMPTY: SetupState = { credentials: null, next: null };
 
 function wayTo(target: string): string {
-  return locationKeyOf({ "backup.target": target });
+  return locationKeyOf({ "backup.repository": target });
 }
 
 function credentialsAt(state: SetupState, ...targets: string[]): (string | null)[] {
-  return targets.map((target) => setupOf(state, { "backup.target": target }).credentials);
+  return targets.map((target) => setupOf(state, { "backup.repository": target }).credentials);
 }
 
 Deno.test("new credentials count only with their target, also after an interrupted change", () => {
@@ -28,7 +28,7 @@ Deno.test("new credentials count only with their target, also after an interrupt
 });
 
 Deno.test("new credentials do not go to the former endpoint of a bucket with the same name", () => {
-  const at = (host: string) => ({ "backup.target": "s3://a", "backup.s3_endpoint": `https://${host}` });
+  const at = (host: string) => ({ "backup.repository": "s3://a", "backup.s3_endpoint": `https://${host}` });
   const state = applySetup(EMPTY, { type: "prepare", way: locationKeyOf(at("new")), credentials: "B", former: "A" });
   assertEquals(["old", "new"].map((host) => setupOf(state, at(host)).credentials), ["A", "B"]);
 });
@@ -56,13 +56,13 @@ Deno.test("the first shared credentials are a fallback until an operator sets or
 });
 
 Deno.test("a bootstrapping node shares its backup settings, and its repository replaces a restored one", async () => {
-  const restored = { "backup.target": "s3://old", "backup.s3_endpoint": "https://old", "backup.keep_full": "9" };
-  const own = ["--backup-target=/new", "--backup-keep-full=5", "--backup-key-file=/key"];
+  const restored = { "backup.repository": "s3://old", "backup.s3_endpoint": "https://old", "backup.keep_full": "9" };
+  const own = ["--backup-repository=/new", "--backup-keep-full=5", "--backup-key-file=/key"];
   const cases: [string[], Record<string, string>, Record<string, string>][] = [
     [["--backup-keep-full=5"], {}, {}],
-    [own, {}, { "backup.target": "/new", "backup.keep_full": "5" }],
+    [own, {}, { "backup.repository": "/new", "backup.keep_full": "5" }],
     [[], restored, restored],
-    [own, restored, { "backup.target": "/new", "backup.keep_full": "9" }],
+    [own, restored, { "backup.repository": "/new", "backup.keep_full": "9" }],
   ];
   for (const [args, shared, want] of cases) {
     const config = await configFrom({ args: [...MINIMAL_ARGS, ...args] });

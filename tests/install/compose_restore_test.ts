@@ -54,7 +54,7 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
   const nodes = ["pg1", "pg2", "pg3"].map(container);
   await shell.run(`${docBlock("docs/start/docker.md#secrets")}\n${PREPARE}`);
   const place = { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
-  await writeOverride(shell, { PGRAFT_BACKUP_TARGET: "" });
+  await writeOverride(shell, { PGRAFT_BACKUP_REPOSITORY: "" });
   await shell.run(docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodes);
   await queryWhenOpen(place, "create role app login password 'of app'");
@@ -77,7 +77,7 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
     async comeBack(line): Promise<void> {
       assertMatch(await elsewhere(`${line} --address 127.0.0.1 --dir /srv/verified`), /--join/);
       const key = "./safe/backup_keys:/run/secrets/backup_keys:ro";
-      await writeOverride(shell, { PGRAFT_BACKUP_TARGET: "/mnt/backups/shop" }, key);
+      await writeOverride(shell, { PGRAFT_BACKUP_REPOSITORY: "/mnt/backups/shop" }, key);
       await shell.run(docBlock("docs/runbooks/point-in-time-recovery.md#restore-compose"));
       await untilContainersServe(nodes);
     },

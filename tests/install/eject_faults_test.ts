@@ -231,7 +231,7 @@ Deno.test("the guard of a killed agent leaves the ejected server alone, and noth
       await runProgram(node, "pg_ctl", `-D ${node.dataDir} -m immediate stop`);
       const command = `archive_command = 'cp %p ${target}/%f'\n`;
       await Deno.writeTextFile(join(node.dataDir, "postgresql.auto.conf"), command, { append: true });
-      assertMatch(await ejectAndStart((line) => run(`${line} --backup-target ${target}`)), EJECT.archivingDisabled);
+      assertMatch(await ejectAndStart((line) => run(`${line} --backup-repository ${target}`)), EJECT.archivingDisabled);
       for (const pid of frozen) Deno.kill(pid, "SIGCONT");
       await until(() => guards().length === 0 || null, { what: "the guard has ended" });
       assertEquals(await askAsClient(node, "show archive_mode"), "off");

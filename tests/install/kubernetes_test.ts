@@ -133,7 +133,7 @@ metadata: { name: backups }
 spec: { accessModes: [ReadWriteMany], resources: { requests: { storage: 10Gi } } }
 END`);
   // Five servers will share the three machines later, and the pods are replaced here anyway.
-  await release.upgrade(`backup: { target: /backups, claimName: backups, settings: { keep_for: 30d } }
+  await release.upgrade(`backup: { repository: /backups, claimName: backups, settings: { keep_for: 30d } }
 spread: { machines: prefer }
 image: { tag: 17-next }`);
   await release.run(docBlock("docs/start/kubernetes.md#keep-secret"));

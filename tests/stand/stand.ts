@@ -140,7 +140,7 @@ export class Stand implements AsyncDisposable {
       "postgresql.parameters.dynamic_shared_memory_type": "sysv",
       // Only the stand's own processes are in this network.
       "postgresql.hba.stand": `host all postgres ${layout.network}.0/24 trust`,
-      ...hasBackups && { "backup.target": backups, "backup.test_interval": "0", "backup.keep_for": "10min" },
+      ...hasBackups && { "backup.repository": backups, "backup.test_interval": "0", "backup.keep_for": "10min" },
     }));
     // All standbys clone at once, onto one real disk.
     this.roles = await this.expectHealthy(nodes.length * EXPECT_TIMEOUT_MS).catch(async (error) => {

@@ -14,11 +14,11 @@ export function* archiveSummaryLines(
   session: CtlSession,
   { health, warnings, archive, key, jobs }: BackupsJson,
 ): Generator<string> {
-  yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup TARGET";
+  yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup REPOSITORY";
   yield* [...health?.problems ?? [], ...warnings];
   if (!archive) return;
 
-  yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
+  yield `Archive ${archive.id} in ${archive.repository}, up to ${archive.lsn}`;
   if (archive.audited_at_ms !== null) yield `The target was last audited at ${formatUtc(archive.audited_at_ms)}`;
   if (key) {
     const advice = key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help";

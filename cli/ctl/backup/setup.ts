@@ -1,7 +1,7 @@
 /**
  * The commands that enable, configure and disable backups for the whole cluster.
  *
- * The repository, which the API calls `target`, is the directory or bucket that stores the archive: the WAL and the
+ * The repository is the directory or bucket that stores the archive: the WAL and the
  * base backups. Changing the repository ends the current archive, and an empty one turns backups off.
  *
  * @module
@@ -29,12 +29,12 @@ const SOURCE_LABELS = {
 };
 
 function repositoryOf({ settings }: BackupSettingsJson): string {
-  return settings.find(({ key }) => key === "target")?.value ?? "";
+  return settings.find(({ key }) => key === "repository")?.value ?? "";
 }
 
 /** Describes what a change of the repository does to the current archive. */
-export function describeArchiveEnd(target: string): string {
-  return `The archive in ${target} ends. It stays there for pgraft restore, and its backups no longer expire.`;
+export function describeArchiveEnd(repository: string): string {
+  return `The archive in ${repository} ends. It stays there for pgraft restore, and its backups no longer expire.`;
 }
 
 /** Changes the settings. It prompts only if that would end the current archive. */
@@ -47,36 +47,36 @@ async function changeBackupSettings(
     session.client.call("PATCH /v1/backup-settings", { body, dry_run: dryRun }, SETTINGS_LINE);
 
   const { archive } = await session.client.call("GET /v1/backups");
-  const newRepository = body.settings["target"];
-  const endsArchive = archive !== null && newRepository !== undefined && newRepository !== archive.target;
+  const newRepository = body.settings["repository"];
+  const endsArchive = archive !== null && newRepository !== undefined && newRepository !== archive.repository;
   const needsPrompt = endsArchive && !flags.yes;
   if (flags.dryRun || needsPrompt) {
     // Have the members validate the settings, so that the user does not confirm a change that would be refused.
     await send({ dryRun: true });
-    const effect = endsArchive ? describeArchiveEnd(archive.target) : "The settings are changed on all nodes.";
+    const effect = endsArchive ? describeArchiveEnd(archive.repository) : "The settings are changed on all nodes.";
     if (!await session.mayProceed(flags, [effect])) return;
   }
 
   const response = await send({ dryRun: false });
-  const target = newRepository ?? repositoryOf(response);
-  const lines = resultLines(response, target, { hadArchive: archive !== null });
+  const repository = newRepository ?? repositoryOf(response);
+  const lines = resultLines(response, repository, { hadArchive: archive !== null });
   await session.printSuccess(response, lines.map(escapeLine));
 }
 
-/** Describes the new state of the backups. An empty `target` means that they are off. */
+/** Describes the new state of the backups. An empty `repository` means that they are off. */
 function resultLines(
   response: ResponseFrom<"PATCH /v1/backup-settings">,
-  target: string,
+  repository: string,
   { hadArchive }: { readonly hadArchive: boolean },
 ): string[] {
   const lines = [
-    target === ""
-      ? "Backups are off; pgraft ctl backup setup TARGET turns them on"
-      : `Backups go to ${target}; pgraft ctl backup list says what can be restored`,
+    repository === ""
+      ? "Backups are off; pgraft ctl backup setup REPOSITORY turns them on"
+      : `Backups go to ${repository}; pgraft ctl backup list says what can be restored`,
     ...response.warnings.map((text) => `Warning: ${text}`),
     ...response.down.map((name) => `${name} is down, and gets the settings when it returns`),
   ];
-  const isFirstSetup = target !== "" && !hadArchive;
+  const isFirstSetup = repository !== "" && !hadArchive;
   if (isFirstSetup) {
     lines.push(
       "Copy the file backup_keys from a member's data directory to a safe place, and have the copy checked with pgraft ctl backup key confirm FILE",
@@ -90,7 +90,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
     path: "ctl backup setup",
     summary: "Turn backups on, or change their settings, for the whole cluster",
     about: [
-      "Every data member checks the target first, and nothing is changed unless all can use it. No node restarts. " +
+      "Every data member checks the repository first, and nothing is changed unless all can use it. No node restarts. " +
       "What you give here wins over [backup] in the nodes' files, and what you leave out stays as it is.",
     ],
     examples: {
@@ -108,14 +108,17 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
       ...WAIT_OPTIONS,
     },
     args: {
-      target: optionalArgument(textType("TARGET"), "A directory or s3://BUCKET/PREFIX; by default the present one"),
+      repository: optionalArgument(
+        textType("REPOSITORY"),
+        "A directory or s3://BUCKET/PREFIX; by default the present one",
+      ),
     },
     run: async ({ options, args }, session) => {
       const settings = settingsOfOptions(options);
-      if (args.target !== null) settings["target"] = parseRepository(args.target);
+      if (args.repository !== null) settings["repository"] = parseRepository(args.repository);
       const source = options.s3Credentials;
       if (source === null && Object.keys(settings).length === 0) {
-        throw usageFailure(`Give a TARGET or a setting; ${SETTINGS_LINE} shows those in force`);
+        throw usageFailure(`Give a REPOSITORY or a setting; ${SETTINGS_LINE} shows those in force`);
       }
 
       const body: DraftBody<"PATCH /v1/backup-settings"> = { settings };
@@ -138,9 +141,9 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl backup off",
-    summary: "Stop archiving and making backups; nothing in the target is deleted",
+    summary: "Stop archiving and making backups; nothing in the repository is deleted",
     examples: { "pgraft ctl backup off": "Ask, and turn backups off on all nodes" },
     options: { ...CONFIRM_OPTIONS, ...WAIT_OPTIONS },
-    run: ({ options }, session) => changeBackupSettings(session, options, { settings: { target: "" } }),
+    run: ({ options }, session) => changeBackupSettings(session, options, { settings: { repository: "" } }),
   }),
 ];

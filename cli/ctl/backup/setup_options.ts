@@ -21,7 +21,7 @@ function asText({ placeholder, allowed, parse }: ValueType<unknown>): ValueType<
 }
 
 /** The repository is left out, because it is the argument of the command. */
-const SETTINGS = SHARED_BACKUP_SETTINGS.map(({ definition }) => definition).filter(({ key }) => key !== "target");
+const SETTINGS = SHARED_BACKUP_SETTINGS.map(({ definition }) => definition).filter(({ key }) => key !== "repository");
 
 /**
  * One option for each setting, such as `--keep-for` for `keep_for`. The keys are not known statically, so read the
@@ -42,11 +42,11 @@ export function settingsOfOptions(options: object): Record<string, string> {
   return settings;
 }
 
-/** Parses TARGET. Unlike the setting it may not be empty: an unset variable in a script must not disable backups. */
+/** Parses REPOSITORY. Unlike the setting it may not be empty: an unset variable in a script must not disable backups. */
 export function parseRepository(text: string): string {
   const parsed = REPOSITORY_TYPE.parse(text);
   if (parsed.ok) return parsed.value;
-  throw usageFailure(`TARGET must be ${REPOSITORY_TYPE.allowed}`);
+  throw usageFailure(`REPOSITORY must be ${REPOSITORY_TYPE.allowed}`);
 }
 
 /** Reads S3 credentials from a file, or from the environment if `source` is `env`. */

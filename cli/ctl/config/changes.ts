@@ -117,9 +117,12 @@ export function configChangeBody(assignments: readonly [string, string | null][]
   return body;
 }
 
-/** Returns a warning if a new value of `backup.target` would end the current archive. */
-export async function archiveWarnings({ client }: CtlSession, target: string | null | undefined): Promise<string[]> {
-  if (typeof target !== "string") return [];
+/** Returns a warning if a new value of `backup.repository` would end the current archive. */
+export async function archiveWarnings(
+  { client }: CtlSession,
+  repository: string | null | undefined,
+): Promise<string[]> {
+  if (typeof repository !== "string") return [];
   const { archive } = await client.call("GET /v1/backups");
-  return archive && archive.target !== target ? [describeArchiveEnd(archive.target)] : [];
+  return archive && archive.repository !== repository ? [describeArchiveEnd(archive.repository)] : [];
 }

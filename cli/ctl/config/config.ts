@@ -194,7 +194,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     path: "ctl config rollback",
     summary: "Restore an earlier version of the configuration",
     about: [
-      "A rollback adds a new version to the history. It leaves backup.target, backup.s3_*, backup.encrypt and " +
+      "A rollback adds a new version to the history. It leaves backup.repository, backup.s3_*, backup.encrypt and " +
       "backup.keep_* as they are, so that it never moves the archive or lets backups expire.",
     ],
     examples: { "pgraft ctl config rollback 3": "Restore version 3" },

@@ -58,8 +58,8 @@ async function replaceConfig(
   const lines = changes.map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
 
-  const target = changes.find(({ name }) => name === BACKUP_REPOSITORY_SETTING)?.to;
-  await session.confirm({ yes }, [...lines, ...await archiveWarnings(session, target)]);
+  const repository = changes.find(({ name }) => name === BACKUP_REPOSITORY_SETTING)?.to;
+  await session.confirm({ yes }, [...lines, ...await archiveWarnings(session, repository)]);
 
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
   return await submitConfigChange(session, "POST /v1/config", body, { comment, expect: config.version });

@@ -43,7 +43,7 @@ export function formatConfigSections(config: ConfigJson): string {
   return lines.join("\n");
 }
 
-/** Returns the API's name for an entry, such as `work_mem` or `backup.target`. */
+/** Returns the API's name for an entry, such as `work_mem` or `backup.repository`. */
 function nameOf({ section, key }: IniEntry): string {
   const isUnqualified = section === CLUSTER || section === PARAMETERS;
   return (isUnqualified ? key : `${section}.${key}`).toLowerCase();

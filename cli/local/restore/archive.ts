@@ -30,7 +30,7 @@ import { RECOVERY_TARGET_TYPE, RESTORE_OPTIONS } from "./options.ts";
 const WAL_GET_EXIT = { noSuchFile: 1, abort: 255 };
 
 const REPOSITORY_OPTIONS = {
-  target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
+  repository: valueOption(textType("REPOSITORY"), "Where the backups are; by default repository in [backup]"),
   archive: valueOption(textType("ID"), "Which of the target's archives, if it has several"),
   oldKeys: RESTORE_OPTIONS.oldKeys,
   unverified: RESTORE_OPTIONS.unverified,
@@ -75,21 +75,21 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       "They never change the target. On a node's machine they use its settings and its key, and root becomes its user.",
     ],
     examples: {
-      "pgraft archive list --target /mnt/shop --backup-key-file /safe/backup_keys": "See what a target holds",
+      "pgraft archive list --repository /mnt/shop --backup-key-file /safe/backup_keys": "See what a target holds",
     },
   },
   defineCommand({
     path: "archive list",
     summary: "List the archives of a target, their backups, and the times that can be restored",
     about: ["It fails if an archive can't be read, after it has listed the others."],
-    examples: { "pgraft archive list --target s3://backups/shop --json": "List them for a script" },
+    examples: { "pgraft archive list --repository s3://backups/shop --json": "List them for a script" },
     options: { ...REPOSITORY_OPTIONS, json: flagOption("Print JSON", { short: "j" }) },
     args: { settings: SETTINGS_ARGUMENT },
     settingFlags: BACKUP_FLAGS,
     run: async ({ options, args }, context) => {
       const { io } = context;
       const { listRepository } = await import("../../../server/mod.ts");
-      const source = await loadArchiveSource(context, args.settings, options.target);
+      const source = await loadArchiveSource(context, args.settings, options.repository);
       const archives = await listRepository(source, options);
 
       if (options.json) await io.out(await formatData("json", { archives }));
@@ -124,7 +124,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       const { io } = context;
       const { exportFromRepository } = await import("../../../server/mod.ts");
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
-      const source = await loadArchiveSource(context, args.settings, options.target, signal);
+      const source = await loadArchiveSource(context, args.settings, options.repository, signal);
       const progress = new ProgressPrinter(io);
       return await progress.run("Nothing was exported", signal, async () => {
         const lines = await exportFromRepository(source, {
@@ -160,7 +160,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     failureCode: WAL_GET_EXIT.abort,
     run: async ({ options, args: { name, path, settings } }, context) => {
       const { readWalFile } = await import("../../../server/mod.ts");
-      const source = await loadArchiveSource(context, settings, options.target);
+      const source = await loadArchiveSource(context, settings, options.repository);
       const bytes = await readWalFile(source, options, name);
       if (bytes === null) {
         await context.io.err(`pgraft: The archive has no ${name}\n`);

@@ -124,7 +124,7 @@ async function makeSample(encrypts = true): Promise<Sample> {
   const env = {
     PGRAFT_CONFIG: join(root, "none.conf"),
     PGRAFT_NODE_DATA_DIR: root,
-    PGRAFT_BACKUP_TARGET: path,
+    PGRAFT_BACKUP_REPOSITORY: path,
     PGRAFT_BACKUP_KEY_FILE: keyFile,
   };
   return {

@@ -10,9 +10,9 @@ import { readFlagLayer } from "../../../server/platform/config/flags.ts";
 /** Matches the start of a word that sets the key file or the credentials file, as a flag or through `--set`. */
 const SECRET_FLAG = /^(?:--backup-(?:key|s3-credentials)-file|(?:--set=)?backup\.(?:key|s3_credentials)_file)(?:=|$)/;
 
-/** Translates `--target` into the flag of its setting. */
+/** Translates `--repository` into the flag of its setting. */
 export function withRepositoryFlag(flags: readonly string[], repository: string | null): readonly string[] {
-  return repository === null ? flags : [...flags, `--backup-target=${repository}`];
+  return repository === null ? flags : [...flags, `--backup-repository=${repository}`];
 }
 
 /**

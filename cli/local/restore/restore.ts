@@ -108,13 +108,13 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
     "It overwrites nothing. docs/runbooks/point-in-time-recovery.md has the steps.",
   ],
   examples: {
-    "pgraft restore --target s3://backups/shop --to latest --backup-key-file backup_keys":
+    "pgraft restore --repository s3://backups/shop --to latest --backup-key-file backup_keys":
       "Restore all that the archive has",
     "pgraft restore --to 14:05:30 --preview": "Look at that second beside the running cluster",
   },
   options: {
     to: WHEN_OPTION,
-    target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
+    repository: valueOption(textType("REPOSITORY"), "Where the backups are; by default repository in [backup]"),
     here: flagOption("Restore on this node, whatever its ID; never on two, which would make two clusters"),
     address: valueOption(MACHINE_TYPE, "On an empty machine: where other nodes and clients reach it"),
     dir: valueOption(
@@ -131,6 +131,6 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
   run: ({ options, args }, context) =>
     restore({
       ...options,
-      settings: withRepositoryFlag(args.settings, options.target),
+      settings: withRepositoryFlag(args.settings, options.repository),
     }, context),
 });

@@ -47,10 +47,10 @@ export async function promptForClusterSettings(prompt: Prompt, flags: SettingTex
   const user = settings["postgresql.first_user"];
   settings["postgresql.first_database"] ??= await prompt("First database", firstDatabase.type, user);
 
-  if (settings["backup.target"] === undefined) {
+  if (settings["backup.repository"] === undefined) {
     const question = "Backup target (a shared directory or s3://BUCKET/PREFIX; empty for later)";
-    const repository = await prompt(question, BACKUP_SETTINGS.target.type, "");
-    if (repository !== "") settings["backup.target"] = repository;
+    const repository = await prompt(question, BACKUP_SETTINGS.repository.type, "");
+    if (repository !== "") settings["backup.repository"] = repository;
   }
   return settings;
 }

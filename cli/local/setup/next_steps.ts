@@ -33,14 +33,16 @@ function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): 
 
 /** Says how to enable or check backups. `ctl` is the `pgraft ctl` command line that reaches this node. */
 function backupLines({ backup, postgresql }: NodeConfig, ctl: string): string[] {
-  const { target } = backup;
+  const { repository } = backup;
   if (!postgresql.managed) return [];
-  if (target === null) return ["", `There are no backups yet: ${ctl} backup setup TARGET turns them on.`];
-  const setup = `${ctl} backup setup ${quoteShellWord(target)}`;
-  const s3Hint = target.startsWith("s3:") ? "; --s3-credentials FILE gives all of them the bucket's credentials" : "";
+  if (repository === null) return ["", `There are no backups yet: ${ctl} backup setup REPOSITORY turns them on.`];
+  const setup = `${ctl} backup setup ${quoteShellWord(repository)}`;
+  const s3Hint = repository.startsWith("s3:")
+    ? "; --s3-credentials FILE gives all of them the bucket's credentials"
+    : "";
   return [
     "",
-    `Nodes that join get the backup target. ${setup} checks it from each${s3Hint}.`,
+    `Nodes that join get the backup repository. ${setup} checks it from each${s3Hint}.`,
   ];
 }
 

@@ -35,7 +35,7 @@ containers:
       - { name: PGRAFT_RESTORE_TO, value: {{ quote $v.restore.to }} }
       - name: PGRAFT_RESTORE_OPTIONS
         value: >-
-          --target {{ $v.backup.target }}
+          --repository {{ $v.backup.repository }}
           {{- range $key, $value := $v.backup.settings }}{{ if hasPrefix "s3_" $key }}
           --backup-{{ replace "_" "-" $key }}={{ $value }}
           {{- end }}{{ end }}

@@ -28,20 +28,20 @@
 {{- fail (printf "The database %s is owned by %s, who is not in users: add that user." $name $database.owner) }}
 {{- end }}
 {{- end }}
-{{- if not $v.backup.target }}
-{{- if $v.restore.to }}{{ fail "restore.to needs the place of the backups: set backup.target." }}{{ end }}
+{{- if not $v.backup.repository }}
+{{- if $v.restore.to }}{{ fail "restore.to needs the place of the backups: set backup.repository." }}{{ end }}
 {{- if or $v.backup.settings $v.backup.claimName $v.backup.credentialsSecret }}
-{{- fail "The values under backup do nothing without a place for the backups: set backup.target." }}
+{{- fail "The values under backup do nothing without a place for the backups: set backup.repository." }}
 {{- end }}
 {{- end }}
-{{- if ($v.backup.settings).target }}
-{{- fail "Only backup.target names the place of the backups: remove backup.settings.target." }}
+{{- if ($v.backup.settings).repository }}
+{{- fail "Only backup.repository names the place of the backups: remove backup.settings.repository." }}
 {{- end }}
-{{- if and (hasPrefix "/" $v.backup.target) (not (and $v.backup.claimName (eq $v.backup.target "/backups"))) }}
-{{- fail "A directory for backups must be shared by all pods: set backup.claimName, and backup.target to /backups." }}
+{{- if and (hasPrefix "/" $v.backup.repository) (not (and $v.backup.claimName (eq $v.backup.repository "/backups"))) }}
+{{- fail "A directory for backups must be shared by all pods: set backup.claimName, and backup.repository to /backups." }}
 {{- end }}
-{{- if and $v.backup.claimName (ne $v.backup.target "/backups") }}
-{{- fail "backup.claimName is mounted at /backups: set backup.target to that, or leave the claim out." }}
+{{- if and $v.backup.claimName (ne $v.backup.repository "/backups") }}
+{{- fail "backup.claimName is mounted at /backups: set backup.repository to that, or leave the claim out." }}
 {{- end }}
 {{- if and $v.restore.options (not $v.restore.to) }}{{ fail "restore.options do nothing alone: set restore.to." }}{{ end }}
 {{- if and $v.tls.secretName (not $v.router.replicas) }}

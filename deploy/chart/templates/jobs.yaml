@@ -82,8 +82,8 @@ fi
 {{- $wanted := dict "members" $members "users" $users "databases" $databases "parameters" .Values.parameters "hba" .Values.hba "tune" true }}
 {{- with .Values.upgradeTo }}{{ $_ := set $wanted "upgrade_to" (int .) }}{{ end }}
 {{- /* A value that was forgotten must not turn backups off. */}}
-{{- if .Values.backup.target }}
-{{- $_ := set $wanted "backup" (merge (dict "target" .Values.backup.target) .Values.backup.settings) }}
+{{- if .Values.backup.repository }}
+{{- $_ := set $wanted "backup" (merge (dict "repository" .Values.backup.repository) .Values.backup.settings) }}
 {{- end }}
 ---
 {{ include "pgraft.job" (list . "-apply" "post-install,post-upgrade,post-rollback" $wanted (.Release.IsInstall | ternary "" (include "pgraft.awaitPods" .))) }}

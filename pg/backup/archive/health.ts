@@ -86,7 +86,7 @@ export function repositoryProblems({ targets }: ArchiveState, members: readonly 
   const markers = new Set<string>();
   for (const id of members) {
     const report = targets[id];
-    if (!report) problems.push(`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup TARGET`);
+    if (!report) problems.push(`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup REPOSITORY`);
     else if (report.kind === "unusable") problems.push(`${nameOf(id)}: ${report.why}`);
     else markers.add(report.marker);
   }

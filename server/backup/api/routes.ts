@@ -33,7 +33,7 @@ async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   throw new Problem(
     "conflict",
     backupHealthToJson(ha.node)?.problems.join(". ") ??
-      "There is no backup target: run pgraft ctl backup setup TARGET",
+      "There is no backup target: run pgraft ctl backup setup REPOSITORY",
   );
 }
 

@@ -76,7 +76,7 @@ export class BackupSettings {
     const state = node.state(BACKUP_SETUP);
     const shared = next.cluster.shared ?? {};
     // The cluster-wide setting overrides this node's file. If neither names a repository, the current one stays.
-    const configured = shared[BACKUP_REPOSITORY_SETTING] ?? node.settings.own.backup.target;
+    const configured = shared[BACKUP_REPOSITORY_SETTING] ?? node.settings.own.backup.repository;
     const repository = configured ?? node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
     const isBucket = repository.startsWith("s3:");
     if (credentialsChange.kind === "set" && !isBucket) {

@@ -105,7 +105,7 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
   const gaps = archive.gaps.filter(({ toLsn }) => toLsn > oldestLsn);
   return {
     id,
-    target,
+    repository: target,
     timeline: position.timeline,
     lsn: formatLsn(position.lsn),
     archived_at_ms: position.atMs || null,

@@ -132,7 +132,7 @@ export class BackupService {
   #hasHadRepository(): boolean {
     const { node, settings } = this.#member;
     const { keys, targets } = this.#member.state();
-    return settings.target !== null || keys.length > 0 || node.id in targets;
+    return settings.repository !== null || keys.length > 0 || node.id in targets;
   }
 
   /** Loads the repository code and starts its loops, once. */
@@ -151,7 +151,7 @@ export class BackupService {
 
   /** Whether WAL is to be archived, either by pgraft or by the user's `archive_command`. */
   #isArchivingEnabled({ archive, command }: ArchiveState): boolean {
-    return this.#member.settings.target !== null || archive !== null || command !== null;
+    return this.#member.settings.repository !== null || archive !== null || command !== null;
   }
 
   /** Runs a step until the signal aborts. Every error is logged, and the step is retried at the next tick. */

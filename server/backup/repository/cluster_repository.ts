@@ -86,7 +86,7 @@ async function writeMarker(member: BackupMember, access: RepositoryAccess): Prom
   // With an outdated state, an unmounted directory could be mistaken for a new repository.
   await member.ha.confirm();
   const marker = await verifyMarker(access, clusterName, member.state());
-  if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
+  if (member.settings.repository !== access.name) throw new Error("The backup target has just been changed");
   await probeRepository(access);
 
   const { archive } = member.state();

@@ -36,7 +36,7 @@ const LOG = logger("backup");
 async function shareCredentials({ node, settings }: BackupMember, file: string | null): Promise<void> {
   // Only the first offer counts, and none after an operator has set or removed the cluster's credentials.
   const isAlreadyDecided = node.state(BACKUP_SETUP).fallback !== undefined;
-  if (isAlreadyDecided || !settings.target?.startsWith("s3:")) return;
+  if (isAlreadyDecided || !settings.repository?.startsWith("s3:")) return;
 
   const { readS3Credentials } = await import("../storage/s3_credentials.ts");
   const local = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
@@ -166,10 +166,10 @@ export class RepositoryMonitor {
     const setup = localSetup(node);
     // Save the settings on disk, for restores. A restored cluster may have no repository yet, and then keeps the
     // previous settings so that the restore can be repeated.
-    const isNeverConfigured = settings.target === null && !(BACKUP_REPOSITORY_SETTING in setup.texts);
+    const isNeverConfigured = settings.repository === null && !(BACKUP_REPOSITORY_SETTING in setup.texts);
     if (!isNeverConfigured && !this.#hasCheckedSettings()) await cacheBackupSetup(node.config.node.dataDir, setup);
 
-    const inspection = settings.target === null ? null : await this.#inspect(settings.target, settings);
+    const inspection = settings.repository === null ? null : await this.#inspect(settings.repository, settings);
     this.#lastCheck = { atMs: node.clock.nowMs(), setup, inspection };
     if (this.#report?.kind === "usable") await shareCredentials(this.#member, settings.s3CredentialsFile);
   }

@@ -31,7 +31,7 @@ async function withArchive(
 ): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   try {
-    const { local, sql } = await idleNode([`--backup-target=${root}`, "--cluster-name=shop"]);
+    const { local, sql } = await idleNode([`--backup-repository=${root}`, "--cluster-name=shop"]);
     using access = await accessRepository(root, local.config.backup, local.signal);
     await createRepositoryMarker(access, "shop");
     const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });

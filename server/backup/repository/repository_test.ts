@@ -60,7 +60,7 @@ function testTarget(title: string, run: (access: RepositoryAccess) => Promise<vo
 }
 
 interface Setup {
-  readonly target: string;
+  readonly repository: string;
   readonly cluster?: string;
   readonly keyFile?: string;
 }
@@ -99,7 +99,7 @@ testTarget(
     const cases: [Partial<Setup>, Partial<Setup>, RegExp][] = [
       [{}, {}, /^$/],
       [key, key, /^$/],
-      [{}, { target: name }, REPOSITORY.differsBetweenNodes],
+      [{}, { repository: name }, REPOSITORY.differsBetweenNodes],
       [{}, { cluster: "blog" }, REPOSITORY.ownedByOtherCluster],
       [key, {}, /^$/],
       [key, await keyOf("1", "sixteen letters or more"), REPOSITORY.weakKey],
@@ -107,8 +107,8 @@ testTarget(
       [{ keyFile: `${name}/absent` }, key, /^node 1: (?!.*node 2).*absent/],
     ];
     for (const [first, second, want] of cases) {
-      const target = await Deno.makeTempDir({ dir: name });
-      assertMatch(await problemsOf([{ target, ...first }, { target, ...second }]), want);
+      const repository = await Deno.makeTempDir({ dir: name });
+      assertMatch(await problemsOf([{ repository, ...first }, { repository, ...second }]), want);
     }
   },
 );
@@ -121,7 +121,7 @@ testTarget("a target that has lost its marker is refused, and gets no new one", 
   await raw.remove("pgraft-target.json");
   assertMatch((await assertRejects(confirm, Error)).message, REPOSITORY.markerLost);
   const archive = sampleArchive({ target: name, marker });
-  assertMatch(await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }), REPOSITORY.markerLost);
+  assertMatch(await problemsOf([{ repository: name }], { ...NO_ARCHIVE, archive }), REPOSITORY.markerLost);
   assertEquals(await raw.read("pgraft-target.json"), null);
   await createJsonObject(raw, "pgraft-target.json", { format: 2 });
   await assertRejects(() => openAsWriter(name, KEYS), Error, REPOSITORY.markerDamaged);
@@ -133,7 +133,7 @@ testTarget("a recovery does not judge a target of a newer format", async ({ name
   const { local: { config, machine } } = await idleNode();
   const state = { ...machine.get(CLUSTER), systemId: "1" };
   const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
-  const reach = await readArchiveReach({ ...config, backup: { ...config.backup, target: name } }, survivor);
+  const reach = await readArchiveReach({ ...config, backup: { ...config.backup, repository: name } }, survivor);
   assertMatch(JSON.stringify(reach), REPOSITORY.formatTooNew);
 });
 
@@ -227,7 +227,7 @@ testTarget("a repository of format 1 is rejected and left untouched, with or wit
       (await assertRejects(() => findRestorePlan(access, KEYS, choice), Error)).message,
       REPOSITORY.formatTooOld,
     );
-    assertMatch(await problemsOf([{ target: name }]), REPOSITORY.formatTooOld);
+    assertMatch(await problemsOf([{ repository: name }]), REPOSITORY.formatTooOld);
     assertEquals(await listFiles(), before);
   }
 });
@@ -237,7 +237,7 @@ testTarget("readArchiveReach() reports a later archive of the same cluster as th
   const target = await openAsWriter(access.name, KEYS);
   const foreign = await openAsWriter(access.name, [generateBackupKey()]);
   await addArchive(target, "b", []);
-  const { local: { config, machine } } = await idleNode([`--backup-target=${access.name}`]);
+  const { local: { config, machine } } = await idleNode([`--backup-repository=${access.name}`]);
   const states = new Map<unknown, unknown>([
     [CLUSTER, { ...machine.get(CLUSTER), systemId: "1", bootstrappedAtMs: backupDay(0) }],
     [ARCHIVE, { ...NO_ARCHIVE, keys: KEYS, archive: sampleArchive({ id: "b" }) }],

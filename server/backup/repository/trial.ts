@@ -86,7 +86,7 @@ async function connectForTrial(
   signal: AbortSignal,
   stack: AsyncDisposableStack,
 ): Promise<RepositoryAccess> {
-  const name = present(settings.target, "the target that is tried");
+  const name = present(settings.repository, "the target that is tried");
   const { credentials } = localSetup(node, setup);
   if (credentials === null) return stack.use(await accessRepository(name, settings, signal));
 

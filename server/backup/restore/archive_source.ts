@@ -31,8 +31,10 @@ export function accessSource(
   { backup, signal }: ArchiveSource,
   onProgress?: BackupProgress,
 ): Promise<RepositoryAccess> {
-  if (backup.target === null) throw new Error("No target is named: give --target, or set target in [backup]");
-  return accessRepository(backup.target, backup, signal, onProgress);
+  if (backup.repository === null) {
+    throw new Error("No target is named: give --repository, or set repository in [backup]");
+  }
+  return accessRepository(backup.repository, backup, signal, onProgress);
 }
 
 /** Merges the node's stored keys with the key file's. The file's last key becomes the active one if it is new. */

@@ -77,11 +77,11 @@ export async function setUpForRestore(
   await checkInitDirectory(choices.directory);
   const planned = await checkNewNode(firstNodeSettings(choices, ["all"]));
   const { backup } = planned;
-  if (backup.target === null) {
-    throw new Error("This machine has no configuration, so no archive is named: give --target");
+  if (backup.repository === null) {
+    throw new Error("This machine has no configuration, so no archive is named: give --repository");
   }
 
-  const repository = backup.target;
+  const repository = backup.repository;
   const inspect = (config: NodeConfig): Promise<FormerCluster> => inspectArchive(config, repository, options);
   // The node has no directory yet, so the secrets are copied to the system's temporary directory.
   const former = await withNamedSecrets(planned, secrets, null, inspect);
@@ -110,8 +110,8 @@ export async function setUpForRestore(
       `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${dirname(configFile)}. ` +
       `Clients that verify the server need its ${INIT_FILES.caCertificates}`,
       name === formerName
-        ? `Backups go on to ${backup.target}, in a new archive`
-        : `This cluster makes no backups, because ${backup.target} belongs to ${formerName}`,
+        ? `Backups go on to ${backup.repository}, in a new archive`
+        : `This cluster makes no backups, because ${backup.repository} belongs to ${formerName}`,
     ],
   };
 }

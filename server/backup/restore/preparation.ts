@@ -79,10 +79,12 @@ export async function prepareRestore(
 ): Promise<PreparedRestore> {
   const { backup, postgresql } = config;
   if (!postgresql.managed) throw new Error("This node is a witness: restore on one with PostgreSQL");
-  if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
+  if (backup.repository === null) {
+    throw new Error("No archive is named: give --repository, or set repository in [backup]");
+  }
 
   const keys = await readRestoreKeys(config);
-  const access = stack.use(await accessRepository(backup.target, backup, signal, onProgress));
+  const access = stack.use(await accessRepository(backup.repository, backup, signal, onProgress));
   const { plan, notes, identity } = await findRestorePlan(access, keys, choice);
   for (const note of notes) onProgress(note);
   const manifest = await readPlannedManifest(plan);

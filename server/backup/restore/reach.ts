@@ -107,7 +107,7 @@ export async function readReach(
 
 /** Reads the reach with a timeout. Any failure is returned as the reason why it is unknown. Null without backups. */
 export async function readArchiveReach(config: NodeConfig, machine: NodeMachine): Promise<Result<ArchiveReach> | null> {
-  const repository = config.backup.target;
+  const repository = config.backup.repository;
   // Even if this node knows no archive, an initialised cluster may have started one while the node was down.
   const mayHaveArchived = repository !== null && machine.get(CLUSTER).systemId !== null;
   if (machine.get(ARCHIVE).archive === null && !mayHaveArchived) return null;

@@ -86,11 +86,13 @@ export class TemporaryInstance implements AsyncDisposable {
     const { backup, postgresql } = config;
     const { signal, onProgress, dir } = options;
     if (!postgresql.managed) throw new Error("This node is a witness: run this on one with PostgreSQL");
-    if (backup.target === null) throw new Error("This node knows no backup target: run pgraft ctl backup setup TARGET");
+    if (backup.repository === null) {
+      throw new Error("This node knows no backup target: run pgraft ctl backup setup REPOSITORY");
+    }
 
     using resources = new DisposableStack();
     const keys = await readRestoreKeys(config);
-    const access = resources.use(await accessRepository(backup.target, backup, signal, onProgress));
+    const access = resources.use(await accessRepository(backup.repository, backup, signal, onProgress));
     const findPlan = (to: RestoreTarget): Promise<FoundPlan> => findRestorePlan(access, keys, { ...options, to });
     const initial = await findPlan(options.to);
     const { major, superuser } = await readPlannedManifest(initial.plan);

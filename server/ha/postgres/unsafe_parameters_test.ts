@@ -20,7 +20,7 @@ Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, w
     ["pgraft.log_level", true],
     ["router.max_lagg", true],
     ["routr.max_lag", true],
-    ["backups.target", true],
+    ["backups.repository", true],
     ["backup.key_file", true],
     ["backup.s3_credentials", true],
     ["api.listen", true],

@@ -31,7 +31,7 @@ export async function stopLocalNode(
 
   const { messages } = await stopLocalPostgres(config);
   lines.push(...messages);
-  if (!wasRunning && config.backup.target !== null) {
+  if (!wasRunning && config.backup.repository !== null) {
     lines.push("If a primary was still running here, its last WAL is archived at the next start");
   }
   return [...lines, "PostgreSQL is stopped"];

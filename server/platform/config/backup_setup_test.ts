@@ -9,17 +9,17 @@ const NONE: BackupSetup = { texts: {}, credentials: null };
 
 Deno.test("the cluster's backup settings win over a node's file, but for its paths", async () => {
   const config = await configFrom({
-    args: [...MINIMAL_ARGS, "--backup-target=/own", "--backup-keep-full=5", "--backup-key-file=/key"],
+    args: [...MINIMAL_ARGS, "--backup-repository=/own", "--backup-keep-full=5", "--backup-key-file=/key"],
   });
   const cases: [Record<string, string>, string | null][] = [
     [{}, "/own"],
-    [{ "backup.target": "/set", "backup.key_file": "/other" }, "/set"],
-    [{ "backup.target": "" }, null],
-    [{ "backup.target": "exec:/bin/put" }, "/own"],
+    [{ "backup.repository": "/set", "backup.key_file": "/other" }, "/set"],
+    [{ "backup.repository": "" }, null],
+    [{ "backup.repository": "exec:/bin/put" }, "/own"],
   ];
   for (const [texts, want] of cases) {
-    const { target, keepFull, keyFile } = withSharedSettings(config, texts).backup;
-    assertEquals([target, keepFull, keyFile], [want, 5, "/key"], JSON.stringify(texts));
+    const { repository, keepFull, keyFile } = withSharedSettings(config, texts).backup;
+    assertEquals([repository, keepFull, keyFile], [want, 5, "/key"], JSON.stringify(texts));
   }
 });
 
@@ -30,14 +30,17 @@ Deno.test("no setting of the cluster leads to a secret", () => {
 Deno.test("a command finds the cluster's settings in the node's directory, and its flags win", async () => {
   const root = await Deno.makeTempDir();
   try {
-    const config = await configFrom({ args: [...MINIMAL_ARGS, `--node-data-dir=${root}`, "--backup-target=/own"] });
+    const config = await configFrom({ args: [...MINIMAL_ARGS, `--node-data-dir=${root}`, "--backup-repository=/own"] });
     assertEquals(await withBackupSetup(config), config);
-    const setup = { texts: { "backup.target": "s3://b", "backup.s3_region": "r" }, credentials: "secret" };
+    const setup = { texts: { "backup.repository": "s3://b", "backup.s3_region": "r" }, credentials: "secret" };
     await cacheBackupSetup(root, setup);
     const { backup } = await withBackupSetup(config);
-    assertEquals([backup.target, await Deno.readTextFile(backup.s3CredentialsFile ?? "")], ["s3://b", "secret"]);
-    const flagged = await withBackupSetup(config, new Map([["backup.target", { kind: "flag", flag: "--target" }]]));
-    assertEquals([flagged.backup.target, flagged.backup.s3Region], ["/own", "r"]);
+    assertEquals([backup.repository, await Deno.readTextFile(backup.s3CredentialsFile ?? "")], ["s3://b", "secret"]);
+    const flagged = await withBackupSetup(
+      config,
+      new Map([["backup.repository", { kind: "flag", flag: "--repository" }]]),
+    );
+    assertEquals([flagged.backup.repository, flagged.backup.s3Region], ["/own", "r"]);
     await cacheBackupSetup(root, NONE);
     assertEquals(await listNames(root), []);
     await Deno.writeTextFile(`${root}/${BACKUP_SETUP_FILE}`, "{");

@@ -94,6 +94,13 @@ const VARIABLES: ReadonlyMap<string, string> = new Map(
   [...ALL_SETTING_NAMES].reverse().map(([name]) => [variableOf(name), name]),
 );
 
+/** Names by flag. Only names with a section are listed, because a bare alias follows from its flag. */
+const FLAGS: ReadonlyMap<string, string> = new Map(
+  ALL_SETTING_NAMES.toReversed()
+    .filter(([name, { kind }]) => kind === "removed" || (kind === "setting" && name.includes(".")))
+    .map(([name]) => [flagOf(name), name]),
+);
+
 function listSettings(): KnownSetting[] {
   return (Object.keys(CONFIG_SECTIONS) as SectionName[]).flatMap((section) =>
     Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(([property, definition]) => {
@@ -170,10 +177,9 @@ export function whyRemoved(name: string): string | null {
   return target?.kind === "removed" ? target.message : null;
 }
 
-/** Finds the current or removed setting that a flag stands for. */
+/** Finds the setting, alias or removed setting that a flag stands for. */
 export function nameOfFlag(flag: string): string | null {
-  const names = [...KNOWN_SETTINGS.map(({ name }) => name), ...Object.keys(REMOVED_SETTINGS)];
-  return names.find((name) => flagOf(name) === flag) ?? null;
+  return FLAGS.get(flag) ?? null;
 }
 
 /** Finds the name that an environment variable stands for. */

@@ -19,7 +19,7 @@ export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTIN
 );
 
 /** The setting for the backup repository. An empty value disables backups. */
-export const BACKUP_REPOSITORY_SETTING = "backup.target";
+export const BACKUP_REPOSITORY_SETTING = "backup.repository";
 
 /** The custom PostgreSQL parameters that the routers read. */
 export const ROUTER_PARAMETERS = [
@@ -80,7 +80,7 @@ export function changedBackupTexts(config: NodeConfig): Record<string, string> {
  */
 export function initialSharedSettings(local: NodeConfig): Record<string, string> {
   const { shared = {} } = local.cluster;
-  if (local.backup.target === null) return shared;
+  if (local.backup.repository === null) return shared;
   const restored = Object.entries(shared).filter(([name]) => !isRepositorySetting(name));
   return { ...changedBackupTexts(local), ...Object.fromEntries(restored) };
 }

@@ -19,7 +19,7 @@ import { nodeNowMs } from "./core/state.js";
 async function readArchive() {
   const response = await call("GET /v1/backups");
   if (response.archive) return { ...response, archive: response.archive };
-  throw new Error(response.health?.problems[0] ?? "There is no backup target: run pgraft ctl backup setup TARGET");
+  throw new Error(response.health?.problems[0] ?? "There is no backup target: run pgraft ctl backup setup REPOSITORY");
 }
 
 /** @param {BodyFor<"POST /v1/backup-job">} body */
@@ -48,7 +48,7 @@ function backupAction() {
       // Estimate from the last backup of the same kind, if there is one.
       const sameKind = backups.filter(({ parent }) => kind === "full" ? parent === null : parent !== null);
       const last = sameKind.at(-1) ?? backups.at(-1);
-      const effects = [`The primary copies the database to ${archive.target}. Writes continue.`];
+      const effects = [`The primary copies the database to ${archive.repository}. Writes continue.`];
       if (last) {
         const duration = durationText(last.ended_at_ms - last.started_at_ms);
         effects.push(`An earlier one took ${duration} and ${sizeText(last.stored_bytes)}.`);
@@ -157,7 +157,7 @@ function archivePanel({ health, archive, key, jobs }) {
     ],
     tag("div", health.problems.map((text) => warningText(asSentence(text)))),
     factList([
-      ["Target", archive?.target ?? null],
+      ["Target", archive?.repository ?? null],
       ["Key", key && backupKeyText(key)],
       ["Reaches back to", time(archive?.restorable_from_ms)],
       ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`],

@@ -127,7 +127,7 @@ chown -R postgres ..`);
     await until(() => this.run(`${ctl} create`), { what: "a backup is made", ...ADOPTION_LIMITS });
     for (const directory of ["node", "pg"]) this.kill(directory);
     await this.run(
-      `pgraft restore --target "$ROOT/backups" --to latest --backup-key-file node${node}/data/backup_keys \
+      `pgraft restore --repository "$ROOT/backups" --to latest --backup-key-file node${node}/data/backup_keys \
   --dir "$ROOT/node4" --address ${host} --postgresql-listen ${host}:${this.port}`,
     );
     await this.serve(4);

@@ -150,7 +150,7 @@ Deno.test({ name: "backups on a bad day (needs root):", ignore: !CAN_MOUNT }, as
   await using scratch = await mountDisk(8);
   const flags = {
     ...LONG_TIMEOUT_FLAGS,
-    "backup-target": target.path,
+    "backup-repository": target.path,
     "backup-scratch-dir": scratch.path,
     "backup-upload-interval": "1s",
     "backup-max-backlog": "160MB",

@@ -120,7 +120,7 @@ async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
   await untilSound(site);
   const withArchive = (script: string): Promise<string> =>
     site.elsewhere(
-      `export PGRAFT_BACKUP_TARGET=${DIRECTORY} PGRAFT_BACKUP_KEY_FILE=/media/safe/backup_keys\n${script}`,
+      `export PGRAFT_BACKUP_REPOSITORY=${DIRECTORY} PGRAFT_BACKUP_KEY_FILE=/media/safe/backup_keys\n${script}`,
     );
   const ledgerAfter = (script: string): Promise<string> =>
     withArchive(`trap 'pg_ctl -D /srv/copy stop -m immediate; rm -r /srv/copy' EXIT

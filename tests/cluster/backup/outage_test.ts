@@ -35,7 +35,7 @@ Deno.test("a backup and a restore wait out a minute without S3", async () => {
   const flags = {
     ...target.encryptedFlags,
     ...FLAGS,
-    "backup-target": `s3://${s3.bucket}/shop`,
+    "backup-repository": `s3://${s3.bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
     "backup-s3-region": s3.region,
     "backup-s3-credentials-file": credentials,

@@ -130,7 +130,7 @@ Deno.test("an unknown remote and a missing rclone are named", async () => {
 Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a node that is killed", async () => {
   await using target = await makeTestTarget();
   await using _server = await serveSftp(target, allocatePorts(1)[0] ?? 0);
-  const flags = { ...target.flags, "backup-target": "rclone:vault:shop", "backup-test-interval": "0" };
+  const flags = { ...target.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
   const command = ["env", `TMPDIR=${target.root}`, Deno.execPath(), ...RUN_PGRAFT];
   await withPgCluster({ size: 1, flags, command }, async (cluster) => {
     await untilRestorable(cluster);
@@ -150,7 +150,7 @@ Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a nod
 Deno.test("a writer of the storage runs no program by a name, and fills no memory by a size", async () => {
   await using target = await makeTestTarget();
   await using _server = await serveSftp(target, allocatePorts(1)[0] ?? 0);
-  const flags = { ...target.flags, "backup-target": "rclone:vault:shop", "backup-test-interval": "0" };
+  const flags = { ...target.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { archive } = await untilRestorable(cluster);
     const { agent } = (await cluster.opened()).primary;

@@ -126,7 +126,7 @@ for (const [form, source] of [["source", "web identity"], ["bundle", "instance r
       size: 1,
       command: ["env", ...variables, Deno.execPath(), "run", ...program],
       flags: {
-        "backup-target": `s3://${s3.bucket}/shop`,
+        "backup-repository": `s3://${s3.bucket}/shop`,
         "backup-s3-endpoint": s3.endpoint,
         "backup-s3-region": s3.region,
         "backup-test-interval": "0",

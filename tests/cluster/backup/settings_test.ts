@@ -28,7 +28,9 @@ Deno.test("the file of a joining node neither moves the archive nor shortens its
   await using target = await makeTestTarget();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
   const flagsOf = (id: number): Record<string, string> =>
-    id === 1 ? { "backup-keep-for": "90d" } : { "backup-keep-for": "1d", "backup-target": `${target.root}/mistyped` };
+    id === 1
+      ? { "backup-keep-for": "90d" }
+      : { "backup-keep-for": "1d", "backup-repository": `${target.root}/mistyped` };
   await withPgCluster({ size: 2, flags, flagsOf }, async (cluster) => {
     await untilBackups(
       cluster,
@@ -37,7 +39,7 @@ Deno.test("the file of a joining node neither moves the archive nor shortens its
     );
     assertMatch(
       await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
-      new RegExp(`^target +${target.path} [^]*^keep_for +90d `, "m"),
+      new RegExp(`^repository +${target.path} [^]*^keep_for +90d `, "m"),
     );
   });
 });
@@ -52,13 +54,13 @@ Deno.test("a restored cluster has the former one's settings and the repository o
       await untilRestorable(cluster);
     },
   );
-  const line = `pgraft restore --to latest --target ${target.path} --router-max-waiting 5`;
+  const line = `pgraft restore --to latest --repository ${target.path} --router-max-waiting 5`;
   const flags = { ...LONG_TIMEOUT_FLAGS, "backup-key-file": target.keyFile };
   await withRestoredCluster({ size: 1, flags }, line, async (cluster) => {
     await cluster.settled();
     const settings = await settingsOf(cluster);
     const shared = Object.entries(settings).filter(([name]) => /^(router|raft)\./.test(name));
-    assertEquals([shared, settings["backup.target"]], [[["router.max_lag", "7MB"]], target.path]);
+    assertEquals([shared, settings["backup.repository"]], [[["router.max_lag", "7MB"]], target.path]);
     assertEquals((await untilRestorable(cluster)).backups.map(({ parent }) => parent), [null]);
   });
 });
@@ -76,7 +78,7 @@ Deno.test(
     const command = ["sh", "-c", '. "$0" && exec "$@"', environment, Deno.execPath(), ...RUN_PGRAFT];
     const flags = {
       ...target.flags,
-      "backup-target": `s3://${s3.bucket}/shop`,
+      "backup-repository": `s3://${s3.bucket}/shop`,
       "backup-s3-endpoint": s3.directEndpoint,
       "backup-s3-region": s3.region,
       "backup-test-interval": "0",
@@ -161,7 +163,7 @@ Deno.test("a node that joins gets the rest of a file's settings, after a command
       await untilBackups(cluster, "it has reported", ({ health }) => health && !/node\d/.test(JSON.stringify(health)));
       return await runBesideNode(agent, "pgraft ctl backup settings");
     };
-    assertMatch(await join(2), new RegExp(`^target +${next.path} [^]*^encrypt +true [^]*^keep_for +90d `, "m"));
+    assertMatch(await join(2), new RegExp(`^repository +${next.path} [^]*^encrypt +true [^]*^keep_for +90d `, "m"));
     await runCtl(cluster, "config set --unset backup.keep_for");
     assertMatch(await join(3), /^keep_for +14d /m);
   });

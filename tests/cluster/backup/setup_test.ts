@@ -34,7 +34,7 @@ function untilSound(cluster: PgCluster, target: string): Promise<BackupsJson> {
   return untilBackups(
     cluster,
     `all members archive to ${target}`,
-    ({ archive, health }) => archive?.target === target && health?.problems.length === 0,
+    ({ archive, health }) => archive?.repository === target && health?.problems.length === 0,
   );
 }
 
@@ -70,13 +70,13 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
 async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
   assertMatch(await runCtl(cluster, "config history"), /\+ backup.keep_for = 30d/);
   assertMatch(
-    (await tryCtl(cluster, `config set backup.target=${root}/absent --yes`)).err,
+    (await tryCtl(cluster, `config set backup.repository=${root}/absent --yes`)).err,
     REPOSITORY.notMountedOnTwoNodes,
   );
   await runCtl(cluster, "config set backup.max_rate=100MB work_mem=8MB");
   const undone = await runCtl(cluster, "config rollback 2");
   assertMatch(undone, /- backup.max_rate = 100MB/);
-  assertEquals(await runCtl(cluster, "config get backup.target"), `${path}\n`);
+  assertEquals(await runCtl(cluster, "config get backup.repository"), `${path}\n`);
   assertEquals(await runCtl(cluster, "config get backup.keep_for"), "30d\n");
 }
 

@@ -34,7 +34,7 @@ Deno.test("a lost site is restored with each promised row from S3, which was awa
   const credentials = await writeS3Credentials(s3, target.root);
   await runArchiveTest({
     ...target.encryptedFlags,
-    "backup-target": `s3://${s3.bucket}/shop`,
+    "backup-repository": `s3://${s3.bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
     "backup-s3-region": s3.region,
     "backup-s3-credentials-file": credentials,

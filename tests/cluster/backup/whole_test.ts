@@ -60,7 +60,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     );
 
   await run(
-    `pgraft init ${old.flags} --cluster-name shop --postgresql-superuser boss --backup-target ${target.path} ` +
+    `pgraft init ${old.flags} --cluster-name shop --postgresql-superuser boss --backup-repository ${target.path} ` +
       "--backup-encrypt --backup-interval 0 --backup-test-interval 0 --set 'postgresql.hba.door=host all all all trust'",
   );
   const firstNode = serve(old);
@@ -173,7 +173,10 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
     },
     async elsewhere(script): Promise<string> {
       await giveToNodes(join(root, "backup_keys"));
-      return await runWithoutNode(target, `unset PGRAFT_BACKUP_TARGET PGRAFT_BACKUP_KEY_FILE\n${localized(script)}`);
+      return await runWithoutNode(
+        target,
+        `unset PGRAFT_BACKUP_REPOSITORY PGRAFT_BACKUP_KEY_FILE\n${localized(script)}`,
+      );
     },
     s3: { endpoint: s3.directEndpoint, region: s3.region },
     nodeFlags: `${shell.machine("unverified").settings} --address 127.0.0.1 --dir ${root}/unverified`,

@@ -19,7 +19,7 @@ export async function runWithoutNode(target: TestTarget, script: string, code = 
       PGHOST: target.root,
       PGUSER: "postgres",
       HOME: target.root,
-      PGRAFT_BACKUP_TARGET: target.path,
+      PGRAFT_BACKUP_REPOSITORY: target.path,
       PGRAFT_BACKUP_KEY_FILE: target.keyFile,
     },
     ...account && { uid: account.uid, gid: account.gid },

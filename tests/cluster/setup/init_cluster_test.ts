@@ -157,5 +157,5 @@ Deno.test("pgraft init asks on a terminal, and again after a wrong answer", asyn
     await Deno.readTextFile(config),
     /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m,
   );
-  assertMatch(await Deno.readTextFile(config), /^target = s3:..backups.shop$/m);
+  assertMatch(await Deno.readTextFile(config), /^repository = s3:..backups.shop$/m);
 });

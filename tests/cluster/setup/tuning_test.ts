@@ -50,7 +50,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     await ctl(`backup setup ${backups}`);
     await eventually(() => ctl("backup list"), BACKUP.restorable);
     await run(`cp ${one.directory}/data/backup_keys .`);
-    const restore = `pgraft restore --target ${backups} --to latest`;
+    const restore = `pgraft restore --repository ${backups} --to latest`;
     assertMatch(
       await run(`${restore} --backup-key-file ${shell.root}/backup_keys ${flags(three, "512MB")}`, 1),
       TUNING.outOfMemoryWithFlag,

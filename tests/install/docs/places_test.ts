@@ -199,7 +199,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
     const [one, two, witness] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
     const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
     const first = docBlock("docs/start/quick-start.md#first", {
-      "10.0.0.1": `10.0.0.1 --backup-target ${target.path}`,
+      "10.0.0.1": `10.0.0.1 --backup-repository ${target.path}`,
     });
     const [second = "", third = ""] = joinTokensIn(await one.run(first));
     await join(two, second, "");

@@ -38,7 +38,7 @@ export async function makeTestTarget(): Promise<TestTarget> {
   const setBlocked = (isBlocked: boolean): Promise<void> => Deno.chmod(path, isBlocked ? 0 : 0o700);
   // No scheduled job falls into a test but the first ones.
   const flags = {
-    "backup-target": path,
+    "backup-repository": path,
     "backup-upload-interval": "1s",
     "backup-start-time": new Date(Date.now() - 3_600_000).toISOString().slice(11, 16),
   };

@@ -16,7 +16,7 @@ export async function bucketFlags(s3: S3Server, bucket = s3.bucket): Promise<Rec
   const credentials = await writeS3Credentials(s3, s3.directory);
   await Deno.chmod(s3.directory, 0o711);
   return {
-    "backup-target": `s3://${bucket}/shop`,
+    "backup-repository": `s3://${bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
     "backup-s3-region": s3.region,
     "backup-s3-credentials-file": credentials,

@@ -32,7 +32,7 @@ export const BACKUP = {
   partlyUnrestorable: /Some of the past can't be restored/,
   possiblyForged: /unknown key \w+, so it may be forged/,
   replacedKey: /has the replaced key/,
-  repositoryFromCluster: /^target .* the cluster's/m,
+  repositoryFromCluster: /^repository .* the cluster's/m,
   restorable: /Restorable/,
   retentionFromCluster: /^keep_for +30d +the cluster's configuration$/m,
   setUp: /Backups go to/,

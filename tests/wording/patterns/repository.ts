@@ -10,7 +10,7 @@ export const REPOSITORY = {
   formatTooNew: /need pgraft 0\.7\.0 or later/,
   formatTooOld: /has backup format 1/,
   httpStatus: (status: number): string => `answers ${status}`,
-  invalidLocation: /TARGET must be/,
+  invalidLocation: /REPOSITORY must be/,
   markerDamaged: "is damaged",
   markerLost: /no longer holds/,
   needsDecryptionKey: /can't be read without that key/,

@@ -28,7 +28,7 @@ function* checkBackupsConfigured({ backup, members }: Facts): Drafts {
     title: "pgraft makes no backups",
     text:
       "Standbys repeat every mistake at once, so only a backup brings a dropped table back. Unless another tool makes them",
-    command: "pgraft ctl backup setup TARGET",
+    command: "pgraft ctl backup setup REPOSITORY",
   };
 }
 

@@ -22,7 +22,7 @@ function problemDraft({ severity, code, title, text }: BackupProblem, { primary,
   const draft = { severity, code, title, text, command: BACKUP_LIST };
   switch (code) {
     case "backup_target":
-      return { ...draft, command: "pgraft ctl backup setup TARGET" };
+      return { ...draft, command: "pgraft ctl backup setup REPOSITORY" };
     case "backup_behind":
       // The archive cannot advance while the cluster accepts no writes.
       return { ...draft, causes: WRITES_STOP };

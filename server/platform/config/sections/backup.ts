@@ -115,7 +115,7 @@ export const POLICY_SETTINGS = {
     isShared: true,
     type: PERIOD_TYPE,
     default: "1h",
-    help: "How often the target is listed and compared with the catalog; 0 is only before backups and tests",
+    help: "How often the repository is listed and compared with the catalog; 0 is only before backups and tests",
   }),
   keepForMs: defineSetting({
     key: "keep_for",
@@ -142,12 +142,13 @@ export const POLICY_SETTINGS = {
 
 /** `[backup]`: the archive of WAL and base backups. */
 export const BACKUP_SETTINGS = {
-  target: defineSetting({
-    key: "target",
+  repository: defineSetting({
+    key: "repository",
     isShared: true,
     type: optionalType(REPOSITORY_TYPE, "no backups"),
     default: "",
     help: "Where backups go",
+    aliases: ["backup.target"],
   }),
   encrypt: defineSetting({
     key: "encrypt",
