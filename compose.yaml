@@ -9,7 +9,7 @@ x-node: &node
     PGRAFT_SECRET: ${PGRAFT_SECRET:?put a line PGRAFT_SECRET=... with 32 random characters into the file .env}
     PGRAFT_NODES: pg1,pg2,pg3
     PGRAFT_RAFT_TLS_NAMES: db
-    PGRAFT_API_PAGE_URL: http://localhost:${PAGE_PORT:-8008}
+    PGRAFT_API_UI_URL: http://localhost:${PAGE_PORT:-8008}
     PGRAFT_API_ROUTE_TOKEN_FILE: /tmp/pgraft/route_token
     # Shared at bootstrap. Change it later with pgraft ctl backup setup.
     PGRAFT_BACKUP_REPOSITORY: ${PGRAFT_BACKUP_REPOSITORY-/var/backups/pgraft}

@@ -223,7 +223,7 @@ spec:
             - { name: PGRAFT_RAFT_TLS_CA, value: /run/secrets/pgraft/ca.crt }
             - { name: PGRAFT_RAFT_TLS_CA_KEY, value: /run/secrets/pgraft/ca.key }
             - { name: PGRAFT_RAFT_TLS_NAMES, value: "db-rw,db-rw.$(NAMESPACE),db-rw.$(NAMESPACE).svc,db-rw.$(NAMESPACE).svc.cluster.local,db-ro,db-ro.$(NAMESPACE),db-ro.$(NAMESPACE).svc,db-ro.$(NAMESPACE).svc.cluster.local,db-pool,db-pool.$(NAMESPACE),db-pool.$(NAMESPACE).svc,db-pool.$(NAMESPACE).svc.cluster.local" }
-            - { name: PGRAFT_API_PAGE_URL, value: "https://localhost:8008" } # Through kubectl port-forward.
+            - { name: PGRAFT_API_UI_URL, value: "https://localhost:8008" } # Through kubectl port-forward.
             - { name: PGRAFT_POSTGRESQL_NODES_PER_MACHINE, value: "1" }
             - name: PGRAFT_NODE_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }

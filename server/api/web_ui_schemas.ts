@@ -15,7 +15,7 @@ const MAX_NAME_CHARS = 40;
 export const WEB_UI_PERMISSIONS = ["read", "operate", "administer"] as const;
 
 export const WEB_UI_API = {
-  "POST /v1/page/links": {
+  "POST /v1/ui/links": {
     access: "administer",
     summary: "Make a link that signs one browser in to the page, within ten minutes",
     body: v.strictObject({
@@ -30,13 +30,13 @@ export const WEB_UI_API = {
     isIdempotent: true,
     isLocal: true,
   },
-  "POST /v1/page/session": {
+  "POST /v1/ui/session": {
     access: "open",
     summary: "Exchange the secret of a link, sent as Bearer, for a token",
     status: 201,
     response: responseSchema("The browser's token", { token: v.string() }),
   },
-  "DELETE /v1/page/session": {
+  "DELETE /v1/ui/session": {
     access: "read",
     summary: "Sign out: revoke the caller's token, if it came from a link",
     response: responseSchema("Whether it was revoked", { revoked: v.boolean() }),

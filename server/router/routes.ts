@@ -33,7 +33,7 @@ export function routerRoutes(routing: Routing): Route[] {
     ...bindRoutes(ROUTER_API, {
       "GET /v1/router": () => queryRouter(routing, (router) => router.stats()),
       "GET /v1/routers": () => routersToJson(routing.ha.node),
-      "POST /v1/router/survey": async () => {
+      "POST /v1/router/preflight": async () => {
         const { survey, missing } = await routing.askRouters({ kind: "survey" });
         return {
           movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,

@@ -132,7 +132,7 @@ export const ROUTER_API = {
       ),
     }),
   },
-  "POST /v1/router/survey": {
+  "POST /v1/router/preflight": {
     isDryRun: () => true,
     access: "operate",
     summary: "Ask the sessions of all routers whether they would outlive a switchover",

@@ -44,9 +44,9 @@ function encodeSigned(secret: string, { name, right, expiresAtMs, by = "" }: Pag
 export function createPageLink({ api }: NodeConfig, secret: string, link: PageLink): { url: string; name: string } {
   const name = `${link.name}-${randomId()}`;
   const scheme = api.tlsCert === null ? "http" : "https";
-  const baseUrl = api.pageUrl ?? `${scheme}://${formatHostPort(api.advertise)}`;
+  const baseUrl = api.uiUrl ?? `${scheme}://${formatHostPort(api.advertise)}`;
   const credential = encodeSigned(secret, { ...link, name });
-  return { name, url: `${baseUrl.replace(/\/?$/, "/")}page#link=${credential}` };
+  return { name, url: `${baseUrl.replace(/\/?$/, "/")}ui#link=${credential}` };
 }
 
 /** Returns a link's content, or null if it is malformed, expired, or not signed with this secret. */

@@ -34,27 +34,27 @@ Deno.test("a link is valid only as it was signed, for its cluster, until it expi
 Deno.test("a link signs in once, also if two race or the first has signed out", () =>
   withNode(async ({ ask }) => {
     const bearer = (secret: unknown): Record<string, string> => ({ authorization: `Bearer ${secret}` });
-    const { url } = (await ask("POST", "/v1/page/links", { name: "ann", right: "read" })).body;
+    const { url } = (await ask("POST", "/v1/ui/links", { name: "ann", right: "read" })).body;
     const [page, link = ""] = String(url).split("#link=");
-    assertEquals(page, "https://lb.example/db/page");
+    assertEquals(page, "https://lb.example/db/ui");
     assertEquals((await ask("GET", "/v1/overview", undefined, bearer(link))).status, 401);
-    const redeem = (): Promise<ApiTestResponse> => ask("POST", "/v1/page/session", undefined, bearer(link));
+    const redeem = (): Promise<ApiTestResponse> => ask("POST", "/v1/ui/session", undefined, bearer(link));
     const answers = await Promise.all([redeem(), redeem()]);
     assertEquals(answers.map(({ status }) => status).sort(), [201, 401]);
     const token = answers.find(({ status }) => status === 201)?.body.token;
     assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).body.right, "read");
     assertEquals(
-      (await ask("POST", "/v1/page/links", { name: "ann", right: "administer" }, bearer(token))).status,
+      (await ask("POST", "/v1/ui/links", { name: "ann", right: "administer" }, bearer(token))).status,
       403,
     );
-    assertEquals((await ask("DELETE", "/v1/page/session", undefined, bearer(token))).body, { revoked: true });
+    assertEquals((await ask("DELETE", "/v1/ui/session", undefined, bearer(token))).body, { revoked: true });
     assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).status, 401);
     assertMatch(String((await redeem()).body.detail), WEB_UI.linkUsed);
-    assertEquals((await ask("DELETE", "/v1/page/session")).body, { revoked: false });
+    assertEquals((await ask("DELETE", "/v1/ui/session")).body, { revoked: false });
     const audit = JSON.stringify((await ask("GET", "/v1/audit")).body);
-    assertMatch(audit, /token ann-\w{8}[^}]*POST \/v1\/page\/session/);
+    assertMatch(audit, /token ann-\w{8}[^}]*POST \/v1\/ui\/session/);
     assert(!audit.includes(link) && !audit.includes(String(token)));
-  }, ["--api-page-url=https://lb.example/db"]));
+  }, ["--api-ui-url=https://lb.example/db"]));
 
 Deno.test("a link ends with the token that made it, also if another takes its name", () =>
   withNode(async ({ ask }) => {
@@ -62,14 +62,14 @@ Deno.test("a link ends with the token that made it, also if another takes its na
     const create = (): Promise<ApiTestResponse> => ask("POST", "/v1/tokens", { name: "eve", right: "administer" });
     const eve = bearer((await create()).body.token);
     const link = async (): Promise<Record<string, string>> => {
-      const { url } = (await ask("POST", "/v1/page/links", { name: "ann", right: "administer" }, eve)).body;
+      const { url } = (await ask("POST", "/v1/ui/links", { name: "ann", right: "administer" }, eve)).body;
       return bearer(String(url).split("#link=")[1]);
     };
     const [first, second] = [await link(), await link()];
-    assertEquals((await ask("POST", "/v1/page/session", undefined, first)).status, 201);
+    assertEquals((await ask("POST", "/v1/ui/session", undefined, first)).status, 201);
     await ask("DELETE", "/v1/tokens/eve");
     await create();
-    assertMatch(String((await ask("POST", "/v1/page/session", undefined, second)).body.detail), WEB_UI.linkRevoked);
+    assertMatch(String((await ask("POST", "/v1/ui/session", undefined, second)).body.detail), WEB_UI.linkRevoked);
   }));
 
 Deno.test("only a browser is redirected to HTTPS, so that no health check passes by a redirect", () => {

@@ -31,7 +31,7 @@ export function webUiRoutes(members: Members, roleChecks: readonly Route[]): Rou
 
 /** The target of sign-in links. They avoid `/`, whose status code says whether the node is the primary. */
 function pageRoute(node: LocalNode): Route {
-  return defineRoute("GET /page", {
+  return defineRoute("GET /ui", {
     access: "open",
     summary: "The page, with the status 200 on every node",
     answers: { 200: { summary: "Its HTML", contentType: "text/html; charset=utf-8", schema: null } },
@@ -40,7 +40,7 @@ function pageRoute(node: LocalNode): Route {
 
 /** The route of the script, the styles and the icon. */
 function pageFileRoute(): Route {
-  return defineRoute("GET /page/:file", {
+  return defineRoute("GET /ui/:file", {
     access: "open",
     summary: "A file of the page, which a browser gets at /",
     params: { file: requiredStringParameter("Its name") },

@@ -24,7 +24,7 @@ Deno.test("GET / gives a browser the page, and tells every health check the trut
     const check = await ask("GET", "/");
     assertEquals([check.status, check.body], [503, { ok: false }]);
     for (const name of ["types.ts", "index.html", "..%2Fmod.ts"]) {
-      assertEquals((await ask("GET", `/page/${name}`)).status, 404, name);
+      assertEquals((await ask("GET", `/ui/${name}`)).status, 404, name);
     }
   }));
 

@@ -17,7 +17,7 @@ const HOUR_MS = 3_600_000;
 /** How long a browser stays signed in. */
 const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, administer: 12 * HOUR_MS };
 
-/** Returns the routes under `/v1/page`. */
+/** Returns the routes under `/v1/ui`. */
 export function signInRoutes(members: Members): Route[] {
   const { node } = members;
   // Undefined for a caller without a named token, such as the local operator.
@@ -25,7 +25,7 @@ export function signInRoutes(members: Members): Route[] {
     node.state(TOKENS).values().find(({ name }) => caller === `token ${name}`);
 
   return bindRoutes(WEB_UI_API, {
-    "POST /v1/page/links": async ({ body }, { identity }) => {
+    "POST /v1/ui/links": async ({ body }, { identity }) => {
       node.requireMember();
       if (!isTokenName(body.name)) {
         throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
@@ -35,8 +35,8 @@ export function signInRoutes(members: Members): Route[] {
       const secret = await members.secret.issue();
       return createPageLink(node.config, secret, { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
     },
-    "POST /v1/page/session": (_input, call) => createSession(members, call),
-    "DELETE /v1/page/session": async (_input, { identity }) => {
+    "POST /v1/ui/session": (_input, call) => createSession(members, call),
+    "DELETE /v1/ui/session": async (_input, { identity }) => {
       const token = callerToken(identity);
       if (!token?.isSession) return { revoked: false };
       await node.proposer.propose(TOKENS, { type: "revoke", name: token.name });
@@ -78,7 +78,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
     kind: "control",
     caller: `token ${name}`,
     from,
-    call: "POST /v1/page/session",
+    call: "POST /v1/ui/session",
     request: { right },
     outcome: "done",
     tookMs: 0,

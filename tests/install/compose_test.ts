@@ -53,13 +53,13 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
       ]] as const
     ) {
       const [page, link] = /(http\S*)#link=(\S*)/.exec(await shell.run(script))?.slice(1) ?? [];
-      assertEquals(page, `http://localhost:${pagePort}/page`);
+      assertEquals(page, `http://localhost:${pagePort}/ui`);
       const call = async (method: string, path: string, secret?: string): Promise<Record<string, string>> =>
         await (await fetch(`http://127.0.0.1:${pagePort}/v1/${path}`, {
           method,
           headers: { authorization: `Bearer ${secret}` },
         })).json();
-      const { token } = await call("POST", "page/session", link);
+      const { token } = await call("POST", "ui/session", link);
       await until(async () => (await call("GET", "overview", token)).right === right || null, {
         what: `the token can ${right}`,
       });

@@ -112,7 +112,7 @@ storage: { wal: { size: 4Gi } }`);
   );
   const page = docBlock("docs/start/kubernetes.md#page", { " 8008 &": " :8008 >forward & trap 'kill $!' EXIT" });
   await release.run(
-    `${page}until port=$(grep -om1 '127.0.0.1:[0-9]*' forward); do sleep 0.1; done; curl -fk https://$port/page`,
+    `${page}until port=$(grep -om1 '127.0.0.1:[0-9]*' forward); do sleep 0.1; done; curl -fk https://$port/ui`,
   );
 }
 

@@ -22,7 +22,7 @@ export async function sessionImpactLines(
   { client }: CtlSession,
   { keepsUnlogged } = { keepsUnlogged: false },
 ): Promise<string[]> {
-  const { missing, ending, movable } = await client.call("POST /v1/router/survey");
+  const { missing, ending, movable } = await client.call("POST /v1/router/preflight");
 
   let movedCount = movable;
   let terminatedCount = 0;

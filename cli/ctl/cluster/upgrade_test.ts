@@ -87,7 +87,7 @@ function upgradeThatEnds(end: Partial<UpgradeJson>): FakeResponder {
   return fakeRoutes({
     "POST /v1/upgrade": { upgrade: BEGUN },
     "GET /v1/upgrade": { upgrade: { ...BEGUN, ...end } },
-    "POST /v1/router/survey": { movable: 2, ending: [], missing: [] },
+    "POST /v1/router/preflight": { movable: 2, ending: [], missing: [] },
     "POST /v1/upgrade/cancel": { upgrade: { ...BEGUN, stage: "failed" } },
     "POST /v1/upgrade/finish": { upgrade: { ...BEGUN, stage: "finished" } },
     "POST /v1/upgrade/rollback": { since_ms: 4000, commits: 7 },

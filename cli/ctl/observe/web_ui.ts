@@ -19,7 +19,7 @@ function defaultLinkName({ env }: Io): string {
 
 /** Points a link at another address. Its fragment carries the credential, and is kept. */
 function withBaseUrl(link: string, baseUrl: string): string {
-  return baseUrl.replace(/\/?$/, "/page") + new URL(link).hash;
+  return baseUrl.replace(/\/?$/, "/ui") + new URL(link).hash;
 }
 
 export const WEB_UI_COMMAND: CliCommand = ctlCommand({
@@ -39,7 +39,7 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
     url: valueOption(WEB_UI_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
   },
   run: async ({ options }, session) => {
-    const link = await session.client.call("POST /v1/page/links", {
+    const link = await session.client.call("POST /v1/ui/links", {
       body: { name: options.name ?? defaultLinkName(session.io), right: options.right },
     });
     const url = options.url === null ? link.url : withBaseUrl(link.url, options.url);

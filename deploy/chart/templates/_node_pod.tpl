@@ -22,7 +22,7 @@ containers:
       - { name: PGRAFT_RAFT_TLS_CA, value: /run/secrets/pgraft/ca.crt }
       - { name: PGRAFT_RAFT_TLS_CA_KEY, value: /run/secrets/pgraft/ca.key }
       - { name: PGRAFT_RAFT_TLS_NAMES, value: {{ include "pgraft.serviceNames" (list . "$(NAMESPACE)") | quote }} }
-      - { name: PGRAFT_API_PAGE_URL, value: "https://localhost:8008" } # Through kubectl port-forward.
+      - { name: PGRAFT_API_UI_URL, value: "https://localhost:8008" } # Through kubectl port-forward.
       - { name: PGRAFT_POSTGRESQL_NODES_PER_MACHINE, value: "1" }
       - name: PGRAFT_NODE_ZONE
         valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }

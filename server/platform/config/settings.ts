@@ -319,12 +319,13 @@ export const API_SETTINGS = {
     help: "Where other nodes and pgraft ctl reach this node's HTTP interface",
     aliases: [{ name: "pgraft.advertise_client_urls", rewrite: addressFromUrl }],
   }),
-  pageUrl: defineSetting({
-    key: "page_url",
+  uiUrl: defineSetting({
+    key: "ui_url",
     isShared: true,
     type: optionalType(WEB_UI_URL_TYPE, "the advertised address"),
     default: "",
     help: "Where browsers reach the page, as through a load balancer; links lead there",
+    aliases: ["api.page_url"],
   }),
   socket: defineSetting({
     key: "socket",

@@ -6,7 +6,7 @@ function configOf(socket: string, socketGroup: string | null): { api: Parameters
   const none = {
     tokenFile: null,
     routeTokenFile: null,
-    pageUrl: null,
+    uiUrl: null,
     autoTls: false,
     tlsCert: null,
     tlsKey: null,

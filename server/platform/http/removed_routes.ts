@@ -19,6 +19,11 @@ const REMOVED_ROUTES: ReadonlyMap<string, string> = new Map([
   ["POST /reinitialize", "POST /v1/nodes/:id/reinit"],
   ["DELETE /switchover", "DELETE /v1/schedule/:id"],
   ["DELETE /restart", "DELETE /v1/schedule/:id"],
+  ["GET /page", "GET /ui"],
+  ["POST /v1/page/links", "POST /v1/ui/links"],
+  ["POST /v1/page/session", "POST /v1/ui/session"],
+  ["DELETE /v1/page/session", "DELETE /v1/ui/session"],
+  ["POST /v1/router/survey", "POST /v1/router/preflight"],
 ]);
 
 /** Returns the error message for a removed route; null for any other request. */

@@ -18,6 +18,11 @@ const CASES = [
   ["POST", "/reinitialize"],
   ["DELETE", "/switchover"],
   ["DELETE", "/restart"],
+  ["GET", "/page"],
+  ["POST", "/v1/page/links"],
+  ["POST", "/v1/page/session"],
+  ["DELETE", "/v1/page/session"],
+  ["POST", "/v1/router/survey"],
 ] as const;
 
 Deno.test("a removed route fails with its replacement", (t) =>

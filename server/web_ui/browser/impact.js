@@ -8,7 +8,7 @@ import { durationText, sizeText } from "./core/format.js";
 
 /** Describes which client sessions would survive a change of primary. */
 export async function describeSessionImpact() {
-  const { movable, ending, missing } = await call("POST /v1/router/survey");
+  const { movable, ending, missing } = await call("POST /v1/router/preflight");
   const endingCount = ending.reduce((sum, group) => sum + group.count, 0);
   return [
     `Of the routers' sessions on the primary, ${movable} would move and ${endingCount} would end. ` +

@@ -45,7 +45,7 @@ function headlineOf(overview) {
 
 /** @param {string} name */
 function brand(name) {
-  return tag("div.brand", h("img", { src: "page/icon.svg", alt: "" }), name);
+  return tag("div.brand", h("img", { src: "ui/icon.svg", alt: "" }), name);
 }
 
 function signInForm() {

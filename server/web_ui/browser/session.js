@@ -109,7 +109,7 @@ export async function signOut() {
   let warning = null;
   if (state.connection?.isSession) {
     try {
-      await call("DELETE /v1/page/session");
+      await call("DELETE /v1/ui/session");
     } catch (error) {
       warning = `This browser is signed out, but its token is not revoked. ${asSentence(errorText(error))}`;
     }

@@ -65,7 +65,7 @@ Deno.test("a node that may have missed a revocation trusts no token or link", ()
       okValue(await late.client.request("POST", path, { name, right: "administer" })) as Record<string, string>;
     const { token: revoked = "" } = await make("/v1/tokens", "revoked");
     const { token: valid = "" } = await make("/v1/tokens", "valid");
-    const { url = "" } = await make("/v1/page/links", "old");
+    const { url = "" } = await make("/v1/ui/links", "old");
     const link = url.slice(url.indexOf("#link=") + "#link=".length);
     const tryAll = (token: string): Promise<number[]> =>
       Promise.all([
@@ -73,8 +73,8 @@ Deno.test("a node that may have missed a revocation trusts no token or link", ()
         statusOf(late, token, "GET /v1/secret"),
         statusOf(late, token, "GET /v1/kv?stale=true"),
         statusOf(late, token, "POST /v1/tokens", { name: "minted", right: "administer" }),
-        statusOf(late, token, "POST /v1/page/links", { name: "minted", right: "administer" }),
-        statusOf(late, link, "POST /v1/page/session"),
+        statusOf(late, token, "POST /v1/ui/links", { name: "minted", right: "administer" }),
+        statusOf(late, link, "POST /v1/ui/session"),
       ]);
     const withoutMajority = async (run: () => Promise<void>): Promise<void> => {
       for (const node of [leader, other]) node.freeze();

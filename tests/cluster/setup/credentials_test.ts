@@ -62,7 +62,7 @@ class Scene {
 
   /** Returns the session's token; undefined if the link is rejected. */
   async openLink(url = ""): Promise<string | undefined> {
-    const text = await this.curl("/v1/page/session", `-X POST --oauth2-bearer '${url.split("#link=")[1]}'`);
+    const text = await this.curl("/v1/ui/session", `-X POST --oauth2-bearer '${url.split("#link=")[1]}'`);
     assertMatch(text, / (20\d|401)$/);
     return /"token":"(.*?)"/.exec(text)?.[1];
   }
@@ -128,7 +128,7 @@ function uniqueName(): string {
 }
 
 function signLink(secret: string, lifeMs: number): string {
-  const config = { api: { pageUrl: "https://localhost" } } as NodeConfig;
+  const config = { api: { uiUrl: "https://localhost" } } as NodeConfig;
   return createPageLink(config, secret, { name: "link", right: "read", expiresAtMs: Date.now() + lifeMs }).url;
 }
 
@@ -167,7 +167,7 @@ const KINDS: readonly Kind[] = [
     expires: false,
     afterDeparture: "not restored",
     async issue(scene): Promise<Credential> {
-      const { url, name } = await scene.call("/v1/page/links", { name: "browser", right: "read" });
+      const { url, name } = await scene.call("/v1/ui/links", { name: "browser", right: "read" });
       const token = await scene.openLink(url);
       return { isAccepted: () => scene.acceptsToken(token), revoke: () => scene.ctl(`token revoke ${name}`) };
     },

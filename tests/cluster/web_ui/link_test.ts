@@ -54,20 +54,20 @@ Deno.test({
         const tab = await open(link);
         await t.step("signs in, stays so after a reload, and shows how to connect", async () => {
           await tab.untilText(".node", WEB_UI.primaryRole);
-          assertEquals(await tab.run("location.href"), `${home}page`);
+          assertEquals(await tab.run("location.href"), `${home}ui`);
           await tab.run("sessionStorage.clear()");
           await tab.tools.send("Page.reload");
           await tab.untilText("main", WEB_UI.connectionDetails);
           assertEquals(await accessibilityFaults(tab), []);
           await showView(tab, "activity");
           await tab.untilText("table", "pg_sleep");
-          await runCtl(cluster, "config set api.page_url=https://lb.example/db");
-          assertMatch(await runCtl(cluster, "ui"), /^https:\/\/lb.example\/db\/page#link=/);
+          await runCtl(cluster, "config set api.ui_url=https://lb.example/db");
+          assertMatch(await runCtl(cluster, "ui"), /^https:\/\/lb.example\/db\/ui#link=/);
         });
         await t.step("is refused a second time by every node", async () => {
           const headers = { authorization: `Bearer ${link.split("#link=")[1]}` };
           for (const { agent } of cluster.nodes) {
-            const response = await agent.client.fetchUnauthenticated("/v1/page/session", { method: "POST", headers });
+            const response = await agent.client.fetchUnauthenticated("/v1/ui/session", { method: "POST", headers });
             assertMatch((await response.json()).detail, WEB_UI.linkUsed);
           }
         });
@@ -85,7 +85,7 @@ Deno.test({
           await second.goTo("about:blank");
         });
         await t.step("goes on through a failover, offers to replace the node, and remembers its calls", async () => {
-          await (await primary.agent.client.fetch("/v1/page/links", {
+          await (await primary.agent.client.fetch("/v1/ui/links", {
             method: "POST",
             body: '{"name":"bob","right":"read"}',
           })).body?.cancel();

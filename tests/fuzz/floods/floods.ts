@@ -118,7 +118,7 @@ export const FLOODS: readonly Flood[] = [
     perSecond: 400,
     play: async ({ api, ca }, connect) => {
       const conn = await connect({ ...api, caCerts: [ca] });
-      await conn.write(new TextEncoder().encode("GET /page/page.js HTTP/1.1\r\nhost: a\r\n\r\n".repeat(4)));
+      await conn.write(new TextEncoder().encode("GET /ui/page.js HTTP/1.1\r\nhost: a\r\n\r\n".repeat(4)));
       while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
     },
   },

@@ -24,7 +24,7 @@ const FLOODS: readonly Flood[] = [
   ["lists that are not read", "keys", "GET /v1/kv?prefix=large"],
   ["watches that are not read", "keys", "GET /v1/watch?prefix=large", "", LARGE],
   ["conflicts that return a large value", "keys", "PUT /v1/kv/large0", '{"value":"","if_revision":1000000}'],
-  ["unread files of the page", "keys", "GET /page/page.js"],
+  ["unread files of the page", "keys", "GET /ui/page.js"],
   ["refused bodies", "read", "PUT /v1/kv/large0", JSON.stringify({ value: LARGE })],
   ["large bodies", "keys", "PUT /v1/kv/large0", JSON.stringify({ value: LARGE, if_revision: 1000000 })],
 ];

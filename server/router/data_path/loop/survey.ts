@@ -1,6 +1,6 @@
 /**
- * Reports which of the primary's sessions would survive a switchover, for `POST /v1/router/survey`. holding.ts inspects
- * the sessions; this file turns the verdicts into counts.
+ * Reports which of the primary's sessions would survive a switchover, for `POST /v1/router/preflight`.
+ * holding.ts inspects the sessions; this file turns the verdicts into counts.
  *
  * A verdict is either `movable` or the reason why a session cannot move. Concurrent surveys share one round of
  * inspections.

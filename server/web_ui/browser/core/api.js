@@ -74,7 +74,7 @@ export async function send({ token, last }, url, init) {
  */
 export async function redeemLink(link) {
   const init = { method: "POST", signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) };
-  const response = await send({ token: link, last: null }, `${HOME}/v1/page/session`, init);
+  const response = await send({ token: link, last: null }, `${HOME}/v1/ui/session`, init);
   const { token } = await response.json();
   return token;
 }

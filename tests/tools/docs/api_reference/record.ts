@@ -45,8 +45,8 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/status"],
   ["GET", "/v1/cluster"],
   ["GET", "/v1/explain"],
-  ["GET", "/page"],
-  ["GET", "/page/icon.svg"],
+  ["GET", "/ui"],
+  ["GET", "/ui/icon.svg"],
   ["GET", "/v1/nodes"],
   ["GET", "/v1/nodes/2"],
   ["GET", "/v1/events?last=1&once=true"],
@@ -89,7 +89,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/statistics"],
   ["GET", "/v1/report?lines=0"],
   ["GET", "/v1/router"],
-  ["POST", "/v1/router/survey", {}],
+  ["POST", "/v1/router/preflight", {}],
   ["GET", "/v1/router/risks"],
   ["POST", "/v1/routers/poll", {
     router: "r1",
@@ -265,9 +265,9 @@ async function recordSessions(cluster: PgCluster): Promise<ApiExample[]> {
 
 /** Each of these routes needs the secret that the one before gives. */
 async function recordSignIn(node: PgNode): Promise<ApiExample[]> {
-  const link = await recordCall(node, "/v1/page/links", { name: "ann", right: "read" });
+  const link = await recordCall(node, "/v1/ui/links", { name: "ann", right: "read" });
   const call = async (method: string, secret: string): Promise<ApiExample> => {
-    const [path, headers] = ["/v1/page/session", { authorization: `Bearer ${secret}` }];
+    const [path, headers] = ["/v1/ui/session", { authorization: `Bearer ${secret}` }];
     const response = await node.agent.client.fetchUnauthenticated(path, { method, headers });
     return { method, path, body: null, response: (await response.text()).trim() };
   };
@@ -320,7 +320,7 @@ async function readExcerpt(path: string, { body }: Response): Promise<string> {
     if (path.includes("/watch") && /"(changes|created)".*\n/.test(text)) break;
   }
   if (path === "/metrics") return text.split("\n", METRICS_LINES).join("\n");
-  if (path.startsWith("/page")) return text.split("\n", 1).join("");
+  if (path.startsWith("/ui")) return text.split("\n", 1).join("");
   if (path === "/v1/charts") {
     return JSON.stringify({ samples: JSON.parse(text).samples.slice(-1) });
   }
