@@ -22,6 +22,7 @@ const REPLACEMENTS = {
   "restart --any": "NODE",
   "switchover --primary 1": "--leader",
   "failover --candidate 2": "TARGET",
+  "token create ci --right read": "--permission",
   "status -e": "--wide",
   "status --extended": "--wide",
   "status -W": "--watch",

@@ -67,6 +67,7 @@ const REMOVED_OPTIONS = [
   { flags: ["--any"], key: "pending", replacement: "the argument NODE" },
   { flags: ["-W"], key: "watch", replacement: "--watch" },
   { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
+  { flags: ["--right"], key: "permission", replacement: "--permission" },
 ];
 
 /** Verbs of commands that stop or remove something without a confirmation. */

@@ -11,7 +11,7 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
   summary: "Run a router without a database",
   about: [
     "It is no member of the cluster and keeps no state, so its sessions outlive the restart or replacement of any node. " +
-    "Make its token with pgraft ctl token create NAME --right route. The pg_hba rules must admit this machine.",
+    "Make its token with pgraft ctl token create NAME --permission route. The pg_hba rules must admit this machine.",
   ],
   examples: {
     "pgraft router --api https://10.0.0.1:8008 --token-file router.token --ca-file ca.crt":

@@ -20,7 +20,7 @@ export const WEB_UI_API = {
     summary: "Make a link that signs one browser in to the page, within ten minutes",
     body: v.strictObject({
       name: v.pipe(v.string(), v.maxLength(MAX_NAME_CHARS)),
-      right: v.picklist(WEB_UI_PERMISSIONS),
+      permission: v.picklist(WEB_UI_PERMISSIONS),
     }),
     status: 201,
     response: responseSchema("The link", {

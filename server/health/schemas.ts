@@ -20,7 +20,7 @@ import {
   jsonResponseSpecs,
   MEMBER_ID,
   optionalIntegerParameter,
-  RIGHTS,
+  PERMISSIONS,
   stringParameter,
 } from "../platform/http/contract.ts";
 import {
@@ -173,7 +173,7 @@ export type MemberVitalsJson = JsonOf<typeof MEMBER_VITALS>;
 const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows", {
   node: described(UINT, "The node that answers"),
   at_ms: v.number(),
-  right: described(v.picklist(RIGHTS), "The caller's right"),
+  permission: described(v.picklist(PERMISSIONS), "The caller's right"),
   summary: v.object({
     level: described(v.picklist(["ok", "warning", "down"]), "With a warning, clients can still write"),
     text: v.string(),

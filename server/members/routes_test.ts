@@ -34,7 +34,7 @@ Deno.test("a transfer waits until this node hears of the leader that it made", a
     from: "",
     requestId: "r",
     deadline: NO_CALL_DEADLINE,
-    identity: { caller: "local operator", right: "administer" },
+    identity: { caller: "local operator", permission: "administer" },
   }));
   for (let turns = 0; turns < MAX_TURNS && listeners.size === 0; turns++) {
     await Promise.resolve();

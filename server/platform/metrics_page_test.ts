@@ -2,7 +2,7 @@ import { assertEquals, assertThrows } from "@std/assert";
 import { Problem } from "./http/problem.ts";
 import { MetricsPage } from "./metrics_page.ts";
 
-const UNAUTHENTICATED = { from: "10.0.0.9", identity: { caller: "nobody", right: null } } as const;
+const UNAUTHENTICATED = { from: "10.0.0.9", identity: { caller: "nobody", permission: null } } as const;
 
 Deno.test("metrics are rendered once a second however many ask, and few clients get them at once", async () => {
   let written = 0;
@@ -25,7 +25,7 @@ Deno.test("metrics are rendered once a second however many ask, and few clients 
   nowMs = 999;
   assertThrows(() => page.read(UNAUTHENTICATED), Problem);
   await page.read({ ...UNAUTHENTICATED, from: "10.0.0.1" });
-  await page.read({ ...UNAUTHENTICATED, identity: { caller: "token a", right: "read" } });
+  await page.read({ ...UNAUTHENTICATED, identity: { caller: "token a", permission: "read" } });
   nowMs = 1000;
   assertEquals([await askMany(), written], [450, 2]);
   page.invalidate();

@@ -8,7 +8,7 @@
 import { timingSafeEqual } from "node:crypto";
 import type { AccessRules } from "./http/access.ts";
 import { type CallDeadline, proposeLimitsFor } from "./http/call_deadline.ts";
-import type { Right } from "./http/contract.ts";
+import type { Permission } from "./http/contract.ts";
 import { type CallerIdentity, revokedProblem } from "./http/permissions.ts";
 import { Problem } from "./http/problem.ts";
 import type { LocalNode } from "./local_node.ts";
@@ -17,8 +17,8 @@ import type { FileWatcher } from "./tls/file_watcher.ts";
 import { findToken, hashToken, type NamedToken, TOKEN_PREFIX, TOKENS } from "./tokens.ts";
 
 const TOKEN_FILES = [
-  { setting: "token_file", field: "admin", right: "administer" },
-  { setting: "route_token_file", field: "route", right: "route" },
+  { setting: "token_file", field: "admin", permission: "administer" },
+  { setting: "route_token_file", field: "route", permission: "route" },
 ] as const;
 
 /** A token from one of the node's token files. */
@@ -29,11 +29,11 @@ interface FileToken {
 
 function hashFileTokens(tokens: FileWatcher<FileTokens>): FileToken[] {
   const hashed: FileToken[] = [];
-  for (const { setting, field, right } of TOKEN_FILES) {
+  for (const { setting, field, permission } of TOKEN_FILES) {
     const token = tokens.current()[field];
     if (token === null) continue;
     const isReplaced = (): boolean => tokens.current()[field] !== token;
-    hashed.push({ hash: hashToken(token), identity: { caller: `token ${setting}`, right, isReplaced } });
+    hashed.push({ hash: hashToken(token), identity: { caller: `token ${setting}`, permission, isReplaced } });
   }
   return hashed;
 }
@@ -56,7 +56,7 @@ export function accessRules(node: LocalNode): AccessRules {
     },
     mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
     authenticationHint: "send Authorization: Bearer and a token. " +
-      'On a node "pgraft ctl token create NAME --right read" makes one: ' +
+      'On a node "pgraft ctl token create NAME --permission read" makes one: ' +
       `its socket needs none, also with curl --unix-socket ${socket}`,
   };
 }
@@ -71,12 +71,12 @@ function identifyNamedToken(node: LocalNode, hash: string): CallerIdentity | nul
   if (!token) return null;
 
   const isValid = (): boolean => find() !== null;
-  const requireValid = (right = token.right): Right => {
-    if (isValid()) return right;
+  const requireValid = (permission = token.right): Permission => {
+    if (isValid()) return permission;
     throw revokedProblem();
   };
 
-  const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
+  const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Permission> => {
     // Only a status request may rely on the local state, and only if a quorum has confirmed that state since this node
     // started. Until then, it may lack a revocation that was committed while the node was down.
     const needsQuorum = !isStatus || !node.hasConfirmed;
@@ -88,10 +88,10 @@ function identifyNamedToken(node: LocalNode, hash: string): CallerIdentity | nul
     if (token.right !== "administer") return requireValid();
     // An administrator's status includes queries and parameter values, which may be secrets. Without a quorum,
     // the token is therefore downgraded.
-    const right = await hasQuorum(node) ? token.right : "read";
-    return requireValid(right);
+    const permission = await hasQuorum(node) ? token.right : "read";
+    return requireValid(permission);
   };
-  return { caller: `token ${token.name}`, right: token.right, prefix: token.prefix, named: { isValid, check } };
+  return { caller: `token ${token.name}`, permission: token.right, prefix: token.prefix, named: { isValid, check } };
 }
 
 /** Whether a text that is not known as a token may be one that this node has not applied yet. */

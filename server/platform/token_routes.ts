@@ -13,18 +13,18 @@ import { generateApiToken, isTokenName, type NamedToken, TOKENS } from "./tokens
 export function tokenRoutes(node: LocalNode): Route[] {
   return bindRoutes(PLATFORM_API, {
     "POST /v1/tokens": async ({ body }, { deadline }) => {
-      const { name, right, prefix = "" } = body;
+      const { name, permission, prefix = "" } = body;
       if (!isTokenName(name)) {
         throw new Problem(
           "bad_request",
           "name: it must be 1 to 63 letters, digits, dots and hyphens, and begin with a letter or digit",
         );
       }
-      if (prefix !== "" && right !== "keys") {
+      if (prefix !== "" && permission !== "keys") {
         throw new Problem("bad_request", "prefix: only a token with the right keys can have one");
       }
 
-      const { secret, token } = generateApiToken({ name, right, prefix }, body.expires_in_ms);
+      const { secret, token } = generateApiToken({ name, right: permission, prefix }, body.expires_in_ms);
       const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, deadline);
       if (result.kind === "refused") throw new Problem("conflict", result.why);
       return { ...tokenToJson(token), token: secret };
@@ -41,6 +41,6 @@ export function tokenRoutes(node: LocalNode): Route[] {
   });
 }
 
-function tokenToJson({ name, right, prefix, createdAtMs, expiresAtMs }: NamedToken): TokenJson {
-  return { name, right, prefix, created_at_ms: createdAtMs, expires_at_ms: expiresAtMs };
+function tokenToJson({ name, right: permission, prefix, createdAtMs, expiresAtMs }: NamedToken): TokenJson {
+  return { name, permission, prefix, created_at_ms: createdAtMs, expires_at_ms: expiresAtMs };
 }

@@ -5,10 +5,10 @@ import { MAX_AUDIT_ENTRIES } from "./http/schemas.ts";
 async function create(
   { ask }: ApiTestNode,
   name: string,
-  right: string,
+  permission: string,
   more: Readonly<Record<string, unknown>> = {},
 ): Promise<string> {
-  const body = { name, right, ...more };
+  const body = { name, permission, ...more };
   const answer = await ask("POST", "/v1/tokens", body);
   assertEquals(answer.status, 201, JSON.stringify(answer.body));
   return String(answer.body.token);
@@ -24,14 +24,14 @@ Deno.test("a token lets its bearer do what its right says, and no more", () =>
   withNode(async (node) => {
     const lines = ["GET /v1/status", "POST /v1/snapshot", "GET /v1/tokens"];
     const cases = [["read", [200, 403, 403]], ["operate", [200, 202, 403]], ["administer", [200, 202, 200]]] as const;
-    for (const [right, want] of cases) {
-      const token = await create(node, right, right);
+    for (const [permission, want] of cases) {
+      const token = await create(node, permission, permission);
       assertMatch(token, /^pgraft_[\w-]{43}$/);
       for (const [at, line] of lines.entries()) {
         const { status, body } = await askWith(node, token, line);
-        assertEquals(status, want[at], `${right}: ${line}`);
+        assertEquals(status, want[at], `${permission}: ${line}`);
         if (status === 403) {
-          assertStringIncludes(String(body.detail), `(token ${right})`);
+          assertStringIncludes(String(body.detail), `(token ${permission})`);
         }
       }
     }
@@ -63,7 +63,7 @@ Deno.test("the list has names, rights and expiries, and no secret", () =>
     const [token] = body.tokens as [{ readonly created_at_ms: number }];
     assertEquals<unknown>(token, {
       name: "ci",
-      right: "operate",
+      permission: "operate",
       prefix: "",
       created_at_ms: token.created_at_ms,
       expires_at_ms: token.created_at_ms + 1000,
@@ -74,7 +74,7 @@ Deno.test("names of tokens are plain and unique", () =>
   withNode(async ({ ask }) => {
     const cases = [["ci", 201], ["ci", 409], ["token_file", 400], ["", 400]];
     for (const [name, want] of cases) {
-      const body = { name, right: "read" };
+      const body = { name, permission: "read" };
       const { status } = await ask("POST", "/v1/tokens", body);
       assertEquals(status, want, String(name));
     }

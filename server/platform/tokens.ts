@@ -6,7 +6,7 @@
  */
 import type { Buffer } from "node:buffer";
 import { createHash, randomBytes } from "node:crypto";
-import type { Right } from "./http/contract.ts";
+import type { Permission } from "./http/contract.ts";
 import { MAP_CODEC, valuePart } from "./state/machine.ts";
 
 export const NO_TOKENS: TokenTable = new Map();
@@ -23,7 +23,8 @@ export const TOKEN_PREFIX = "pgraft_";
 export interface NamedToken {
   /** Identifies the bearer in the audit log and the configuration history. */
   readonly name: string;
-  readonly right: Right;
+  /** The API calls it `permission`. This name is part of the Raft log and the backup format. */
+  readonly right: Permission;
   /** With the permission `keys`, what every key must begin with; else empty. */
   readonly prefix: string;
   /** The token's SHA-256 in hex. The token itself is not stored. */

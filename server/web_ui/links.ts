@@ -27,15 +27,15 @@ export interface PageLink {
   /** The name of the session's token. */
   readonly name: string;
   /** The permission that the session gets. */
-  readonly right: typeof WEB_UI_PERMISSIONS[number];
+  readonly permission: typeof WEB_UI_PERMISSIONS[number];
   readonly expiresAtMs: number;
   /** A prefix of the hash of the named token that issued the link. The link is valid only as long as that token. */
   readonly by?: string;
 }
 
-/** Returns the credential `name~right~expiry~by~tag`. No field may contain a tilde. */
-function encodeSigned(secret: string, { name, right, expiresAtMs, by = "" }: PageLink): string {
-  const text = `${name}~${right}~${expiresAtMs.toString(EXPIRY_RADIX)}~${by}`;
+/** Returns the credential `name~permission~expiry~by~tag`. No field may contain a tilde. */
+function encodeSigned(secret: string, { name, permission, expiresAtMs, by = "" }: PageLink): string {
+  const text = `${name}~${permission}~${expiresAtMs.toString(EXPIRY_RADIX)}~${by}`;
   const tag = createHmac("sha256", secret).update(`page link ${text}`).digest("hex").slice(0, TAG_DIGITS);
   return `${text}~${tag}`;
 }
@@ -51,11 +51,11 @@ export function createPageLink({ api }: NodeConfig, secret: string, link: PageLi
 
 /** Returns a link's content, or null if it is malformed, expired, or not signed with this secret. */
 export function verifyPageLink(secret: string, text: string, nowMs: number): PageLink | null {
-  const [name = "", permission, expiry = "", by = ""] = text.split("~");
-  const right = WEB_UI_PERMISSIONS.find((known) => known === permission);
-  if (right === undefined) return null;
+  const [name = "", claimed, expiry = "", by = ""] = text.split("~");
+  const permission = WEB_UI_PERMISSIONS.find((known) => known === claimed);
+  if (permission === undefined) return null;
 
-  const link = { name, right, expiresAtMs: parseInt(expiry, EXPIRY_RADIX), by };
+  const link = { name, permission, expiresAtMs: parseInt(expiry, EXPIRY_RADIX), by };
   // Encoding the fields again must reproduce the whole text, which also rejects missing and extra fields.
   // Compare hashes, because timingSafeEqual() needs inputs of the same length.
   const isAuthentic = timingSafeEqual(hashToken(text), hashToken(encodeSigned(secret, link)));
@@ -65,7 +65,11 @@ export function verifyPageLink(secret: string, text: string, nowMs: number): Pag
 /** Returns the link that a new node prints. Such output often ends up in logs, so the link is read-only. */
 export async function firstLinkLines(config: NodeConfig): Promise<string> {
   const expiresAtMs = Date.now() + FIRST_LINK_LIFE_MS;
-  const { url } = createPageLink(config, await readLocalSecret(config), { name: "first", right: "read", expiresAtMs });
+  const { url } = createPageLink(config, await readLocalSecret(config), {
+    name: "first",
+    permission: "read",
+    expiresAtMs,
+  });
   return "Watch the cluster in a browser. This link can only read, and works once, within an hour; " +
     `pgraft ctl ui makes more:\n  ${url}\n`;
 }

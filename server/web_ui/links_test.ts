@@ -11,11 +11,15 @@ import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
 
 Deno.test("a link is valid only as it was signed, for its cluster, until it expires", async () => {
   const { config } = (await idleNode()).local;
-  const { url, name } = createPageLink(config, "secret", { name: "ann", right: "read", expiresAtMs: LINK_LIFE_MS });
+  const { url, name } = createPageLink(config, "secret", {
+    name: "ann",
+    permission: "read",
+    expiresAtMs: LINK_LIFE_MS,
+  });
   const text = new URL(url).hash.replace("#link=", "");
   assertEquals(verifyPageLink("secret", text, LINK_LIFE_MS - 1), {
     name,
-    right: "read",
+    permission: "read",
     expiresAtMs: LINK_LIFE_MS,
     by: "",
   });
@@ -34,7 +38,7 @@ Deno.test("a link is valid only as it was signed, for its cluster, until it expi
 Deno.test("a link signs in once, also if two race or the first has signed out", () =>
   withNode(async ({ ask }) => {
     const bearer = (secret: unknown): Record<string, string> => ({ authorization: `Bearer ${secret}` });
-    const { url } = (await ask("POST", "/v1/ui/links", { name: "ann", right: "read" })).body;
+    const { url } = (await ask("POST", "/v1/ui/links", { name: "ann", permission: "read" })).body;
     const [page, link = ""] = String(url).split("#link=");
     assertEquals(page, "https://lb.example/db/ui");
     assertEquals((await ask("GET", "/v1/overview", undefined, bearer(link))).status, 401);
@@ -42,9 +46,9 @@ Deno.test("a link signs in once, also if two race or the first has signed out", 
     const answers = await Promise.all([redeem(), redeem()]);
     assertEquals(answers.map(({ status }) => status).sort(), [201, 401]);
     const token = answers.find(({ status }) => status === 201)?.body.token;
-    assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).body.right, "read");
+    assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).body.permission, "read");
     assertEquals(
-      (await ask("POST", "/v1/ui/links", { name: "ann", right: "administer" }, bearer(token))).status,
+      (await ask("POST", "/v1/ui/links", { name: "ann", permission: "administer" }, bearer(token))).status,
       403,
     );
     assertEquals((await ask("DELETE", "/v1/ui/session", undefined, bearer(token))).body, { revoked: true });
@@ -59,10 +63,10 @@ Deno.test("a link signs in once, also if two race or the first has signed out", 
 Deno.test("a link ends with the token that made it, also if another takes its name", () =>
   withNode(async ({ ask }) => {
     const bearer = (secret: unknown): Record<string, string> => ({ authorization: `Bearer ${secret}` });
-    const create = (): Promise<ApiTestResponse> => ask("POST", "/v1/tokens", { name: "eve", right: "administer" });
+    const create = (): Promise<ApiTestResponse> => ask("POST", "/v1/tokens", { name: "eve", permission: "administer" });
     const eve = bearer((await create()).body.token);
     const link = async (): Promise<Record<string, string>> => {
-      const { url } = (await ask("POST", "/v1/ui/links", { name: "ann", right: "administer" }, eve)).body;
+      const { url } = (await ask("POST", "/v1/ui/links", { name: "ann", permission: "administer" }, eve)).body;
       return bearer(String(url).split("#link=")[1]);
     };
     const [first, second] = [await link(), await link()];

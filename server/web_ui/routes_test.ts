@@ -55,11 +55,11 @@ Deno.test("the streams of overviews share one rendering, are bounded, and end wi
   const nextLines = async (): Promise<string[]> => [
     ...new Set(await Promise.all(readers.map(async (one) => new TextDecoder().decode((await one.read()).value)))),
   ];
-  assertEquals(await nextLines(), ['{"right":"read","rendering":1}\n']);
+  assertEquals(await nextLines(), ['{"permission":"read","rendering":1}\n']);
   for (const text of ["one", "two"]) {
     journal.record({ kind: "phase", text, fields: {} });
   }
-  assertEquals(await nextLines(), ['{"right":"read","rendering":2}\n']);
+  assertEquals(await nextLines(), ['{"permission":"read","rendering":2}\n']);
   stopping.abort();
   assertEquals(await nextLines(), [""]);
 });

@@ -59,7 +59,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
   // It is skipped until a quorum has confirmed the node's state once, because the secret may be outdated until then.
   // The second check is authoritative: it runs on state that a quorum has just confirmed.
   if (node.hasConfirmed) requireLink();
-  const { name, right, by: issuerHashPrefix } = await node.verifyCredential(requireLink);
+  const { name, permission, by: issuerHashPrefix } = await node.verifyCredential(requireLink);
 
   // The proposal would refuse a used link too, but whoever finds one must not be able to fill the Raft log.
   const alreadyUsed = new Problem("unauthorized", "This link has been used already");
@@ -69,7 +69,10 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
     throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
   }
 
-  const { secret, token } = generateApiToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
+  const { secret, token } = generateApiToken(
+    { name, right: permission, prefix: "", isSession: true },
+    SESSION_LIFE_MS[permission],
+  );
   const result = await node.proposer.propose(TOKENS, { type: "create", token });
   // A concurrent request may have redeemed the same link since the check above.
   if (result.kind === "refused") throw isUsed() ? alreadyUsed : new Problem("conflict", result.why);
@@ -79,7 +82,7 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
     caller: `token ${name}`,
     from,
     call: "POST /v1/ui/session",
-    request: { right },
+    request: { permission },
     outcome: "done",
     tookMs: 0,
   });

@@ -20,7 +20,7 @@ const MAX_ANSWER_BYTES = 5_000_000;
 /** The caller aborts its request after this time. */
 const ABORT_AFTER_MS = 20;
 
-/** The kinds of caller, by access right. */
+/** The kinds of caller, by permission. */
 type Caller = "admin" | "reader" | "unauthenticated";
 
 const TOKENS: Readonly<Record<Caller, string>> = {
@@ -34,9 +34,9 @@ function rulesOf(): RequestHandlerOptions["rules"] {
   return {
     identify: (token) =>
       token === TOKENS.admin
-        ? { caller: "token admin", right: "administer" }
+        ? { caller: "token admin", permission: "administer" }
         : token === TOKENS.reader
-        ? { caller: "token reader", right: "read" }
+        ? { caller: "token reader", permission: "read" }
         : null,
     authenticationHint: "ask for a token",
   };

@@ -47,7 +47,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
 
   await t.step("the first start and ctl ui print links that sign in", async () => {
     for (
-      const [script, right] of [["docker compose logs pg1 2>&1", "read"], [
+      const [script, permission] of [["docker compose logs pg1 2>&1", "read"], [
         docBlock("docs/start/docker.md#page"),
         "administer",
       ]] as const
@@ -60,8 +60,8 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
           headers: { authorization: `Bearer ${secret}` },
         })).json();
       const { token } = await call("POST", "ui/session", link);
-      await until(async () => (await call("GET", "overview", token)).right === right || null, {
-        what: `the token can ${right}`,
+      await until(async () => (await call("GET", "overview", token)).permission === permission || null, {
+        what: `the token can ${permission}`,
       });
     }
   });

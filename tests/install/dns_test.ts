@@ -51,7 +51,7 @@ function forward(port: number): AsyncDisposable {
 /** Starts a standalone router that knows the nodes by name. */
 async function startRouter(cluster: PgCluster, pgraft: readonly string[], port: number): Promise<AsyncDisposable> {
   const tokenFile = `${cluster.root}/router.token`;
-  await Deno.writeTextFile(tokenFile, await runCtl(cluster, "token create edge --right route"), { mode: 0o600 });
+  await Deno.writeTextFile(tokenFile, await runCtl(cluster, "token create edge --permission route"), { mode: 0o600 });
   const authority = await makeAuthority(cluster.root);
   const { cert, key } = await authority.issue("router");
   trustAuthority(await Deno.readTextFile(authority.ca));

@@ -4,7 +4,7 @@
  * @module
  */
 import { isoTime } from "../../../base/mod.ts";
-import { RIGHTS } from "../../../server/platform/http/contract.ts";
+import { PERMISSIONS } from "../../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../../server/platform/http/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { requiredArgument, requiredOption, valueOption } from "../../framework/options.ts";
@@ -16,7 +16,7 @@ import type { TableCell } from "../table.ts";
 
 const MIN_TOKEN_LIFE_MS = 1000;
 const MAX_TOKEN_LIFE_MS = 100 * 365 * DAY_MS;
-const TOKEN_COLUMNS = ["NAME", "RIGHT", "CREATED", "EXPIRES"];
+const TOKEN_COLUMNS = ["NAME", "PERMISSION", "CREATED", "EXPIRES"];
 
 const TOKEN_NAME = requiredArgument(textType("NAME"), "The token's name: letters, digits, dots and hyphens");
 
@@ -36,7 +36,7 @@ async function listTokens(session: CtlSession): Outcome {
   const body = await session.client.call("GET /v1/tokens");
   const rows = body.tokens.map((token) => [
     token.name,
-    token.prefix === "" ? token.right : `${token.right} ${JSON.stringify(token.prefix)}`,
+    token.prefix === "" ? token.permission : `${token.permission} ${JSON.stringify(token.prefix)}`,
     isoTime(token.created_at_ms) ?? "-",
     expiryCell(token),
   ]);
@@ -59,13 +59,13 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
       "The right to operate includes that to read, and the right to administer includes both. The right keys is for applications: it allows only keys and watches. The right to route is for pgraft router, and allows nothing else.",
     ],
     examples: {
-      "(umask 077; pgraft ctl token create deploy --right operate > deploy.token)":
+      "(umask 077; pgraft ctl token create deploy --permission operate > deploy.token)":
         "Put one into a file that nobody else can read",
-      "pgraft ctl token create grafana --right read --expires 90d": "Create a token that expires",
+      "pgraft ctl token create grafana --permission read --expires 90d": "Create a token that expires",
     },
     options: {
-      right: requiredOption(
-        choiceType("RIGHT", RIGHTS),
+      permission: requiredOption(
+        choiceType("PERMISSION", PERMISSIONS),
         "What its bearer may do: read, operate, administer, keys, or route",
       ),
       prefix: valueOption(textType("TEXT"), "With the right keys, what every key must begin with"),
@@ -76,9 +76,9 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     },
     args: { name: TOKEN_NAME },
     run: async ({ options, args }, session) => {
-      const { right, prefix, expires } = options;
+      const { permission, prefix, expires } = options;
       const { name } = args;
-      const body: DraftBody<"POST /v1/tokens"> = { name, right };
+      const body: DraftBody<"POST /v1/tokens"> = { name, permission };
       if (prefix !== null) body.prefix = prefix;
       if (expires !== null) body.expires_in_ms = expires;
 
@@ -87,8 +87,8 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
 
       const expiry = isoTime(response.expires_at_ms);
       const until = expiry === null ? "until it is revoked" : `until ${expiry}`;
-      const permission = right === "keys" ? "use keys" : right;
-      await session.note(`${name} may ${permission} ${until}; the token is not shown again`);
+      const allowed = permission === "keys" ? "use keys" : permission;
+      await session.note(`${name} may ${allowed} ${until}; the token is not shown again`);
     },
   }),
   ctlCommand({

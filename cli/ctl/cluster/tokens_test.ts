@@ -4,21 +4,21 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const MADE = { name: "ci", right: "operate", created_at_ms: 0, expires_at_ms: 86_400_000, token: "pgraft_abc" };
+const MADE = { name: "ci", permission: "operate", created_at_ms: 0, expires_at_ms: 86_400_000, token: "pgraft_abc" };
 
 Deno.test("token create prints the token alone, and what it is beside it", async (t) => {
-  const line = ["token", "create", "ci", "--right", "operate"];
+  const line = ["token", "create", "ci", "--permission", "operate"];
   const answer = fakeRoutes({ "POST /v1/tokens": MADE });
   const { code, out, err, seen } = await ctl([...line, "--expires", "1d"], answer);
   assertEquals([code, out], [0, "pgraft_abc\n"]);
   await assertWording(t, err);
-  assertEquals(seen[0]?.body, { name: "ci", right: "operate", expires_in_ms: 86_400_000 });
+  assertEquals(seen[0]?.body, { name: "ci", permission: "operate", expires_in_ms: 86_400_000 });
   const quiet = await ctl([...line, "--quiet"], answer);
   assertEquals([quiet.out, quiet.err], ["pgraft_abc\n", ""]);
 });
 
 Deno.test("token create knows three rights, and has none by itself", async () => {
-  for (const more of [[], ["--right", "own"]]) {
+  for (const more of [[], ["--permission", "own"]]) {
     const { code, seen } = await ctl(["token", "create", "ci", ...more], fakeRoutes({}));
     assertEquals([code, seen.length], [2, 0]);
   }

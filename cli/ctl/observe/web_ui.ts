@@ -31,16 +31,20 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
   ],
   examples: {
     "pgraft ctl ui": "Get a link with all rights",
-    "pgraft ctl ui --right read --url https://localhost:8008": "Only to look, through an SSH tunnel",
+    "pgraft ctl ui --permission read --url https://localhost:8008": "Only to look, through an SSH tunnel",
   },
   options: {
-    right: optionWithDefault(choiceType("RIGHT", WEB_UI_PERMISSIONS), "administer", "read, operate or administer"),
+    permission: optionWithDefault(
+      choiceType("PERMISSION", WEB_UI_PERMISSIONS),
+      "administer",
+      "read, operate or administer",
+    ),
     name: valueOption(textType("NAME"), "Who it is for, as the history will say; by default your login"),
     url: valueOption(WEB_UI_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
   },
   run: async ({ options }, session) => {
     const link = await session.client.call("POST /v1/ui/links", {
-      body: { name: options.name ?? defaultLinkName(session.io), right: options.right },
+      body: { name: options.name ?? defaultLinkName(session.io), permission: options.permission },
     });
     const url = options.url === null ? link.url : withBaseUrl(link.url, options.url);
     await session.print({ ...link, url }, url);

@@ -30,8 +30,10 @@ export function overviewRoutes(health: Health): Route[] {
     "GET /v1/overview": async ({ follow }, { identity, request }) => {
       health.node.requireMember();
       await health.checked();
-      const right = identity.right ?? "read";
-      return follow ? streams.follow(right, request.signal) : jsonResponse({ right, ...overviewToJson(health) });
+      const permission = identity.permission ?? "read";
+      return follow
+        ? streams.follow(permission, request.signal)
+        : jsonResponse({ permission, ...overviewToJson(health) });
     },
     "GET /v1/charts": () => ({ samples: health.monitor.samples }),
   });
@@ -85,7 +87,7 @@ function dsnOf(node: LocalNode): string | null {
 }
 
 /** Builds the overview. Throws on a node that is starting or was removed, whose view of the cluster is unreliable. */
-function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
+function overviewToJson(health: Health): Omit<OverviewJson, "permission"> {
   const { node, ha, monitor } = health;
   node.requireMember();
   const cluster = health.cluster();

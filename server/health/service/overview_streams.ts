@@ -4,7 +4,7 @@
  * @module
  */
 import { every, messageOf, systemClock, type Timer } from "../../../base/mod.ts";
-import type { Right } from "../../platform/http/contract.ts";
+import type { Permission } from "../../platform/http/contract.ts";
 import { busyProblem } from "../../platform/http/problem.ts";
 import type { RouteResponse } from "../../platform/http/route.ts";
 import { followStream } from "../../platform/http/streams.ts";
@@ -24,13 +24,13 @@ const STREAM_LIFE_MS = 60_000;
 export class OverviewStreams {
   readonly #listeners = new Set<() => void>();
   /** The current line for each permission level. Cleared whenever the overview may have changed. */
-  readonly #lines = new Map<Right, Uint8Array>();
+  readonly #lines = new Map<Permission, Uint8Array>();
   #stopWatching = (): void => {};
 
   constructor(private readonly node: Pick<LocalNode, "journal" | "signal">, private readonly render: () => object) {}
 
   /** Opens a stream that starts with the current overview. */
-  follow(permission: Right, signal: AbortSignal): RouteResponse {
+  follow(permission: Permission, signal: AbortSignal): RouteResponse {
     if (this.#listeners.size >= MAX_OVERVIEW_STREAMS) {
       throw busyProblem(`${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`);
     }
@@ -71,7 +71,7 @@ export class OverviewStreams {
   }
 
   /** Returns null on any error. A stream cannot carry one, but the client gets it when it reconnects. */
-  #tryLine(permission: Right): Uint8Array | null {
+  #tryLine(permission: Permission): Uint8Array | null {
     try {
       return this.#line(permission);
     } catch (error) {
@@ -81,9 +81,9 @@ export class OverviewStreams {
   }
 
   /** Returns the current overview as an encoded line, and renders it only if it is not cached. */
-  #line(permission: Right): Uint8Array {
+  #line(permission: Permission): Uint8Array {
     const line = this.#lines.get(permission) ??
-      new TextEncoder().encode(`${JSON.stringify({ right: permission, ...this.render() })}\n`);
+      new TextEncoder().encode(`${JSON.stringify({ permission, ...this.render() })}\n`);
     this.#lines.set(permission, line);
     return line;
   }

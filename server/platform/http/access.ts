@@ -9,8 +9,8 @@ import { Problem } from "./problem.ts";
 import type { Route, RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */
-export const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", right: "administer" };
-const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
+export const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", permission: "administer" };
+const ANONYMOUS: CallerIdentity = { caller: "nobody", permission: null };
 /** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
 const CSP_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
 
@@ -57,7 +57,7 @@ export function authenticate(
 
   // A named token (one from `pgraft ctl token create`) can be revoked. A public route does not check for that, so the
   // token grants no permission there.
-  if (route.access === "open" && identity.named) return { caller: identity.caller, right: null };
+  if (route.access === "open" && identity.named) return { caller: identity.caller, permission: null };
   return identity;
 }
 
@@ -65,7 +65,7 @@ export function authenticate(
 export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<Route, "access" | "isForKeys">): void {
   if (access === "open") return;
   // The route's handler restricts such a caller to the keys under its prefix.
-  if (isForKeys && identity.right === "keys") return;
+  if (isForKeys && identity.permission === "keys") return;
   requirePermission(identity, access);
 }
 

@@ -1,12 +1,12 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
-import type { Right, RouteAccess } from "./contract.ts";
+import type { Permission, RouteAccess } from "./contract.ts";
 import { Problem } from "./problem.ts";
 
 const RULES: AccessRules = {
   identify: (token) => {
-    const right = token as Right;
-    return ["read", "operate", "administer"].includes(token) ? { caller: `token ${right}`, right } : null;
+    const permission = token as Permission;
+    return ["read", "operate", "administer"].includes(token) ? { caller: `token ${permission}`, permission } : null;
   },
   authenticationHint: "ask at the socket",
 };
@@ -41,12 +41,12 @@ const CASES: Case[] = [
       want: "unauthorized",
     },
   ]),
-  ...(["read", "operate", "administer"] as const).flatMap((right, own) =>
+  ...(["read", "operate", "administer"] as const).flatMap((permission, own) =>
     (["read", "operate", "administer"] as const).map((access, needed): Case => ({
-      name: `what needs the right to ${access} with a token to ${right}`,
+      name: `what needs the right to ${access} with a token to ${permission}`,
       access,
       from: "10.0.0.9",
-      headers: { host: "db.example", ...bearer(right) },
+      headers: { host: "db.example", ...bearer(permission) },
       want: own >= needed ? "in" : "forbidden",
     }))
   ),

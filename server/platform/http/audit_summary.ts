@@ -12,7 +12,7 @@ const MAX_FIELDS = 32;
 const SAFE_FIELDS: ReadonlySet<string> = new Set([
   "mode",
   "name",
-  "right",
+  "permission",
   "role",
   "raft_address",
   "author",

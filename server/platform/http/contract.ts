@@ -10,7 +10,7 @@
 import * as v from "valibot";
 
 /**
- * The permissions, which the API calls rights:
+ * The permissions:
  *
  * - `read`: read the cluster's state.
  * - `operate`: also run routine operations, and write key-value data and log entries.
@@ -18,10 +18,10 @@ import * as v from "valibot";
  * - `keys`: only use the key-value store.
  * - `route`: only act as a standalone router.
  */
-export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
-export type Right = typeof RIGHTS[number];
+export const PERMISSIONS = ["read", "operate", "administer", "keys", "route"] as const;
+export type Permission = typeof PERMISSIONS[number];
 /** The permission that a route requires; "open" needs no authentication. */
-export type RouteAccess = "open" | Right;
+export type RouteAccess = "open" | Permission;
 
 /** If a request has this header, the response has the members' names in it. That saves `ctl` a second call. */
 export const NAMES_HEADER = "x-pgraft-names";

@@ -152,10 +152,10 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ...["restart", "reload", "reinit", "password", "stop"].map((order) =>
     [`POST /v1/nodes/:id/${order}`, { path: `/v1/nodes/1/${order}`, body: {}, status: 404 }] as const
   ),
-  ["POST /v1/tokens", { body: { name: "ci", right: "read" }, status: 201 }],
+  ["POST /v1/tokens", { body: { name: "ci", permission: "read" }, status: 201 }],
   ["GET /v1/tokens", { status: 200 }],
   ["DELETE /v1/tokens/:name", { path: "/v1/tokens/ci", status: 200 }],
-  ["POST /v1/ui/links", { body: { name: "ann", right: "read" }, status: 201 }],
+  ["POST /v1/ui/links", { body: { name: "ann", permission: "read" }, status: 201 }],
   ["POST /v1/ui/session", { status: 401 }],
   ["DELETE /v1/ui/session", { status: 200 }],
   ["GET /v1/statistics", { status: 409 }],

@@ -1,10 +1,10 @@
 /**
- * The identity of an authenticated caller, and the checks of its permission. The API calls a permission a `right`.
+ * The identity of an authenticated caller, and the checks of its permission.
  *
  * @module
  */
 import type { CallDeadline } from "./call_deadline.ts";
-import type { Right } from "./contract.ts";
+import type { Permission } from "./contract.ts";
 import { Problem } from "./problem.ts";
 
 /** A caller, identified by how it authenticated. */
@@ -22,7 +22,7 @@ export type AuditCaller =
 export interface CallerIdentity {
   readonly caller: AuditCaller;
   /** Null if the caller may use only unauthenticated routes. */
-  readonly right: Right | null;
+  readonly permission: Permission | null;
   /** With the permission `keys`, what every key must begin with. */
   readonly prefix?: string;
   /** Present for a named token (one from `pgraft ctl token create`), which can be revoked during the call. */
@@ -40,7 +40,7 @@ export interface NamedCredential {
    *
    * @param isStatus Whether the call only reads routes or status, which is allowed without a quorum.
    */
-  check(isStatus: boolean, deadline: CallDeadline): Promise<Right>;
+  check(isStatus: boolean, deadline: CallDeadline): Promise<Permission>;
 }
 
 /** The refusal of a token that was valid when its call began. */
@@ -51,17 +51,17 @@ export function revokedProblem(): Problem {
 }
 
 /** Whether a caller has a permission, or one that includes it. */
-export function hasPermission(identity: CallerIdentity, right: Right): boolean {
-  const granted = identity.right;
-  if (granted === right || granted === "administer") return true;
-  return granted === "operate" && right === "read";
+export function hasPermission(identity: CallerIdentity, permission: Permission): boolean {
+  const granted = identity.permission;
+  if (granted === permission || granted === "administer") return true;
+  return granted === "operate" && permission === "read";
 }
 
 /** Throws a problem if the caller lacks a permission that `what` needs. */
-export function requirePermission(identity: CallerIdentity, right: Right, what = "This"): void {
-  if (hasPermission(identity, right)) return;
+export function requirePermission(identity: CallerIdentity, permission: Permission, what = "This"): void {
+  if (hasPermission(identity, permission)) return;
   throw new Problem(
     "forbidden",
-    `${what} needs the right to ${right}, and the call came with the right ${identity.right} (${identity.caller})`,
+    `${what} needs the right to ${permission}, and the call came with the right ${identity.permission} (${identity.caller})`,
   );
 }

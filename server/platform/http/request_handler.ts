@@ -181,8 +181,8 @@ export class RequestHandler {
     // A named token (one from `pgraft ctl token create`) may have been revoked during the waits above, or by a Raft
     // entry that this node has not applied yet.
     if (named) {
-      const right = await named.check(isStatusRoute(route), context.deadline);
-      context.identity = { ...context.identity, right };
+      const permission = await named.check(isStatusRoute(route), context.deadline);
+      context.identity = { ...context.identity, permission };
     }
 
     const { identity, deadline, body, quota } = context;
@@ -337,12 +337,12 @@ function splitUrl(url: string): { path: string; search: string } {
     : { path: url.slice(start, queryStart), search: url.slice(queryStart + 1) };
 }
 
-function idempotencyKeyOf({ headers }: RouteRequest, { right, caller }: CallerIdentity): string | null {
+function idempotencyKeyOf({ headers }: RouteRequest, { permission, caller }: CallerIdentity): string | null {
   const id = headers.get("idempotency-key");
   if (id === null) return null;
   if (!/^[\x21-\x7e]{1,128}$/.test(id)) {
     throw new Problem("bad_request", "Idempotency-Key must be 1 to 128 visible ASCII characters");
   }
   // Scoped by caller, so that an application can't take the idempotency key of an operator's change.
-  return right === "keys" ? `${caller} ${id}` : id;
+  return permission === "keys" ? `${caller} ${id}` : id;
 }

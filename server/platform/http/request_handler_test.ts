@@ -18,8 +18,8 @@ const ADMIN = "t".repeat(20);
 const READER = "r".repeat(20);
 const RULES: AccessRules = {
   identify: (token) => {
-    if (token === ADMIN) return { caller: "token admin", right: "administer" };
-    return token === READER ? { caller: "token reader", right: "read" } : null;
+    if (token === ADMIN) return { caller: "token admin", permission: "administer" };
+    return token === READER ? { caller: "token reader", permission: "read" } : null;
   },
   authenticationHint: "",
 };
@@ -184,7 +184,7 @@ Deno.test("a body over the limit never reaches its handler", async () => {
 Deno.test("a caller with too many requests is refused as busy, and neither others nor health checks are", async (t) => {
   const held = Promise.withResolvers<void>();
   const handle: Handle = async ({ identity }) => {
-    if (identity.right === "read") await held.promise;
+    if (identity.permission === "read") await held.promise;
     return jsonResponse({});
   };
   const route = { method: "GET", path: "/a", access: "read", summary: "", responseBytes: 0, handle } as const;
@@ -223,7 +223,7 @@ Deno.test("a caller's large reads begin only as far as their responses will fit"
   const held = Promise.withResolvers<void>();
   let begun = 0;
   const handle: Handle = async ({ identity }) => {
-    if (identity.right !== "read") return jsonResponse({ begun });
+    if (identity.permission !== "read") return jsonResponse({ begun });
     begun += 1;
     await held.promise;
     return jsonResponse({});

@@ -4,7 +4,7 @@
  * @module
  */
 import * as v from "valibot";
-import { type Contracts, EMPTY_BODY, type JsonOf, requiredStringParameter, RIGHTS } from "./contract.ts";
+import { type Contracts, EMPTY_BODY, type JsonOf, PERMISSIONS, requiredStringParameter } from "./contract.ts";
 
 /** A schema whose description can be read without searching its pipe. */
 type Described<S extends v.GenericSchema> =
@@ -131,7 +131,7 @@ const CHANGE_RESPONSE = responseSchema("The state of the change", {
 
 const TOKEN = v.object({
   name: v.string(),
-  right: v.picklist(RIGHTS),
+  permission: v.picklist(PERMISSIONS),
   prefix: described(v.string(), "With the right keys, what every key must begin with"),
   created_at_ms: v.number(),
   expires_at_ms: described(v.nullable(v.number()), "Null if the token never expires"),
@@ -191,7 +191,7 @@ export const PLATFORM_API = {
     summary: "Create an API token",
     body: v.strictObject({
       name: v.string(),
-      right: v.picklist(RIGHTS),
+      permission: v.picklist(PERMISSIONS),
       prefix: v.optional(v.pipe(v.string(), v.maxLength(MAX_TOKEN_PREFIX_CHARS))),
       expires_in_ms: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_TOKEN_LIFETIME_MS))),
     }),

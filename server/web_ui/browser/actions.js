@@ -85,7 +85,7 @@ export function switchoverAction(cluster, chosen) {
   return {
     title: "Switch over to another primary",
     verb: "Switch over",
-    right: "operate",
+    permission: "operate",
     fields: [{
       name: "target",
       label: "New primary",
@@ -166,7 +166,7 @@ export function restartAction(cluster, chosen = "--all") {
   return {
     title: "Restart PostgreSQL",
     verb: "Restart",
-    right: "operate",
+    permission: "operate",
     fields: [{
       name: "nodes",
       label: "Where",
@@ -196,7 +196,7 @@ export function reloadAction(cluster, chosen = "--all") {
   return {
     title: "Reload PostgreSQL's configuration",
     verb: "Reload",
-    right: "operate",
+    permission: "operate",
     fields: [{
       name: "nodes",
       label: "Where",
@@ -233,7 +233,7 @@ export function pauseAction(subcommand) {
   return {
     title: pauses ? "Pause failover" : "Resume failover",
     verb: pauses ? "Pause" : "Resume",
-    right: "operate",
+    permission: "operate",
     command: () => `pgraft ctl failover ${subcommand}`,
     plan: () => ({ effects, run: () => call(`POST /v1/${subcommand}`).then(() => `Failover is ${subcommand}d.`) }),
   };
@@ -261,7 +261,7 @@ export function maintenanceAction({ id, name, maintenance }) {
   return {
     title: `${verb} of ${name}`,
     verb,
-    right: "operate",
+    permission: "operate",
     command: () => `pgraft ctl node maintenance ${name} ${argument}`,
     async plan() {
       const switching = maintenance ? [] : await previewSwitchoverFrom(id);

@@ -36,7 +36,7 @@ function signalAction(kind, session) {
   return {
     title: `${cancels ? "Cancel the statement of" : "Terminate"} session ${pid}`,
     verb: cancels ? "Cancel the statement" : "Terminate",
-    right: "operate",
+    permission: "operate",
     command: () => `pgraft ctl database session ${kind} ${nodeName(id)} ${pid}`,
     plan: () => ({
       effects,

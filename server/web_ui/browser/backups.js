@@ -32,7 +32,7 @@ function backupAction() {
   return {
     title: "Make a base backup",
     verb: "Back up",
-    right: "operate",
+    permission: "operate",
     fields: [
       { name: "kind", label: "Pages", options: [["incremental", "Those that have changed"], ["full", "All"]] },
       { name: "name", label: "A name to restore it by, if you like" },
@@ -82,7 +82,7 @@ function restoreAction(newestMs) {
   return {
     title: "Get a past state back",
     verb: "Rehearse with a test restore",
-    right: "operate",
+    permission: "operate",
     fields: [{
       name: "time",
       label: "The second to go back to, in your time zone",

@@ -21,7 +21,7 @@ export function addNodeAction({ members, layout }) {
   return {
     title: "Add a node",
     verb: "Make a join token",
-    right: "administer",
+    permission: "administer",
     command: () => "pgraft ctl token join",
     plan() {
       const effects = [
@@ -83,7 +83,7 @@ export function replaceAction({ id, name }) {
   return {
     title: `Replace ${name}`,
     verb: "Make a join token",
-    right: "administer",
+    permission: "administer",
     command: () => resetCommand ?? "pgraft ctl token join",
     plan: () => ({
       effects: [

@@ -91,7 +91,7 @@ function topBar(overview) {
   for (const [path, { view, tab }] of VIEWS) {
     if (tab) tabs.push(h("a.tab", { href: `#/${path}`, "aria-current": view === currentView() && "page" }, tab));
   }
-  const access = overview.right === "read" ? "read-only" : `may ${overview.right}`;
+  const access = overview.permission === "read" ? "read-only" : `may ${overview.permission}`;
   return h(
     "header.top",
     { key: "top" },
@@ -120,7 +120,7 @@ function signedInPage(overview) {
       tag(`section.summary.${level}`, tag("h1", text), tag("p", detail)),
       h("p.unseen", { role: "status" }, announced),
       h("div.stack.view", { key: route.slice(0, 2).join("/"), tabindex: -1 }, currentView().render(overview)),
-      overview.right === "read" && quiet("You can only look. pgraft ctl ui prints a link that allows actions."),
+      overview.permission === "read" && quiet("You can only look. pgraft ctl ui prints a link that allows actions."),
     ),
     dialog && actionDialog(dialog),
   ];

@@ -66,7 +66,7 @@ export function settingAction(name = "", value = "") {
   return {
     title: "Change a setting on all nodes",
     verb: "Apply",
-    right: "administer",
+    permission: "administer",
     fields: [
       { name: "name", label: "Parameter, or hba.NAME for a rule", value: name, isRequired: true },
       { name: "value", label: "Value; none resets it", value },
@@ -94,7 +94,7 @@ export function rollbackAction(version) {
   return {
     title: `Go back to version ${version} of the configuration`,
     verb: "Go back",
-    right: "administer",
+    permission: "administer",
     command: () => `pgraft ctl config rollback ${version}`,
     plan: () => planConfigChange("POST /v1/config/rollback", { version }),
   };

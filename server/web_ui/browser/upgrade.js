@@ -21,7 +21,7 @@ function upgradeAction(last) {
   return {
     title: "Upgrade PostgreSQL to a new major version",
     verb: "Begin",
-    right: "administer",
+    permission: "administer",
     fields: [
       {
         name: "to",
@@ -69,7 +69,7 @@ function endUpgradeAction(subcommand) {
   return {
     title: `${capitalized(subcommand)} the upgrade`,
     verb: `${capitalized(subcommand)} the upgrade`,
-    right: "administer",
+    permission: "administer",
     command: () => `pgraft ctl upgrade ${subcommand}`,
     plan: () => ({ effects: [effect], run: () => call(`POST /v1/upgrade/${subcommand}`).then(() => effect) }),
   };

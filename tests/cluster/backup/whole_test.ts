@@ -73,7 +73,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
   await eventually("a backup is made", () => ctl(old, "backup create"));
   await ctl(old, "kv put late 2");
   await asApp(old, "insert into ledger values (6)");
-  const [token] = /pgraft_\S+/.exec(await ctl(old, "token create grafana --right read")) ?? [];
+  const [token] = /pgraft_\S+/.exec(await ctl(old, "token create grafana --permission read")) ?? [];
   await ctl(old, "config set work_mem=7MB synchronous_mode=strict failover_timeout=20s");
   await ctl(old, "config set --unset hba.door");
   const chosen = new Date();

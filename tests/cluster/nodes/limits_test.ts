@@ -89,7 +89,7 @@ async function put(subject: Subject, value: string): Promise<true> {
 }
 
 async function generateApiToken(subject: Subject, name: string): Promise<string> {
-  const response = await send(subject, "POST", "/v1/tokens", { name, right: "administer" });
+  const response = await send(subject, "POST", "/v1/tokens", { name, permission: "administer" });
   const text = await response.text();
   assert(response.ok, text);
   return JSON.parse(text).token;

@@ -154,7 +154,7 @@ Deno.test("the API speaks TLS, and takes new certificates and tokens while a str
         client,
         method: "POST",
         headers: { authorization: `Bearer ${OLD_TOKEN}` },
-        body: JSON.stringify({ name: "reader", right: "read" }),
+        body: JSON.stringify({ name: "reader", permission: "read" }),
       });
       assertEquals(created.status, 201);
       const { token: readToken } = await created.json();

@@ -18,7 +18,7 @@ Deno.test("a token that one node makes counts on all, through restarts, until it
     if (!maker || !other) throw new Error("There are three nodes");
     // Members say what they know once they are in.
     const token = await until(async () => {
-      const body = { name: "deploy", right: "operate" };
+      const body = { name: "deploy", permission: "operate" };
       const answer = await maker.client.request("POST", "/v1/tokens", body);
       return answer.kind === "ok" ? (answer.value as { token: string }).token : null;
     }, { what: "a token is made" });
@@ -62,7 +62,7 @@ Deno.test("a node that may have missed a revocation trusts no token or link", ()
     const [late, other] = cluster.nodes.filter((node) => node !== leader);
     if (!late || !other) throw new Error("There are three nodes");
     const make = async (path: string, name: string): Promise<Record<string, string>> =>
-      okValue(await late.client.request("POST", path, { name, right: "administer" })) as Record<string, string>;
+      okValue(await late.client.request("POST", path, { name, permission: "administer" })) as Record<string, string>;
     const { token: revoked = "" } = await make("/v1/tokens", "revoked");
     const { token: valid = "" } = await make("/v1/tokens", "valid");
     const { url = "" } = await make("/v1/ui/links", "old");
@@ -72,8 +72,8 @@ Deno.test("a node that may have missed a revocation trusts no token or link", ()
         statusOf(late, token, "GET /v1/status"),
         statusOf(late, token, "GET /v1/secret"),
         statusOf(late, token, "GET /v1/kv?stale=true"),
-        statusOf(late, token, "POST /v1/tokens", { name: "minted", right: "administer" }),
-        statusOf(late, token, "POST /v1/ui/links", { name: "minted", right: "administer" }),
+        statusOf(late, token, "POST /v1/tokens", { name: "minted", permission: "administer" }),
+        statusOf(late, token, "POST /v1/ui/links", { name: "minted", permission: "administer" }),
         statusOf(late, link, "POST /v1/ui/session"),
       ]);
     const withoutMajority = async (run: () => Promise<void>): Promise<void> => {

@@ -190,7 +190,7 @@ async function keepsRights(scene: Scene): Promise<void> {
   const { pid, outcome } = await start(client, "begin; select 'private'");
   await outcome;
   const file = join(cluster.root, "reader");
-  const { token } = JSON.parse((await tryCtl(scene, "token create reader --right read --json")).out);
+  const { token } = JSON.parse((await tryCtl(scene, "token create reader --permission read --json")).out);
   await Deno.writeTextFile(file, token, { mode: 0o600 });
   const ca = authorityFileOf(near.agent);
   const asReader = (line: string): Promise<CliResult> =>

@@ -63,7 +63,7 @@ async function showsConfig(cluster: PgCluster): Promise<void> {
     assert(postgresql.pg_hba?.length);
   });
 
-  const { token } = JSON.parse(await curlNode(standby, "POST /v1/tokens", 201, { name: "reader", right: "read" }));
+  const { token } = JSON.parse(await curlNode(standby, "POST /v1/tokens", 201, { name: "reader", permission: "read" }));
   const hidden = await curlNode(standby, "GET /config", 200, undefined, token);
   assert(!/9MB|pg_hba/.test(hidden), hidden);
   await curlNode(standby, "GET /config", 401, undefined, null);

@@ -23,7 +23,7 @@ async function survivesNewToken(cluster: PgCluster): Promise<void> {
   for (const [former, next] of [["former", "second"], ["second", "third"]]) {
     await Deno.writeTextFile(
       `${cluster.root}/former.token`,
-      await runCtl(cluster, `token create ${next} --right route`),
+      await runCtl(cluster, `token create ${next} --permission route`),
     );
     await runCtl(cluster, `token revoke ${former}`);
     await session.value("select pg_sleep(2)");

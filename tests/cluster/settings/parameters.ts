@@ -88,7 +88,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   [
     "a token for daily operations can't keep standbys from confirming commits",
     async ({ cluster }) => {
-      const token = (await runCtl(cluster, "token create daily --right operate")).trim();
+      const token = (await runCtl(cluster, "token create daily --permission operate")).trim();
       for (
         const [tags, status] of [[{ nosync: true }, 403], [{ cascade_from: 2 }, 403], [{ nosync: false }, 200]] as const
       ) {

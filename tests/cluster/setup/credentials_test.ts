@@ -129,7 +129,7 @@ function uniqueName(): string {
 
 function signLink(secret: string, lifeMs: number): string {
   const config = { api: { uiUrl: "https://localhost" } } as NodeConfig;
-  return createPageLink(config, secret, { name: "link", right: "read", expiresAtMs: Date.now() + lifeMs }).url;
+  return createPageLink(config, secret, { name: "link", permission: "read", expiresAtMs: Date.now() + lifeMs }).url;
 }
 
 const KINDS: readonly Kind[] = [
@@ -167,7 +167,7 @@ const KINDS: readonly Kind[] = [
     expires: false,
     afterDeparture: "not restored",
     async issue(scene): Promise<Credential> {
-      const { url, name } = await scene.call("/v1/ui/links", { name: "browser", right: "read" });
+      const { url, name } = await scene.call("/v1/ui/links", { name: "browser", permission: "read" });
       const token = await scene.openLink(url);
       return { isAccepted: () => scene.acceptsToken(token), revoke: () => scene.ctl(`token revoke ${name}`) };
     },
@@ -178,7 +178,7 @@ const KINDS: readonly Kind[] = [
     afterDeparture: "valid",
     async issue(scene, lifeMs): Promise<Credential> {
       const name = uniqueName();
-      const { token } = await scene.call("/v1/tokens", { name, right: permission, expires_in_ms: lifeMs });
+      const { token } = await scene.call("/v1/tokens", { name, permission, expires_in_ms: lifeMs });
       return { isAccepted: () => scene.acceptsToken(token), revoke: () => scene.ctl(`token revoke ${name}`) };
     },
   })),
@@ -313,7 +313,7 @@ for (const isSupplied of [false, true]) {
       }));
 
     await t.step("health and metrics warn before a token or a router's certificate expires", async () => {
-      const { token = "" } = await scene.call("/v1/tokens", { name: "router", right: "route" });
+      const { token = "" } = await scene.call("/v1/tokens", { name: "router", permission: "route" });
       const router = shell.machine("router");
       await shell.run(`umask 077; echo ${token} > router.token
         openssl req -x509 -newkey rsa:2048 -nodes -days 3 -subj /CN=router -keyout router.key -out router.crt

@@ -88,7 +88,7 @@ class Upgrade {
   /** Writes rows and keys, with a snapshot on each node in between. Returns when the new token expires. */
   async work(): Promise<number | null> {
     const name = `token${++this.#changes}`;
-    await runCtl(this.cluster, `token create ${name} --right read`);
+    await runCtl(this.cluster, `token create ${name} --permission read`);
     for (const { client } of this.cluster.cluster.nodes) {
       okValue(await client.request("POST", "/v1/snapshot", {}));
       await runCtl(this.cluster, `kv put ${name} ${crypto.randomUUID()}`);
@@ -141,7 +141,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
       await step("with both builds, what is new is refused", async () => {
         await upgrade.roll("new", [first, third]);
         const behind = `needs feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
-        await upgrade.assertRefused(`token create ${NEXT.token} --right read`, new RegExp(behind));
+        await upgrade.assertRefused(`token create ${NEXT.token} --permission read`, new RegExp(behind));
         await upgrade.assertRefused("upgrade level --yes", UPGRADE.twoNodesOutdated);
         assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${behind}`));
       });
@@ -183,7 +183,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
         });
         await runBesideNode(first, docBlock("docs/operate/upgrades.md#level"));
         assertEquals(await upgrade.work(), NEXT.expiresAtMs);
-        await runCtl(cluster, `token create ${NEXT.token} --right read`);
+        await runCtl(cluster, `token create ${NEXT.token} --permission read`);
         assertEquals((await setNewSetting(first)).status, 200);
         await upgrade.assertEqualStates();
         assertEquals((await cluster.settled(WAIT.timeoutMs)).epoch, epoch);

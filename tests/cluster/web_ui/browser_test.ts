@@ -55,7 +55,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals(await tab.textOf(".node"), "");
 
-  const token = (await runCtl(cluster, "token create wall --right read")).trim();
+  const token = (await runCtl(cluster, "token create wall --permission read")).trim();
   // Node 2 applies a change a moment after the node that ctl has called.
   const untilStatus = (wanted: number): Promise<true> =>
     until(async () => {

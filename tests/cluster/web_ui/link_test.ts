@@ -41,8 +41,8 @@ Deno.test({
         const seen: string[] = [];
         const balancer = balance(cluster, seen);
         const home = `http://127.0.0.1:${balancer.addr.port}/db/`;
-        const linkFor = async (right: string): Promise<string> =>
-          (await runCtl(cluster, `ui --name ann --right ${right} --url ${home}`)).trim();
+        const linkFor = async (permission: string): Promise<string> =>
+          (await runCtl(cluster, `ui --name ann --permission ${permission} --url ${home}`)).trim();
         const open = async (url: string): Promise<BrowserTab> => {
           const tab = await browser.openTab();
           await tab.goTo(url);
@@ -87,7 +87,7 @@ Deno.test({
         await t.step("goes on through a failover, offers to replace the node, and remembers its calls", async () => {
           await (await primary.agent.client.fetch("/v1/ui/links", {
             method: "POST",
-            body: '{"name":"bob","right":"read"}',
+            body: '{"name":"bob","permission":"read"}',
           })).body?.cancel();
           await until(
             async () => (await Deno.readTextFile(`${primary.agent.directory}/${AUDIT_FILE}`)).includes("bob") || null,

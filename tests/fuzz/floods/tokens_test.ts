@@ -15,8 +15,8 @@ const ROUNDS = 20;
 const ROUND_MS = 250;
 const LARGE = "x".repeat(900_000);
 
-/** A right, a request that is sent on every connection and never read, and what the token's owner does meanwhile. */
-type Flood = readonly [what: string, right: string, call: string, body?: string, put?: string];
+/** A permission, a request that is sent on every connection and never read, and what the token's owner does meanwhile. */
+type Flood = readonly [what: string, permission: string, call: string, body?: string, put?: string];
 
 const FLOODS: readonly Flood[] = [
   ["requests that wait", "read", "GET /v1/log/wait?index=1000000&timeout_ms=60000"],
@@ -33,10 +33,14 @@ async function residentBytes(node: ClusterNode): Promise<number> {
   return present((await readUsage([node.process().pid]))[0], "the node's usage").residentBytes;
 }
 
-async function survive(cluster: PgCluster, [what, right, call, body = "", put]: Flood, number: number): Promise<void> {
+async function survive(
+  cluster: PgCluster,
+  [what, permission, call, body = "", put]: Flood,
+  number: number,
+): Promise<void> {
   const { primary: { agent: primary }, epoch } = await cluster.settled();
   const make = async (name: string): Promise<string> =>
-    (okValue(await primary.client.request("POST", "/v1/tokens", { name, right })) as { token: string }).token;
+    (okValue(await primary.client.request("POST", "/v1/tokens", { name, permission })) as { token: string }).token;
   const [token, othersToken] = [await make(`hostile${number}`), await make(`other${number}`)];
   const ca = await Deno.readTextFile(join(dirname(primary.configFile), "ca.crt"));
   using other = new NodeClient({ api: primary.api, ca, token: othersToken });

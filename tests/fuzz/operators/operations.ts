@@ -116,5 +116,5 @@ export const OPERATOR_ACTIONS: readonly [Operation, ...Operation[]] = [
   wrong("PUT", "/v1/nodes/1/tags", { nofailover: "perhaps" }),
   wrong("POST", "/v1/nodes/99/reinit", {}),
   wrong("DELETE", "/v1/nodes/99"),
-  wrong("POST", "/v1/tokens", { name: "a b", right: "everything" }),
+  wrong("POST", "/v1/tokens", { name: "a b", permission: "everything" }),
 ];

@@ -76,7 +76,7 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
        cmp rows back; stat -c %a ${two.directory}/data/run/sql`,
     );
     assertEquals(copied.trim(), "700");
-    await run("umask 077; pgraft ctl token create all --right administer -q > token");
+    await run("umask 077; pgraft ctl token create all --permission administer -q > token");
     const asked = `curl -s --cacert ${two.directory}/ca.crt -H "Authorization: Bearer $(cat token)"`;
     assertMatch(await run(`${asked} https://${two.api}/v1/local-login`), /"socket": ?null/);
     const remote = `--api ${two.api} --ca-file ${two.directory}/ca.crt --token-file token`;

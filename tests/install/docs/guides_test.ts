@@ -40,7 +40,7 @@ async function connect([one]: Machines): Promise<void> {
   await one.run(docBlock("docs/runbooks/rotate-credentials.md#rotate-secret"));
   await one.run(docBlock("docs/operate/security.md#tokens"));
   await one.retry(HEALTHY);
-  await one.run(`umask 077; pgraft ctl token create admin --right administer > admin.token
+  await one.run(`umask 077; pgraft ctl token create admin --permission administer > admin.token
     ${docBlock("docs/operate/security.md#https")}`);
 }
 

@@ -26,7 +26,7 @@ export async function spawnStandaloneRouter(
   ...args: string[]
 ): Promise<StandaloneRouter> {
   const { agent } = cluster.node(1);
-  const token = (await runCtl(cluster, `token create ${name} --right route`)).trim();
+  const token = (await runCtl(cluster, `token create ${name} --permission route`)).trim();
   const tokenFile = join(cluster.root, `${name}.token`);
   await Deno.writeTextFile(tokenFile, token, { mode: 0o600 });
   const [readWrite = 0, readOnly = 0, health = 0] = allocatePorts(3);

@@ -30,7 +30,7 @@ export const WEB_UI = {
   healthyHeadline: /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/,
   lagDetails: /since [^]* s behind[^]*paused replay[^]*pgraft ctl database session list node\d/,
   lagHeadline: /^Writable, but the standby node\d lags\.$/,
-  linkAudited: /POST \/v1\/ui\/links\s+name=bob right=read/,
+  linkAudited: /POST \/v1\/ui\/links\s+name=bob permission=read/,
   linkExpired: "expired, or was revoked",
   linkRevoked: /revoked/,
   linkUsed: /used already/,

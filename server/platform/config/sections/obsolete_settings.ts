@@ -186,6 +186,6 @@ export const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
   "router.read_after": "the read-write port",
   "pgraft.read_after": "the read-write port",
   "api.trust_loopback": "the local socket or a named token (pgraft ctl token create)",
-  "api.read_token_file": "a named token (pgraft ctl token create NAME --right read)",
+  "api.read_token_file": "a named token (pgraft ctl token create NAME --permission read)",
   "raft.tls_optional": "tls_cert, tls_key and tls_ca on all nodes, and restart them together",
 };

@@ -16,10 +16,10 @@ const PERMISSIONS = ["read", "operate", "administer"];
 /**
  * Whether the user has a permission. This only hides controls; the server enforces it.
  *
- * @param {OverviewJson["right"]} right
+ * @param {OverviewJson["permission"]} permission
  */
-export function hasPermission(right) {
-  return PERMISSIONS.indexOf(state.overview?.right ?? "") >= PERMISSIONS.indexOf(right);
+export function hasPermission(permission) {
+  return PERMISSIONS.indexOf(state.overview?.permission ?? "") >= PERMISSIONS.indexOf(permission);
 }
 
 /**

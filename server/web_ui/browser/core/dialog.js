@@ -57,14 +57,14 @@ function initialFieldValue({ value, options }) {
  * @param {PageAction} action
  */
 export function actionButton(label, action) {
-  const isPermitted = hasPermission(action.right);
+  const isPermitted = hasPermission(action.permission);
   const values = Object.fromEntries(
     (action.fields ?? []).map((field) => [field.name, initialFieldValue(field)]),
   );
   return h("button", {
     type: "button",
     disabled: !isPermitted,
-    title: isPermitted ? action.title : `This needs the right to ${action.right}: run pgraft ctl ui`,
+    title: isPermitted ? action.title : `This needs the right to ${action.permission}: run pgraft ctl ui`,
     onclick: () => dryRun(action, values),
   }, label);
 }

@@ -105,7 +105,7 @@ export interface PageAction {
   /** The label of the confirmation button. */
   readonly verb: string;
   /** The permission that it requires. */
-  readonly right: health.OverviewJson["right"];
+  readonly permission: health.OverviewJson["permission"];
   readonly fields?: readonly ActionField[];
   /** Returns the equivalent shell command. */
   command(values: FieldValues): string;

@@ -78,7 +78,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/routers"],
   ["GET", "/v1/local-login"],
   ["POST", "/v1/functions", {}],
-  ["POST", "/v1/tokens", { name: "grafana", right: "read" }],
+  ["POST", "/v1/tokens", { name: "grafana", permission: "read" }],
   ["GET", "/v1/tokens"],
   ["DELETE", "/v1/tokens/grafana"],
   ["GET", "/v1/nodes/2/logs?lines=1"],
@@ -265,7 +265,7 @@ async function recordSessions(cluster: PgCluster): Promise<ApiExample[]> {
 
 /** Each of these routes needs the secret that the one before gives. */
 async function recordSignIn(node: PgNode): Promise<ApiExample[]> {
-  const link = await recordCall(node, "/v1/ui/links", { name: "ann", right: "read" });
+  const link = await recordCall(node, "/v1/ui/links", { name: "ann", permission: "read" });
   const call = async (method: string, secret: string): Promise<ApiExample> => {
     const [path, headers] = ["/v1/ui/session", { authorization: `Bearer ${secret}` }];
     const response = await node.agent.client.fetchUnauthenticated(path, { method, headers });
