@@ -23,6 +23,8 @@ const REPLACEMENTS = {
   "switchover --primary 1": "--leader",
   "failover --candidate 2": "TARGET",
   "token create ci --right read": "--permission",
+  "dsn --member 2": "--node",
+  "database drop shop --end-sessions": "--terminate-sessions",
   "status -e": "--wide",
   "status --extended": "--wide",
   "status -W": "--watch",

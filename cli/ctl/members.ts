@@ -23,7 +23,7 @@ export const ROLE_TYPE = choiceType<MemberRole>("ROLE", ["primary", "standby", "
 /** The options that choose one member. */
 export const MEMBER_OPTIONS = {
   role: valueOption(ROLE_TYPE, `${ROLE_TYPE.allowed}; by default the primary`, { short: "r" }),
-  member: valueOption(NODE_TYPE, "The node's ID or name", { short: "m" }),
+  node: valueOption(NODE_TYPE, "The node's ID or name", { short: "m" }),
 };
 
 /** Fetches the cluster's state, and throws without a quorum: the node might name a primary that was replaced. */
@@ -51,8 +51,8 @@ export async function chooseMember(
   session: CtlSession,
   options: Values<typeof MEMBER_OPTIONS>,
 ): Promise<MemberAddress> {
-  const { role, member: memberId } = await resolveNodeNames(session.client, options);
-  if (role !== null && memberId !== null) throw usageFailure("Give either --role or --member");
+  const { role, node: memberId } = await resolveNodeNames(session.client, options);
+  if (role !== null && memberId !== null) throw usageFailure("Give either --role or --node");
 
   if (memberId !== null) {
     // Unlike its role, a member's address can be trusted without a quorum.

@@ -92,7 +92,7 @@ export async function checkDemo(demo: Demo, startedMs: number, printLine: PrintL
     postgresql: cluster.postgres.description,
     writable_ms: Math.round(demo.writableMs),
     whole_ms: healthyMs,
-    write_gap_ms: Math.round(downtimeMs),
+    downtime_ms: Math.round(downtimeMs),
     back_ms: rejoinMs,
     total_ms: elapsedSince(startedMs),
     killed: killed.id,

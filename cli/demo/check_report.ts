@@ -21,7 +21,7 @@ export interface DemoCheckReport {
   /** From the start of the nodes until both standbys streamed. */
   readonly whole_ms: number;
   /** The longest time without an acknowledged row around the kill. */
-  readonly write_gap_ms: number;
+  readonly downtime_ms: number;
   /** From the old primary's restart until it streamed. */
   readonly back_ms: number;
   /** The total time, including the search for PostgreSQL. */
@@ -46,7 +46,7 @@ export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
   const rows = [
     ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
     ["start until both standbys streamed", formatSeconds(report.whole_ms)],
-    [`node${report.killed} killed: longest time without writes`, formatSeconds(report.write_gap_ms)],
+    [`node${report.killed} killed: longest time without writes`, formatSeconds(report.downtime_ms)],
     [`node${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
     ["total time", formatSeconds(report.total_ms)],
     ["rows acknowledged", String(report.rows_acknowledged)],

@@ -12,7 +12,7 @@ const REPORT: DemoCheckReport = {
   postgresql: "PostgreSQL 18.4 from npm",
   writable_ms: 4231,
   whole_ms: 4300,
-  write_gap_ms: 268,
+  downtime_ms: 268,
   back_ms: 700,
   total_ms: 8100,
   killed: 3,

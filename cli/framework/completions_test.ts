@@ -61,7 +61,7 @@ const cases: Array<[string, string[], string[]]> = [
   ["a command below one that has an action", ["pgraft", "ctl", "upgrade", "f"], ["finish"]],
   ["an option of that action", ["pgraft", "ctl", "upgrade", "--kee"], ["--keep-old"]],
   ["no such option below it", ["pgraft", "ctl", "upgrade", "cancel", "--d"], [""]],
-  ["a subcommand after an option", ["pgraft", "ctl", "sql", "--member", "functions", "q"], ["query"]],
+  ["a subcommand after an option", ["pgraft", "ctl", "sql", "--node", "functions", "q"], ["query"]],
   ["a setting", ["pgraft", "serve", "--raft-el"], ["--raft-election-timeout"]],
 ];
 

@@ -68,6 +68,8 @@ const REMOVED_OPTIONS = [
   { flags: ["-W"], key: "watch", replacement: "--watch" },
   { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
   { flags: ["--right"], key: "permission", replacement: "--permission" },
+  { flags: ["--member"], key: "node", replacement: "--node" },
+  { flags: ["--end-sessions"], key: "terminateSessions", replacement: "--terminate-sessions" },
 ];
 
 /** Verbs of commands that stop or remove something without a confirmation. */

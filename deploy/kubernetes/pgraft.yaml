@@ -321,7 +321,7 @@ spec:
             - { name: PGRAFT_CA_FILE, value: /run/secrets/pgraft/ca.crt }
             - name: WANTED
               value: |
-                members:
+                nodes:
                 - db-0
                 - db-1
                 - db-2
@@ -397,7 +397,7 @@ spec:
                     owner: app
                 hba:
                 - hostssl all all all scram-sha-256
-                members:
+                nodes:
                 - db-0
                 - db-1
                 - db-2

@@ -16,7 +16,7 @@ const BACKUP_RESPONSE = responseSchema("A base backup", {
   id: v.string(),
   name: v.nullable(v.string()),
   parent: described(v.nullable(v.string()), "The backup that it builds on; null for a full one"),
-  member_id: UINT,
+  node_id: UINT,
   timeline: UINT,
   start_lsn: v.string(),
   end_lsn: v.string(),
@@ -38,7 +38,7 @@ const BACKUP_JOB_RESPONSE = responseSchema("A backup or a test restore that a me
   id: v.string(),
   kind: v.picklist(["full", "incremental", "test"]),
   state: v.picklist(["waiting", "assigned", "running", "done", "failed"]),
-  member_id: described(UINT, "0 while it waits"),
+  node_id: described(UINT, "0 while it waits"),
   text: described(v.string(), "What it does now, or how it ended"),
 });
 /** A backup or a test restore. */
@@ -73,7 +73,7 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
       v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), until_ms: v.number() })),
       "Archived WAL that failovers have abandoned",
     ),
-    gaps: v.array(v.object({ from_lsn: v.string(), to_lsn: v.string(), after_ms: v.number(), why: v.string() })),
+    gaps: v.array(v.object({ from_lsn: v.string(), to_lsn: v.string(), after_ms: v.number(), reason: v.string() })),
   })),
   key: v.nullable(BACKUP_KEY_RESPONSE),
   backups: v.array(BACKUP_RESPONSE),

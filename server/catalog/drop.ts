@@ -51,10 +51,10 @@ function describeTerminated(sessions: string): string[] {
 async function examineDatabaseDrop(list: ListQuery, drop: Drop): Promise<string[]> {
   const { name } = drop;
   const sessions = await listSessions(list, "datid");
-  if (sessions && !drop.end_sessions) {
+  if (sessions && !drop.terminate_sessions) {
     throw new Problem(
       "conflict",
-      `${quoteShellWord(name)} has open sessions: ${sessions}. Stop their programs, or give --end-sessions`,
+      `${quoteShellWord(name)} has open sessions: ${sessions}. Stop their programs, or give --terminate-sessions`,
     );
   }
 
@@ -124,7 +124,7 @@ async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): 
 }
 
 /** Returns the SQL for a drop. */
-export function dropStatement({ kind, name, end_sessions: mayTerminate }: Drop): string {
+export function dropStatement({ kind, name, terminate_sessions: mayTerminate }: Drop): string {
   const quoted = quoteIdentifier(name);
   if (kind === "database" && mayTerminate) return `drop database ${quoted} with (force)`;
   if (kind !== "user") return `drop ${kind} ${quoted}`;

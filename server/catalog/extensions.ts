@@ -86,7 +86,7 @@ interface MemberExtensions {
 export interface ExtensionInventory {
   readonly primary: MemberExtensions;
   /** The members that have responded, including the primary. */
-  readonly members: readonly { readonly member_id: number; readonly answer: MemberExtensions }[];
+  readonly members: readonly { readonly node_id: number; readonly answer: MemberExtensions }[];
   /** The members that have not responded. */
   readonly missing: MissingMembersJson;
 }
@@ -111,7 +111,7 @@ export function membersWithout(
   { name, version }: Pick<AvailableExtension, "name" | "version">,
 ): number[] {
   const matches = members.map((member) => ({
-    id: member.member_id,
+    id: member.node_id,
     extension: member.answer.offered.find((other) => other.name === name && other.version === version),
   }));
   // Some control files name a library that is never built. So it is required only if some member has it.
@@ -143,14 +143,14 @@ export function planExtension(
   // This comes after the loop, so that files that are known to be missing are reported first.
   const [unreachable] = inventory.missing;
   if (unreachable) {
-    throw new Problem("conflict", `It is not known whether every member has the files. ${unreachable.why}`);
+    throw new Problem("conflict", `It is not known whether every member has the files. ${unreachable.reason}`);
   }
 
   const needsPreload = (library: string): boolean => PRELOADED.has(library) || (request.preload && library === name);
   // Dependencies were discovered last, and are loaded first.
   const preload = [...names].filter(needsPreload).reverse();
   const restart = members.filter(({ answer }) => withLibraries(answer.libraries, preload) !== answer.libraries);
-  return { name, created, preload, libraries, restart: restart.map((member) => member.member_id) };
+  return { name, created, preload, libraries, restart: restart.map((member) => member.node_id) };
 }
 
 /** Returns an extension as the primary offers it. Throws if a member that has responded lacks its files. */

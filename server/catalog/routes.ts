@@ -63,7 +63,7 @@ export function catalogRoutes(ha: Ha): Route[] {
     const standbys = node.members().filter((member) => member.kind === "data" && member.id !== id);
     // Query the standbys in `postgres`: they may not have replayed a new database yet, and the files are the same.
     const { answers, missing } = await extensions.callEach(standbys, "postgres", (id) => ha.reports.isLost(id));
-    return { primary, members: [{ member_id: id, answer: primary }, ...answers], missing };
+    return { primary, members: [{ node_id: id, answer: primary }, ...answers], missing };
   }
 
   /** Whether pgraft depends on the object. */
@@ -91,7 +91,7 @@ export function catalogRoutes(ha: Ha): Route[] {
       const inventory = await collectExtensions(call, database || "postgres");
       const listed = inventory.primary.offered.map((offered) => {
         const { requires: _requires, hasLibrary: _hasLibrary, ...publicFields } = offered;
-        return { ...publicFields, lacking: membersWithout(inventory, offered) };
+        return { ...publicFields, missing_on: membersWithout(inventory, offered) };
       });
       return { extensions: listed, missing: inventory.missing };
     },

@@ -41,14 +41,14 @@ export function defineLevelRaise(node: LocalNode, routers: () => readonly Router
     );
 
     const outdated = new Set<string>();
-    for (const { member, answer } of answers) {
-      if (answer.newest.level < next.level) outdated.add(member);
+    for (const { node: name, answer } of answers) {
+      if (answer.newest.level < next.level) outdated.add(name);
       for (const { caller, maxLevel } of answer.routers) {
         if (maxLevel < next.level) outdated.add(`the router with ${caller}`);
       }
     }
 
-    const blockers = missing.map(({ why }) => why);
+    const blockers = missing.map(({ reason }) => reason);
     if (outdated.size > 0) blockers.unshift(`Upgrade ${[...outdated].join(", ")} to pgraft ${next.since} or later`);
     if (blockers.length > 0) {
       const rule = `The feature level stays at ${current.level} until every member answers and can go higher`;

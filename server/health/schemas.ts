@@ -27,7 +27,7 @@ import {
   described,
   MAX_AUDIT_ENTRIES,
   MISSING,
-  OF_MEMBER,
+  OF_NODE,
   responseSchema,
   RUNS_AS,
   STATUS_RESPONSE,
@@ -50,7 +50,7 @@ const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
 export type LogPageJson = JsonOf<typeof LOG_PAGE_RESPONSE>;
 
 const SESSION = v.object({
-  ...OF_MEMBER,
+  ...OF_NODE,
   pid: UINT,
   user: v.nullable(v.string()),
   database: v.nullable(v.string()),
@@ -73,7 +73,7 @@ export type SessionJson = JsonOf<typeof SESSION>;
 
 export const SESSIONS_RESPONSE = responseSchema("The sessions of clients and of autovacuum", {
   sessions: described(v.array(SESSION), "At most 500 for each member: blocking ones first, idle ones last"),
-  totals: v.array(v.object({ ...OF_MEMBER, sessions: UINT })),
+  totals: v.array(v.object({ ...OF_NODE, sessions: UINT })),
   missing: MISSING,
 });
 
@@ -89,7 +89,7 @@ const SIGNAL_RESPONSE = responseSchema("The signal was sent", {
 export type SignalJson = JsonOf<typeof SIGNAL_RESPONSE>;
 
 const SLOT = v.object({
-  ...OF_MEMBER,
+  ...OF_NODE,
   name: v.string(),
   type: v.string(),
   database: v.nullable(v.string()),
@@ -119,7 +119,7 @@ export type DoctorJson = JsonOf<typeof DOCTOR_RESPONSE>;
 export const AUDIT_RESPONSE = responseSchema("The changing calls that the members have answered lately", {
   calls: described(
     v.array(v.object({
-      ...OF_MEMBER,
+      ...OF_NODE,
       at_ms: v.number(),
       caller: v.string(),
       from: v.string(),

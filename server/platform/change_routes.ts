@@ -22,6 +22,7 @@ export function changeRoutes(node: LocalNode): Route[] {
 }
 
 async function getChangeState(node: LocalNode, id: string): Promise<ChangeJson> {
-  const { kind, ...details } = await node.read(() => node.machine.change(shortDigestOf(id)));
-  return { id, state: kind, ...details };
+  const change = await node.read(() => node.machine.change(shortDigestOf(id)));
+  if (change.kind === "refused") return { id, state: change.kind, reason: change.why };
+  return { id, state: change.kind };
 }

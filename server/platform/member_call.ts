@@ -15,7 +15,7 @@ const READ_TIMEOUT_MS = 4000;
 
 /** The responses of the members that could be reached, and the reason for each one that could not. */
 export interface MemberResponses<T> {
-  readonly answers: readonly { member_id: number; member: string; answer: T }[];
+  readonly answers: readonly { node_id: number; node: string; answer: T }[];
   readonly missing: MissingMembersJson;
 }
 
@@ -84,17 +84,17 @@ export class MemberCall<I, O> {
     isDown = (_id: number) => false,
   ): Promise<MemberResponses<O>> {
     const results = await Promise.all(members.map(async ({ id, name }) => {
-      const member = { member_id: id, member: name };
-      if (isDown(id)) return { ...member, why: `${this.node.nameOf(id)} does not answer` };
+      const member = { node_id: id, node: name };
+      if (isDown(id)) return { ...member, reason: `${this.node.nameOf(id)} does not answer` };
       try {
         return { ...member, answer: await this.ask(id, input) };
       } catch (error) {
-        return { ...member, why: messageOf(error) };
+        return { ...member, reason: messageOf(error) };
       }
     }));
     return {
       answers: results.filter((result) => "answer" in result),
-      missing: results.filter((result) => "why" in result),
+      missing: results.filter((result) => "reason" in result),
     };
   }
 }

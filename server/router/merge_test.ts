@@ -10,7 +10,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
     drained: true,
     in_contact: true,
     epoch: 7,
-    why_waiting: "A reason",
+    waiting_reason: "A reason",
     sessions: [{ port: "read_write", node: 1, role: "primary", epoch: 7, count: unit }],
     opening: unit,
     waiting: 2 * unit,

@@ -139,7 +139,7 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
         atMs: 0,
       })),
     });
-    return (await scene.router.stats()).why_waiting ?? "";
+    return (await scene.router.stats()).waiting_reason ?? "";
   };
   const login = async (): Promise<TestConnection> => {
     const client = await dialFrom(scene, FOREIGN);

@@ -82,7 +82,7 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
     grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
     seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
   });
-  await scene.until(({ why_waiting: why }) => !!why?.includes(ROUTER.waitingForNewPrimary));
+  await scene.until(({ waiting_reason: why }) => !!why?.includes(ROUTER.waitingForNewPrimary));
   assertEquals(fakeServerOf(scene, 2).count(), 0);
   openNext(scene);
   const next = await fakeServerOf(scene, 2).session();

@@ -80,7 +80,7 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
   drained: v.boolean(),
   in_contact: described(v.boolean(), "Whether a majority confirmed this node's state within the election timeout"),
   epoch: described(UINT, "The epoch of the read-write sessions; 0 for none"),
-  why_waiting: described(v.nullable(v.string()), "Why read-write clients wait"),
+  waiting_reason: described(v.nullable(v.string()), "Why read-write clients wait"),
   sessions: v.array(v.object({
     port: v.picklist(["read_write", "read_only"]),
     node: UINT,

@@ -36,7 +36,7 @@ const FILE_SCHEMA = v.strictObject({
     v.record(v.string(), v.strictObject({ owner: v.string(), extensions: v.optional(v.array(v.string()), []) })),
     {},
   ),
-  members: v.optional(NAMES),
+  nodes: v.optional(NAMES),
   parameters: v.optional(TEXTS),
   hba: v.optional(NAMES),
   tune: FLAG,

@@ -53,8 +53,8 @@ for (
   const file of [
     "",
     "a: [",
-    "member: [a]",
-    "members: []",
+    "node: [a]",
+    "nodes: []",
     "hba: []",
     "upgrade_to: 18.1",
     "users: { a: { password: b } }",
@@ -100,7 +100,7 @@ Deno.test("ctl config apply removes the primary also if another staying member t
     if (method === "GET") return Response.json(cluster);
     if (method === "POST") cluster.primary = cluster.primary && { ...cluster.primary, id: other?.id ?? 0 };
     return fakeProblem(409, "conflict");
-  }, { input: `members: [${target?.name}, ${other?.name}]` });
+  }, { input: `nodes: [${target?.name}, ${other?.name}]` });
   const changes = ended.seen.filter(({ method }) => method !== "GET").map(({ path }) => path.split("?")[0]);
   assertEquals(changes, ["/v1/switchover", `/v1/nodes/${old?.id}`]);
 });

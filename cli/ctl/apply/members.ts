@@ -52,13 +52,13 @@ async function reasonToWait(session: CtlSession, names: readonly string[]): Prom
 /** Plans to remove the unlisted members, after a switchover if the primary is one of them. */
 export async function planRemovals(session: CtlSession, manifest: Manifest): Promise<PlannedChange[]> {
   const { client } = session;
-  const names = manifest.members;
+  const names = manifest.nodes;
   if (!names) return [];
   const { members } = await client.cluster();
   const successor = members.find(({ name, kind }) => names.includes(name) && kind === "data");
   const leaving = members.filter(({ name }) => !names.includes(name));
   if (leaving.length > 0 && !successor) {
-    throw commandFailure("No member with PostgreSQL would remain: correct members in the file");
+    throw commandFailure("No member with PostgreSQL would remain: correct nodes in the file");
   }
 
   const changes: PlannedChange[] = [];

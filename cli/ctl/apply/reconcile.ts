@@ -22,7 +22,7 @@ async function preview(
   manifest: Manifest,
   passwords: ReadonlyMap<string, string>,
 ): Promise<string[]> {
-  const { members, parameters, hba } = manifest;
+  const { nodes, parameters, hba } = manifest;
   const catalogChanges = [...await planUsers(session, manifest, passwords), ...await planDatabases(session, manifest)];
   // The cluster refuses rules that name a user or database which does not exist yet.
   const canCheckRules = !catalogChanges.some(({ createsObject }) => createsObject);
@@ -33,7 +33,7 @@ async function preview(
     ...await planUpgrade(session, manifest),
   ];
   const memberNames = (await session.client.cluster()).members.map(({ name }) => name);
-  const absentMembers = members?.filter((name) => !memberNames.includes(name)) ?? [];
+  const absentMembers = nodes?.filter((name) => !memberNames.includes(name)) ?? [];
   const uncheckedRules = canCheckRules ? [] : hba ?? [];
 
   return [
@@ -65,7 +65,7 @@ async function reconcile(
   await apply(planUsers(session, manifest, passwords));
   await apply(planDatabases(session, manifest));
 
-  await waitUntilServing(session, manifest.members ?? []);
+  await waitUntilServing(session, manifest.nodes ?? []);
   await apply(planRemovals(session, manifest));
   // pg_hba rules may name the users and databases created above. One restart covers the settings and the tuning.
   await apply(planSettings(session, manifest));

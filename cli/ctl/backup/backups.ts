@@ -34,12 +34,12 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
       // The contacted node may not have applied the new job yet.
       const job = jobs.find(({ id }) => id === started.id) ?? started;
       if (job.state === "done" || job.state === "failed") return { state: "done", result: job };
-      return { state: "running", text: job.text && `${session.nameOf(job.member_id)}: ${job.text}` };
+      return { state: "running", text: job.text && `${session.nameOf(job.node_id)}: ${job.text}` };
     },
   });
 
-  const wasAssigned = ended.member_id !== 0;
-  const where = wasAssigned ? ` on ${session.nameOf(ended.member_id)}` : "";
+  const wasAssigned = ended.node_id !== 0;
+  const where = wasAssigned ? ` on ${session.nameOf(ended.node_id)}` : "";
   if (ended.state === "failed") throw commandFailure(`${name} has failed${where}. ${ended.text}`);
   await session.printSuccess(ended, escapeLine(ended.text));
 }

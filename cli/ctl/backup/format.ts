@@ -29,7 +29,7 @@ export function* archiveSummaryLines(
     yield `The backups and their WAL reach back to ${formatUtc(archive.restorable_from_ms)}`;
   }
   yield* archive.gaps.map((gap) =>
-    `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
+    `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.reason}`
   );
   yield* archive.abandoned_timelines.map((branch) =>
     `A failover abandoned timeline ${branch.timeline} from ${branch.fork_lsn} to ${branch.end_lsn}. ` +
@@ -38,7 +38,7 @@ export function* archiveSummaryLines(
 
   const job = jobs.at(-1);
   if (job && job.state !== "done") {
-    const progress = job.text === "" ? "" : ` on ${session.nameOf(job.member_id)}: ${job.text}`;
+    const progress = job.text === "" ? "" : ` on ${session.nameOf(job.node_id)}: ${job.text}`;
     yield `Job ${job.id}, ${job.kind}, ${job.state}${progress}`;
   }
 }
@@ -80,7 +80,7 @@ export function backupLines(session: CtlSession, backup: BackupJson): string[] {
   return [
     `Backup:    ${label}`,
     `Type:      ${type}`,
-    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${duration}`,
+    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.node_id)}, after ${duration}`,
     `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
     `Later WAL: ${laterWal}`,

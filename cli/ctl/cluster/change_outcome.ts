@@ -24,7 +24,7 @@ function describeChange(id: string, response: ChangeJson): string {
     case "begun":
       return "The change was started: pgraft ctl node list shows whether it was applied";
     case "refused":
-      return `The change was refused and had no effect: ${formatCell(response.why)}`;
+      return `The change was refused and had no effect: ${formatCell(response.reason)}`;
     case "cancelled":
       return "The change was cancelled: it was not applied, and never will be";
     case "over":

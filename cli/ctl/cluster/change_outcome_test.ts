@@ -8,7 +8,7 @@ const ANSWERS: [Record<string, string>, number][] = [
   [{ state: "unknown" }, 4],
   [{ state: "committed" }, 0],
   [{ state: "begun" }, 4],
-  [{ state: "refused", why: "It is taken" }, 0],
+  [{ state: "refused", reason: "It is taken" }, 0],
   [{ state: "cancelled" }, 0],
   [{ state: "over" }, 4],
 ];

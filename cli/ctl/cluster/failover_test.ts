@@ -25,6 +25,7 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   gave_up: [],
   lost_at_ms: 0,
   phases_ms: { detect: 0, seal: 31, promote: 20, barrier: 8, open: 1 },
+  downtime_ms: 77,
   gap_ms: 77,
   given_up: [{ id: 1, bytes: 2048, commits: 3 }],
 });
@@ -224,7 +225,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
   const record = {
     ...RECORD,
     to: 0,
-    gap_ms: null,
+    downtime_ms: null,
     phases_ms: { detect: 5, seal: null },
     gave_up: EXPLAINED.rules,
     given_up: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],

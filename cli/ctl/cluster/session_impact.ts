@@ -39,7 +39,7 @@ export async function sessionImpactLines(
   return [
     `Of the routers' sessions on the primary, ${movedCount} would move and ${terminatedCount} would end.`,
     ...reasons,
-    ...missing.map(({ why }) => `Not counted: ${why}`),
+    ...missing.map(({ reason }) => `Not counted: ${reason}`),
   ];
 }
 
@@ -76,11 +76,11 @@ function formatRisks(pages: readonly RiskPage[]): string[] {
   for (const { database, relation, bytes, cache } of unlogged) {
     lines.push(`  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${cache ? ", a cache" : ""}`);
   }
-  for (const { database, text } of pages.flatMap((page) => page.obstacles)) {
+  for (const { database, text } of pages.flatMap((page) => page.blockers)) {
     lines.push(`Every session of ${database} ends, because it ${text}.`);
   }
-  for (const { database, why } of pages.flatMap((page) => page.unexamined)) {
-    lines.push(`${database} was not examined for unlogged relations: ${why}`);
+  for (const { database, reason } of pages.flatMap((page) => page.unexamined)) {
+    lines.push(`${database} was not examined for unlogged relations: ${reason}`);
   }
   return lines;
 }

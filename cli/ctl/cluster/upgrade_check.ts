@@ -78,6 +78,6 @@ export async function checkUpgrade(session: CtlSession): Outcome {
 
   const allowed = blocker === null;
   lines.push(allowed ? "The cluster may go on" : `Wait: ${escapeLine(blocker)}`);
-  await session.printSuccess({ nodes, level, behind, next, allowed, why: blocker }, lines);
+  await session.printSuccess({ nodes, level, behind, next, allowed, reason: blocker }, lines);
   return allowed ? EXIT.ok : EXIT.failure;
 }

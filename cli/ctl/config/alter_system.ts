@@ -40,7 +40,7 @@ function describeAdoption({ altered, parameters, changes }: AdoptResponse): stri
 
 /** Describes the result if the members' values were removed without a change of the cluster's configuration. */
 function describeRemoval(session: CtlSession, response: AdoptResponse): string[] {
-  const failures = (response.missing ?? []).map(({ member, why }) => escapeLine(`Not undone on ${member}. ${why}`));
+  const failures = (response.missing ?? []).map(({ node, reason }) => escapeLine(`Not undone on ${node}. ${reason}`));
   let headline = "The cluster's values count again";
   if (failures.length > 0) headline += " on the other members";
   return [headline, ...failures, ...pendingMemberLines(session, response)];

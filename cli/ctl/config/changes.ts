@@ -77,7 +77,7 @@ export async function printConfigOutcome(session: CtlSession, response: Response
   );
   const pending = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
   const needRestart = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
-  const exceptions = [...missing.map(({ member, why }) => `${member} gets it later. ${why}`), ...refusals];
+  const exceptions = [...missing.map(({ node, reason }) => `${node} gets it later. ${reason}`), ...refusals];
 
   const headline = outcomeHeadline(version, {
     hasChanges: changes.length > 0,

@@ -67,7 +67,7 @@ Deno.test("config set decides on the version that it saw", async (t) => {
 
 Deno.test("config set names the members that lack the change, and a restart that it needs", async (t) => {
   const changes = [{ name: "max_connections", from: null, to: "200" }];
-  const missing = [{ member_id: 3, member: "n3", why: "It is down" }];
+  const missing = [{ node_id: 3, node: "n3", reason: "It is down" }];
   const node = fakeRoutes({ "GET /v1/config": CONFIG, "POST /v1/config": { ...CONFIG, changes, missing } });
   await assertWording(t, (await ctl(["config", "set", "max_connections=200"], node)).out);
 });

@@ -43,10 +43,13 @@ export const DATABASE_COMMANDS: readonly CliCommand[] = [
     path: "ctl database drop",
     summary: "Drop a database with all its data",
     examples: { "pgraft ctl database drop shop --dry-run": "See what would go" },
-    options: { endSessions: flagOption("End its sessions, instead of refusing while there are any"), ...DROP_OPTIONS },
+    options: {
+      terminateSessions: flagOption("End its sessions, instead of refusing while there are any"),
+      ...DROP_OPTIONS,
+    },
     args: { name: OBJECT_NAME_ARGUMENT },
     run: ({ options, args: { name } }, session) =>
-      confirmAndDrop(session, options, { kind: "database", name, end_sessions: options.endSessions }),
+      confirmAndDrop(session, options, { kind: "database", name, terminate_sessions: options.terminateSessions }),
   }),
   ctlCommand({
     path: "ctl database list",

@@ -66,7 +66,7 @@ function chooseName(
 async function printMemberAddress(session: CtlSession, options: Values<typeof OPTIONS>): Outcome {
   const { format, readOnly, sslrootcert } = options;
   if (format || readOnly || sslrootcert || options.user || options.database) {
-    throw usageFailure("--role and --member print only an address; leave them out to get an application's string");
+    throw usageFailure("--role and --node print only an address; leave them out to get an application's string");
   }
   const { host, port } = await chooseMember(session, options);
   return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
@@ -111,7 +111,7 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   summary: "Print the connection string for applications",
   about: [
     "It names the routers of all members, so it stays right through a failover, and has no password. " +
-    "With --role or --member it prints the direct address of one PostgreSQL instead.",
+    "With --role or --node it prints the direct address of one PostgreSQL instead.",
     "The forms libpq and url give up an unreachable machine just after failover_timeout. docs/operate/connect.md says what to add to the others, " +
     "and which option to leave out for a large upload.",
   ],
@@ -122,7 +122,7 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   },
   options: OPTIONS,
   run: ({ options }, session) => {
-    const selectsMember = options.role !== null || options.member !== null;
+    const selectsMember = options.role !== null || options.node !== null;
     return selectsMember ? printMemberAddress(session, options) : printConnectionString(session, options);
   },
 });

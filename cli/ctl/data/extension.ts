@@ -53,7 +53,7 @@ async function confirmAndPreload(
   const comment = `For the extension ${plan.name}`;
   const stored = await client.call("POST /v1/config", { body: { ...body, comment } }, "pgraft ctl config history");
   // A member that has missed or rejected the new value would restart without the libraries.
-  const problem = stored.missing?.[0]?.why ?? stored.members.find(({ fault }) => fault !== null)?.fault;
+  const problem = stored.missing?.[0]?.reason ?? stored.members.find(({ fault }) => fault !== null)?.fault;
   if (problem) {
     throw commandFailure(`Not all members have taken ${LIBRARIES}: ${problem}`, "Mend that, and run this again");
   }
@@ -121,11 +121,11 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       const { database, all } = options;
       const response = await session.client.call("GET /v1/extensions", { database });
       const extensions = response.extensions.filter(({ installed }) => all || installed !== null);
-      const rows = extensions.map(({ name, installed, version, lacking, comment }) =>
-        [name, installed, version, session.nameNodes(lacking), comment].map(formatCell)
+      const rows = extensions.map(({ name, installed, version, missing_on, comment }) =>
+        [name, installed, version, session.nameNodes(missing_on), comment].map(formatCell)
       );
       await session.printTable({ extensions }, ["EXTENSION", "INSTALLED", "AVAILABLE", "MISSING ON", "ABOUT"], rows);
-      for (const { why } of response.missing) await session.note(why);
+      for (const { reason } of response.missing) await session.note(reason);
     },
   }),
   ADD,

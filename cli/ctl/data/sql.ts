@@ -85,7 +85,7 @@ const SQL: CliCommand = ctlCommand({
   about: [ABOUT_LOGIN],
   examples: {
     "pgraft ctl sql": "Work on the primary",
-    "pgraft ctl sql --member node2 -- --list": "Pass options on to psql",
+    "pgraft ctl sql --node node2 -- --list": "Pass options on to psql",
   },
   options: OPTIONS,
   args: { rest: restArguments("ARGUMENT", "Arguments for psql, after --") },

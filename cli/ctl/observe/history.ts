@@ -68,7 +68,7 @@ function recordRow(record: HistoryRecordJson, session: CtlSession): TableCell[] 
     record.kind,
     ...[record.from, record.to].map((id) => formatCell(id ? session.nameOf(id) : null)),
     record.reason,
-    formatCell(record.gap_ms),
+    formatCell(record.downtime_ms),
     ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
   ];
 }

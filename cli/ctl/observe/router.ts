@@ -23,7 +23,7 @@ function reasonsText(counts: Readonly<Record<string, number>>): string {
 
 function stateText(router: RouterJson): string {
   if (router.drained) return "Drained: the router accepts no new sessions";
-  const why = router.why_waiting;
+  const why = router.waiting_reason;
   return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
 }
 

@@ -6,7 +6,7 @@ const assertWording = wordingOf(import.meta.url);
 
 const IDLE = {
   drained: false,
-  why_waiting: null,
+  waiting_reason: null,
   sessions: [],
   opening: 0,
   waiting: 0,
@@ -21,7 +21,7 @@ const IDLE = {
 
 const BUSY = {
   ...IDLE,
-  why_waiting: "Epoch 3 is about to open",
+  waiting_reason: "Epoch 3 is about to open",
   sessions: [
     { port: "read_write", node: 1, role: "primary", epoch: 2, count: 12 },
     { port: "read_only", node: 3, role: "standby", epoch: 0, count: 4 },

@@ -43,9 +43,9 @@ function cancelConsequences(target: SessionJson): readonly string[] {
 
 /** Describes the request's effect, in lines that are safe to print. */
 function describeSessionRequest({ kind, target }: SessionRequest): string[] {
-  const { pid, member, user, statement } = target;
+  const { pid, node, user, statement } = target;
   const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
-  const lines = [`${verb} session ${pid} of ${user ?? "autovacuum"} on ${member}`];
+  const lines = [`${verb} session ${pid} of ${user ?? "autovacuum"} on ${node}`];
   if (statement) lines.push(`  ${statement.replaceAll(/\s+/g, " ")}`);
   const consequences = kind === "cancel" ? cancelConsequences(target) : terminateConsequences(target);
   lines.push(...consequences);
@@ -57,12 +57,12 @@ async function sendSessionRequest(
   { client }: CtlSession,
   { kind, target }: SessionRequest,
 ): Promise<{ body: SignalJson; lines: string[] }> {
-  const { pid, member_id: id } = target;
+  const { pid, node_id: id } = target;
   const start = kind === "cancel" ? target.statement_start ?? "" : target.session_start;
   const body = await client.call(
     `POST /v1/nodes/:id/${kind}`,
     { id, body: { pid, start } },
-    `pgraft ctl database session list ${nodeArgument(id, target.member)}`,
+    `pgraft ctl database session list ${nodeArgument(id, target.node)}`,
   );
 
   const subject = kind === "cancel" ? `The statement of session ${pid}` : `Session ${pid}`;
@@ -78,7 +78,7 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
   if (backend) return backend;
   // `missing` has an entry if the node could not be queried, in which case the session may well exist.
   throw commandFailure(
-    missing[0]?.why ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
+    missing[0]?.reason ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
     "Nothing was done; pgraft ctl database session list --view all shows the sessions",
   );
 }

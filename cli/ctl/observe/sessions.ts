@@ -54,7 +54,7 @@ function sessionLines(sessions: readonly SessionJson[], paint: Paint): string[] 
   const [header = "", ...rows] = tableLines(
     ["MEMBER", "PID", "USER", "TIME", "STATE", "STATEMENT"],
     sessions.map((backend) => [
-      backend.member,
+      backend.node,
       String(backend.pid),
       fitColumns(formatCell(backend.user), USER_COLUMNS),
       formatAge(backend.state_ms),
@@ -88,7 +88,7 @@ const LIST_COMMAND: CliCommand = ctlCommand({
     if (unlisted > 0) await session.note(`${unlisted} more sessions are not listed`);
     // `missing` names the members that could not be queried.
     if (missing.length === 0) return;
-    throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
+    throw commandFailure("The list is incomplete", ...missing.map(({ reason }) => reason));
   },
 });
 

@@ -11,7 +11,7 @@ const SESSIONS = [
   { pid: 14, state: "active" },
   { pid: 15, state: "idle in transaction" },
   { pid: 16, state: "idle" },
-].map((one) => ({ member: "node1", user: "app", state_ms: 1500, statement: "select\n  1", ...one }));
+].map((one) => ({ node: "node1", user: "app", state_ms: 1500, statement: "select\n  1", ...one }));
 
 function list(answer: object, ...words: string[]): ReturnType<typeof ctl> {
   return ctl(["database", "session", "list", ...words], fakeRoutes({ "GET /v1/sessions": answer }));
@@ -41,7 +41,7 @@ Deno.test("ctl database session list says what it lacks, and fails if that is a 
   const { code, err } = await list({
     sessions: SESSIONS,
     totals: [{ sessions: 9 }],
-    missing: [{ why: "node2 does not answer" }],
+    missing: [{ reason: "node2 does not answer" }],
   });
   await assertWording(t, err);
   assertEquals(code, 1);

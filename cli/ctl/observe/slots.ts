@@ -25,12 +25,12 @@ function slotStateOf({ wal_status: status, active }: SlotJson): string {
 
 /** Formats slots as a table. */
 function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
-  const longest = Math.max("MEMBER".length, ...slots.map(({ member }) => member.length));
+  const longest = Math.max("MEMBER".length, ...slots.map(({ node }) => node.length));
   const memberColumns = Math.min(MEMBER_COLUMNS, longest);
   return tableLines(
     ["MEMBER", "SLOT", "TYPE", "STATE", "KEEPS", "SAFE FOR"],
     slots.map((slot) => [
-      fitColumns(slot.member, memberColumns),
+      fitColumns(slot.node, memberColumns),
       fitColumns(slot.name, NAME_COLUMNS - memberColumns),
       slot.type,
       slotStateOf(slot),
@@ -56,6 +56,6 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
     await session.print({ slots }, slotLines(slots, session.paint));
     // `missing` names the members that could not be queried.
     if (missing.length === 0) return;
-    throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
+    throw commandFailure("The list is incomplete", ...missing.map(({ reason }) => reason));
   },
 });

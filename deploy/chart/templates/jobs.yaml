@@ -71,7 +71,7 @@ fi
 {{- range until (int .Values.replicas) }}{{ $members = append $members (printf "%s-%d" $.Release.Name .) }}{{ end }}
 
 {{- /* Members leave while their pods still run. No other change waits for the cluster first: it may be the repair. */}}
-{{ include "pgraft.job" (list . "-shrink" "pre-upgrade,pre-rollback" (dict "members" $members) (include "pgraft.unlessSurplus" .)) }}
+{{ include "pgraft.job" (list . "-shrink" "pre-upgrade,pre-rollback" (dict "nodes" $members) (include "pgraft.unlessSurplus" .)) }}
 
 {{- $users := dict "postgres" (dict "password_file" "/run/secrets/pgraft/superuser-password" "superuser" true "createdb" true) }}
 {{- range $name, $user := .Values.users }}{{ if $user }}
@@ -79,7 +79,7 @@ fi
 {{- end }}{{ end }}
 {{- $databases := dict }}
 {{- range $name, $database := .Values.databases }}{{ if $database }}{{ $_ := set $databases $name $database }}{{ end }}{{ end }}
-{{- $wanted := dict "members" $members "users" $users "databases" $databases "parameters" .Values.parameters "hba" .Values.hba "tune" true }}
+{{- $wanted := dict "nodes" $members "users" $users "databases" $databases "parameters" .Values.parameters "hba" .Values.hba "tune" true }}
 {{- with .Values.upgradeTo }}{{ $_ := set $wanted "upgrade_to" (int .) }}{{ end }}
 {{- /* A value that was forgotten must not turn backups off. */}}
 {{- if .Values.backup.repository }}

@@ -55,7 +55,7 @@ export function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
 }
 
 export function backupJobToJson({ id, task, state, member, text }: BackupJob): BackupJobJson {
-  return { id, kind: task.kind, state, member_id: member, text };
+  return { id, kind: task.kind, state, node_id: member, text };
 }
 
 /**
@@ -73,7 +73,7 @@ export function backupSerializer(archive: WalArchive): (backup: BaseBackup) => B
     name: backup.name,
     parent: backup.parent,
     timeline: backup.timeline,
-    member_id: backup.member,
+    node_id: backup.member,
     start_lsn: formatLsn(backup.startLsn),
     end_lsn: formatLsn(backup.endLsn),
     started_at_ms: backup.startedAtMs,
@@ -123,7 +123,7 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
       from_lsn: formatLsn(fromLsn),
       to_lsn: formatLsn(toLsn),
       after_ms: afterMs,
-      why,
+      reason: why,
     })),
   };
 }

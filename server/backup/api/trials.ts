@@ -61,7 +61,7 @@ export function setupRefused(reasons: readonly string[]): Problem {
 /** Throws if the nodes differ in encryption or retention, which would silently weaken when some of them are removed. */
 function requireSameProtection(checks: TrialReplies["answers"]): void {
   if (new Set(checks.map(({ answer }) => answer.found?.protection)).size <= 1) return;
-  const values = checks.map(({ member, answer }) => `${member} has ${answer.found?.protection || "the defaults"}`);
+  const values = checks.map(({ node, answer }) => `${node} has ${answer.found?.protection || "the defaults"}`);
   throw setupRefused([`The nodes' files differ: ${values.join("; ")}`, "Set these values for the whole cluster too"]);
 }
 
@@ -69,11 +69,11 @@ function requireSameProtection(checks: TrialReplies["answers"]): void {
 function requireSuccess({ answers, missing }: TrialReplies): void {
   const reasons: string[] = [];
   for (const [why, group] of Map.groupBy(answers, ({ answer }) => answer.why)) {
-    if (why !== null) reasons.push(`${group.map(({ member }) => member).join(", ")}: ${why}`);
+    if (why !== null) reasons.push(`${group.map(({ node }) => node).join(", ")}: ${why}`);
   }
-  for (const { member } of missing) {
+  for (const { node } of missing) {
     reasons.push(
-      `${member} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl node remove ${member}`,
+      `${node} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl node remove ${node}`,
     );
   }
   if (reasons.length > 0) throw setupRefused(reasons);
@@ -118,7 +118,7 @@ export class RepositoryTrials {
     requireSameProtection(answers);
 
     // One node writes the probe and all must find it. This detects a path that is a separate directory on each node.
-    const up = answers.map(({ member_id }) => member_id);
+    const up = answers.map(({ node_id }) => node_id);
     const writer = up.slice(0, 1);
     try {
       requireSuccess(await send(writer, "put"));

@@ -122,15 +122,15 @@ function rollbackTo({ parameters, cluster, hba }: ConfigVersion): ConfigEdit {
 
 /** Merges the nodes' `ALTER SYSTEM` values. The primary's take precedence, since clients have been using those. */
 function mergeAltered({ answers }: MemberResponses<ParameterValues>, primary: number): ParameterValues {
-  const fromStandbys = answers.filter((response) => response.member_id !== primary);
-  const fromPrimary = answers.filter((response) => response.member_id === primary);
+  const fromStandbys = answers.filter((response) => response.node_id !== primary);
+  const fromPrimary = answers.filter((response) => response.node_id === primary);
   return Object.fromEntries([...fromStandbys, ...fromPrimary].flatMap(({ answer }) => Object.entries(answer)));
 }
 
 /** Adds to an error where the values come from, since the operator did not type them in this request. */
 function withAlteredOrigins(error: Problem, { answers }: MemberResponses<ParameterValues>, nameOf: NameOf): Problem {
   const origins: string[] = [];
-  for (const { member_id: id, answer } of answers) {
+  for (const { node_id: id, answer } of answers) {
     const names = Object.keys(answer);
     if (names.length > 0) origins.push(`${names.join(", ")} on ${nameOf(id)}`);
   }
@@ -165,7 +165,7 @@ async function applyChange(
 
   const { answers, missing } = await ha.settings.awaitVersion(after.version, resetNames);
   // The nodes' responses are more recent than their last reports.
-  const applied = new Map(answers.map(({ member_id, answer }) => [member_id, answer]));
+  const applied = new Map(answers.map(({ node_id, answer }) => [node_id, answer]));
   const json = configToJson(ha, after);
   return {
     ...json,

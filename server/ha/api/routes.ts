@@ -138,7 +138,7 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
 }
 
 function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
-  return { primary, epoch, record: record ? historyRecordToJson(ha, record) : null };
+  return { primary, epoch, record: record ? { ...historyRecordToJson(ha, record), gap_ms: record.gapMs } : null };
 }
 
 /** Fails at once without a Raft quorum. A failover cannot help then, even if it allows data loss. */

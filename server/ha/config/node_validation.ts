@@ -32,7 +32,7 @@ export async function validateOnNodes(ha: Ha, current: ConfigVersion, next: Conf
   for (const [error, nodes] of Map.groupBy(answers, ({ answer }) => answer)) {
     if (error === null) continue;
 
-    const names = nodes.map(({ member }) => member).join(" and ");
+    const names = nodes.map(({ node }) => node).join(" and ");
     errors.push(nodes.length === answers.length ? error : `on ${names}, ${error}`);
   }
   if (rulesError !== null) errors.push(rulesError);
@@ -55,7 +55,7 @@ function requireEnoughResponses(
   const subject = newLibrary ?? "The change";
   throw new Problem(
     "conflict",
-    `${subject} can't be checked on ${unreachable.member}. ${unreachable.why}. Start it, or remove it from the cluster`,
+    `${subject} can't be checked on ${unreachable.node}. ${unreachable.reason}. Start it, or remove it from the cluster`,
   );
 }
 

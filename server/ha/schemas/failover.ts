@@ -75,7 +75,7 @@ export const HISTORY_RECORD_SCHEMA = v.object({
   barrier_at_ms: STEP_MS,
   opened_at_ms: STEP_MS,
   phases_ms: v.object({ detect: v.number(), seal: STEP_MS, promote: STEP_MS, barrier: STEP_MS, open: STEP_MS }),
-  gap_ms: described(v.nullable(v.number()), "The downtime, from the last evidence that a commit could succeed"),
+  downtime_ms: described(v.nullable(v.number()), "The downtime, from the last evidence that a commit could succeed"),
   given_up: described(
     v.array(
       v.object({ id: UINT, bytes: v.nullable(UINT), commits: v.nullable(UINT), may_be_acknowledged: v.boolean() }),
@@ -93,7 +93,10 @@ export const HISTORY_RESPONSE = responseSchema("The last 100 changes of primary,
 export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", {
   primary: UINT,
   epoch: UINT,
-  record: v.nullable(HISTORY_RECORD_SCHEMA),
+  record: v.nullable(v.object({
+    ...HISTORY_RECORD_SCHEMA.entries,
+    gap_ms: described(v.nullable(v.number()), "The former name of `downtime_ms`, kept for scripts"),
+  })),
 });
 /** The result of a switchover or failover. */
 export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;

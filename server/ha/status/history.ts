@@ -58,7 +58,7 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
       barrier: durationMs(promotedAtMs, barrierAtMs),
       open: durationMs(barrierAtMs, openedAtMs),
     },
-    gap_ms: record.gapMs,
+    downtime_ms: record.gapMs,
     given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
       ...wal,
       may_be_acknowledged: mayBeAcknowledged,

@@ -152,19 +152,19 @@ function* databaseNodeEvents(
   if (before === after) return;
 
   const memberEvent = (change: string, text: string): EventDraft =>
-    event("data_member", `${nameOf(id)} ${text}`, { id, change });
+    event("database_node", `${nameOf(id)} ${text}`, { id, change });
   if (!after) {
-    yield memberEvent("gone", "is no member any more");
+    yield memberEvent("removed", "is no member any more");
     return;
   }
-  if (!before) yield memberEvent("there", "is a member with PostgreSQL");
+  if (!before) yield memberEvent("added", "is a member with PostgreSQL");
 
   const { away, maintenance, task } = after;
   const wasAway = before?.away === true;
   if (wasAway !== away) {
     yield away
-      ? memberEvent("away", "was stopped and left its PostgreSQL running")
-      : memberEvent("back", "manages its PostgreSQL again");
+      ? memberEvent("detached", "was stopped and left its PostgreSQL running")
+      : memberEvent("attached", "manages its PostgreSQL again");
   }
   if (!before?.leaving && after.leaving) yield memberEvent("leaving", "is about to leave");
 

@@ -128,7 +128,7 @@ const CASES: readonly Case[] = [
       ...members(MEMBER),
       history: [{ ...RECORD, openedAtMs: 1100 }],
     }),
-    kinds: ["phase", "primary", "failover", "data_member"],
+    kinds: ["phase", "primary", "failover", "database_node"],
   },
   {
     name: "wishes of an operator",
@@ -151,7 +151,7 @@ const CASES: readonly Case[] = [
         outcome: { done: false, why: "It is the primary" },
       },
     })),
-    kinds: ["data_member", "tags", "maintenance", "task"],
+    kinds: ["database_node", "tags", "maintenance", "task"],
   },
   {
     name: "parameters, by name only",

@@ -10,7 +10,7 @@ const MAX_SESSIONS = 500;
 const MAX_STATEMENT_CHARS = 1024;
 
 /** A session of this node. */
-type LocalSession = Omit<SessionJson, "member" | "member_id" | "router"> & { readonly client_port: number | null };
+type LocalSession = Omit<SessionJson, "node" | "node_id" | "router"> & { readonly client_port: number | null };
 
 /** The sessions of this node's PostgreSQL. */
 export interface LocalSessions {

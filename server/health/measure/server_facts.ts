@@ -13,7 +13,7 @@ import { CLIENT_ACTIVITY, millisecondsSince } from "../inspect/sessions.ts";
 import type { SlotJson } from "../schemas.ts";
 
 /** A replication slot of this server, with the fields that the API shows. */
-export type LocalSlot = Omit<SlotJson, "member" | "member_id">;
+export type LocalSlot = Omit<SlotJson, "node" | "node_id">;
 
 /** A replication slot, with the additional fields that the health rules need. */
 export interface SlotFacts extends LocalSlot {

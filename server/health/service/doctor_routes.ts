@@ -52,7 +52,7 @@ export function doctorRoutes(health: Health): Route[] {
 
     const missing = new Set<string>();
     if (!cluster) missing.add(node.waitingFor ?? "The node has not joined yet");
-    for (const { why } of [...facts.missing, ...agentLogs.missing, ...serverLogs.missing]) missing.add(why);
+    for (const { reason } of [...facts.missing, ...agentLogs.missing, ...serverLogs.missing]) missing.add(reason);
     return redactDeeply({
       created_at: new Date().toISOString(),
       created_by: node.name,
@@ -87,5 +87,5 @@ export function doctorRoutes(health: Health): Route[] {
 
 /** Returns the formatted responses, keyed by member ID. */
 function byMember<T>({ answers }: MemberResponses<T>, format: (answer: T) => unknown): Record<string, unknown> {
-  return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, format(answer)]));
+  return Object.fromEntries(answers.map(({ node_id, answer }) => [node_id, format(answer)]));
 }

@@ -106,8 +106,8 @@ export class Health {
   /** Evaluates all rules, including the doctor's, on the nodes' examinations. */
   diagnose({ answers, missing }: MemberResponses<Examination>, risks?: MoveRisks): DoctorJson {
     const measured = new Map<number, Partial<Examination>>();
-    for (const { member_id, answer } of answers) measured.set(member_id, answer);
-    for (const { member_id, why } of missing) measured.set(member_id, { failure: why });
+    for (const { node_id, answer } of answers) measured.set(node_id, answer);
+    for (const { node_id, reason } of missing) measured.set(node_id, { failure: reason });
     return this.#findings.byCheck({
       ...this.#facts.collect(clusterToJson(this.ha), measured),
       doctor: { hba: newestConfig(this.ha.state())?.hba, risks },

@@ -70,7 +70,7 @@ async function mergeSessions(
     answer.sessions.map(({ client_port, ...row }) => ({
       session: { ...member, ...row },
       // A session on a Unix socket has no address, and can match only by PID.
-      keys: backendKeysOf(member.member_id, row.pid, { host: row.client ?? "", port: client_port ?? 0 }),
+      keys: backendKeysOf(member.node_id, row.pid, { host: row.client ?? "", port: client_port ?? 0 }),
     }))
   );
   const { clients } = await routing.askRouters({ kind: "clients", backends: listed.flatMap(({ keys }) => keys) });

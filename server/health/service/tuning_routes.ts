@@ -96,6 +96,6 @@ function requireComplete({ answers, missing }: MemberResponses<TuningInput>): Tu
   const hasSettings = inputs.some(({ rows }) => rows !== null);
   if (hasAllMachines && hasSettings) return inputs;
 
-  const reason = missing[0]?.why ?? "No PostgreSQL answers";
+  const reason = missing[0]?.reason ?? "No PostgreSQL answers";
   throw new Problem("conflict", `Every data member must be measured for this. ${reason}`);
 }

@@ -38,7 +38,7 @@ export const JOURNAL_EVENT = v.object({ node: UINT, at_ms: v.number(), text: v.s
 /** The field that the events `lost`, `compacted` and `end` have in common. */
 export const NOTICE_EVENT = v.object({ detail: v.string() });
 /** The fields that name the member which a record is about. */
-export const OF_MEMBER = { member_id: UINT, member: v.string() };
+export const OF_NODE = { node_id: UINT, node: v.string() };
 
 /** A problem (RFC 9457). */
 export const PROBLEM_RESPONSE = v.object({
@@ -126,7 +126,7 @@ export const NOW_EVENT = v.object({
 const CHANGE_RESPONSE = responseSchema("The state of the change", {
   id: v.string(),
   state: v.picklist(["unknown", "committed", "begun", "refused", "cancelled", "over"]),
-  why: described(v.optional(v.string()), "The reason for a refusal"),
+  reason: described(v.optional(v.string()), "The reason for a refusal"),
 });
 
 const TOKEN = v.object({
@@ -141,7 +141,7 @@ export type TokenJson = JsonOf<typeof TOKEN>;
 
 /** The response field that lists the members which a cluster-wide query did not reach. */
 export const MISSING = described(
-  v.array(v.object({ ...OF_MEMBER, why: v.string() })),
+  v.array(v.object({ ...OF_NODE, reason: v.string() })),
   "The members that could not be asked",
 );
 /** The members that did not respond to a cluster-wide query. */

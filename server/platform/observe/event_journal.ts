@@ -21,7 +21,7 @@ export const EVENT_KINDS = [
   "primary",
   "paused",
   "mode",
-  "data_member",
+  "database_node",
   "tags",
   "maintenance",
   "task",

@@ -20,7 +20,7 @@ export type RouterStats = Readonly<{
   drained: boolean;
   in_contact: boolean;
   epoch: Epoch;
-  why_waiting: string | null;
+  waiting_reason: string | null;
   sessions: readonly SessionCount[];
   opening: number;
   waiting: number;

@@ -117,7 +117,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
     settings: [...hidden.settings],
     isListComplete,
     movePresets: movePresetsOf(presets),
-    obstacles: blockers,
+    blockers,
     sequenceReader,
     catchesErrors: sequenceReader !== null && (await query(EXCEPTION_HANDLER_QUERY)).length > 0,
     unlogged,

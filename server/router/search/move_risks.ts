@@ -38,7 +38,7 @@ export async function queryMoveRisks(
   let next: string | null = null;
   const deadlineMs = clock.nowMs() + RISKS_BUDGET_MS;
   const unlogged: MoveRisks["unlogged"][number][] = [];
-  const blockers: MoveRisks["obstacles"][number][] = [];
+  const blockers: MoveRisks["blockers"][number][] = [];
   const unexamined: MoveRisks["unexamined"][number][] = [];
 
   const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "auxiliary" });
@@ -50,16 +50,16 @@ export async function queryMoveRisks(
     }
     try {
       const facts = await search.run(database);
-      blockers.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
+      blockers.push(...facts.blockers.map(({ reason, text }) => ({ database, reason, text })));
       unlogged.push(...nonEmptyRelations(database, facts.unlogged));
     } catch (error) {
       // One database that can't be searched must not hide the others.
-      unexamined.push({ database, why: messageOf(error) });
+      unexamined.push({ database, reason: messageOf(error) });
     }
   }
   return {
     unlogged: unlogged.toSorted((a, b) => b.bytes - a.bytes).slice(0, MAX_LISTED),
-    obstacles: blockers.slice(0, MAX_LISTED),
+    blockers: blockers.slice(0, MAX_LISTED),
     unexamined: unexamined.slice(0, MAX_LISTED),
     next,
   };

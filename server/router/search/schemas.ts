@@ -18,12 +18,12 @@ export const MOVE_RISKS_RESPONSE = responseSchema(
       })),
       "The unlogged relations that have content, the largest first",
     ),
-    obstacles: v.array(v.object({
+    blockers: v.array(v.object({
       database: v.string(),
       reason: v.string(),
       text: described(v.string(), 'It continues the words "a session that"'),
     })),
-    unexamined: v.array(v.object({ database: v.string(), why: v.string() })),
+    unexamined: v.array(v.object({ database: v.string(), reason: v.string() })),
     next: described(v.nullable(v.string()), "The first database for which no time was left; ask again with it as from"),
   },
 );

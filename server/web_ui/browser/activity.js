@@ -23,11 +23,11 @@ const NOT_ROLLED_BACK =
  * @returns {PageAction}
  */
 function signalAction(kind, session) {
-  const { pid, member, member_id: id, user, statement } = session;
+  const { pid, node, node_id: id, user, statement } = session;
   const cancels = kind === "cancel";
   const start = cancels ? session.statement_start ?? "" : session.session_start;
 
-  const effects = [`It belongs to ${user ?? "autovacuum"} on ${member}.`];
+  const effects = [`It belongs to ${user ?? "autovacuum"} on ${node}.`];
   if (statement) effects.push(statement);
   if (cancels) effects.push("Its client gets an error, and stays connected.");
   else if (session.waits_for_standbys) effects.push(NOT_ROLLED_BACK);
@@ -160,12 +160,12 @@ function statementsTable({ statements }) {
  */
 function sessionPanels(overview, { sessions, totals, missing }) {
   const primary = overview.cluster.primary?.id;
-  const members = totals.toSorted((a, b) => Number(b.member_id === primary) - Number(a.member_id === primary));
-  const panels = members.map(({ member, member_id: id, sessions: total }) => {
-    const tree = sessionTree(sessions.filter(({ member_id }) => member_id === id));
+  const members = totals.toSorted((a, b) => Number(b.node_id === primary) - Number(a.node_id === primary));
+  const panels = members.map(({ node, node_id: id, sessions: total }) => {
+    const tree = sessionTree(sessions.filter(({ node_id }) => node_id === id));
     const rows = tree.map(({ session, depth }) => sessionRow(session, depth));
     return panel(
-      id === primary ? `${member}, the primary` : member,
+      id === primary ? `${node}, the primary` : node,
       tag("span.quiet", countText(total, "session")),
       rows.length === 0 ? quiet("No statement runs, and no transaction is open.") : tag("ul.stack", rows),
     );

@@ -101,7 +101,7 @@ function restoreAction(newestMs) {
       if (!base) throw new Error("No backup is as old as that");
       // Recovery needs all WAL from the end of the base backup to the target time.
       const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= base.ended_at_ms);
-      if (gap) throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.why}`);
+      if (gap) throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.reason}`);
       if (atMs > (archive.archived_at_ms ?? 0)) throw new Error("The archive does not reach that time yet");
 
       const effects = [
@@ -163,7 +163,7 @@ function archivePanel({ health, archive, key, jobs }) {
       ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`],
       [
         "Gaps",
-        archive && (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.why}`).join("; ") || "none"),
+        archive && (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.reason}`).join("; ") || "none"),
       ],
       ["Last test restore", time(archive?.tested_at_ms)],
       ["Last job", job ? `${job.kind}, ${job.state}${job.text && `: ${job.text}`}` : null],
@@ -182,7 +182,7 @@ function backupRow(backup) {
     backup.name ? `${backup.id}, ${backup.name}` : backup.id,
     backup.parent ? "incremental" : "full",
     sizeText(backup.stored_bytes),
-    nodeName(backup.member_id),
+    nodeName(backup.node_id),
     backup.damage ?? backup.bad_page ?? labels.join(", "),
   ];
 }

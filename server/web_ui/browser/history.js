@@ -36,7 +36,7 @@ function primaryChangesTable({ history }) {
       record.detail,
       record.possible_loss ? warningText(`Commits may have been lost, because ${record.possible_loss}.`) : null,
     ],
-    record.gap_ms === null ? "–" : durationText(record.gap_ms),
+    record.downtime_ms === null ? "–" : durationText(record.downtime_ms),
   ]);
   return dataTable(["When", "What", "Why", "Pause of writes"], rows, "There is no database yet.");
 }
@@ -59,7 +59,7 @@ function auditRow(entry) {
     [entry.caller, quiet(`from ${entry.from}`)],
     [entry.call, entry.request && quiet(entry.request)],
     entry.outcome,
-    entry.member,
+    entry.node,
   ];
 }
 

@@ -14,7 +14,7 @@ export async function describeSessionImpact() {
     `Of the routers' sessions on the primary, ${movable} would move and ${endingCount} would end. ` +
     "Sessions that bypass the routers end.",
     ...ending.map((group) => `${group.count} × a session that ${group.text}.`),
-    ...missing.map(({ why }) => `Not counted: ${why}.`),
+    ...missing.map(({ reason }) => `Not counted: ${reason}.`),
   ];
 }
 
@@ -22,8 +22,8 @@ export async function describeSessionImpact() {
 function readSwitchoverRisks() {
   return call("GET /v1/router/risks").catch((error) => ({
     unlogged: [],
-    obstacles: [],
-    unexamined: [{ database: "The primary", why: error.message }],
+    blockers: [],
+    unexamined: [{ database: "The primary", reason: error.message }],
     next: null,
   }));
 }
@@ -36,7 +36,7 @@ export async function describeSwitchoverImpact() {
     call("GET /v1/failover/history"),
   ]);
   // The most recent switchover serves as the estimate.
-  const downtimeMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ?? null;
+  const downtimeMs = history.find(({ kind }) => kind === "switchover")?.downtime_ms ?? null;
   const effects = [
     downtimeMs === null
       ? "Writes pause briefly, and no commit is lost."
@@ -49,8 +49,8 @@ export async function describeSwitchoverImpact() {
   for (const { database, relation, bytes } of risks.unlogged) {
     effects.push(`The unlogged relation ${relation} in ${database} is emptied: ${sizeText(bytes)}.`);
   }
-  for (const { database, why } of risks.unexamined) {
-    effects.push(`${database} was not examined for unlogged relations: ${why}.`);
+  for (const { database, reason } of risks.unexamined) {
+    effects.push(`${database} was not examined for unlogged relations: ${reason}.`);
   }
   return effects;
 }

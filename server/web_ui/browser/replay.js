@@ -168,7 +168,7 @@ function replayOf(record) {
   });
 
   const toggle = () => update({ replay: { step: step === last ? 0 : step, isPlaying: !isPlaying } });
-  const downtime = record.gap_ms === null ? "" : ` Writes paused for about ${durationText(record.gap_ms)}.`;
+  const downtime = record.downtime_ms === null ? "" : ` Writes paused for about ${durationText(record.downtime_ms)}.`;
   return tag(
     "div.columns.even",
     panel(

@@ -84,7 +84,7 @@ async function measureFailover(stand: Stand, { commands, busyQueries = 0 }: Faul
   await busy;
   const { history }: { history: HistoryRecordJson[] } = JSON.parse(await stand.ctl(standby, "history", "--json"));
   const record = present(history.toSorted((a, b) => b.epoch - a.epoch)[0], "the failover's record");
-  return `downtime ${downtimeMs} ms, reported ${record.gap_ms} ms (${record.reason})`;
+  return `downtime ${downtimeMs} ms, reported ${record.downtime_ms} ms (${record.reason})`;
 }
 
 async function measure(stand: Stand, name: string, rounds: number): Promise<void> {

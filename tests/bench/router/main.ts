@@ -262,7 +262,7 @@ async function measureSwitchovers(cluster: PgCluster, { rounds }: Options): Prom
     printText(
       `pause ${formatFigure(pausesMs.at(-1) ?? NaN)} ms at ${
         formatFigure(Number(tps))
-      } tps; the cluster's own gap ${record?.gap_ms} ms\n`,
+      } tps; the cluster's own gap ${record?.downtime_ms} ms\n`,
     );
   }
   print(`median ${formatFigure(median(pausesMs))} ms; the bar is 400, the goal 200`);

@@ -125,7 +125,7 @@ async function ignoresCorruptStandbys(cluster: PgCluster): Promise<void> {
   await runBackupCtl(cluster, "create");
   await runBackupCtl(cluster, "verify");
   const { jobs, health } = await untilRestorable(cluster);
-  assertEquals(jobs.slice(-2).map(({ member_id }) => member_id === primary.id), [true, false]);
+  assertEquals(jobs.slice(-2).map(({ node_id }) => node_id === primary.id), [true, false]);
   assertEquals(health?.problems, []);
   await withPreview(primary, "pgraft ctl backup restore --time latest", async (session) => {
     assertEquals((await session.query("select count(*) from cold")).rows, [["5000"]]);
@@ -141,7 +141,7 @@ async function takesAFullBackupAfterASwitchover(cluster: PgCluster): Promise<voi
   await runBackupCtl(cluster, "create");
   await runBackupCtl(cluster, "create");
   const [first, second] = (await untilRestorable(cluster)).backups.slice(-2);
-  assertEquals([first?.member_id, first?.parent, second?.parent], [primary.id, null, first?.id]);
+  assertEquals([first?.node_id, first?.parent, second?.parent], [primary.id, null, first?.id]);
 }
 
 async function marksABackupWithACorruptPage(cluster: PgCluster): Promise<void> {

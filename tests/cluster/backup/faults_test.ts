@@ -108,16 +108,16 @@ const STEPS: Readonly<Record<string, Step>> = {
     const base = await folderOf(cluster, target, "base");
     const { primary } = await cluster.settled();
     await post(primary, "/v1/backup-job", { kind: "full" });
-    const { id, member_id } = present(
+    const { id, node_id } = present(
       (await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running")).jobs.at(-1),
       "a job",
     );
-    assertEquals(member_id, primary.id);
+    assertEquals(node_id, primary.id);
     await until(async () => (await listNames(join(base, id)))[0] ?? null, { what: "a part is stored" });
-    await cluster.node(member_id).kill();
+    await cluster.node(node_id).kill();
     await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
     await until(async () => (await listNames(join(base, id))).length === 0 || null, { what: "its parts are removed" });
-    cluster.node(member_id).restart();
+    cluster.node(node_id).restart();
   },
   "fail their test with a damaged page, and with a damaged object": async (cluster, target) => {
     const file = await onPrimary(

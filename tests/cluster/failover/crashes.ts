@@ -7,7 +7,7 @@ export const PRIMARY_CRASHES: readonly PgTestScenario[] = [
   ["the primary's postmaster is killed", async (scenario) => {
     scenario.before.primary.killPostmaster();
     await untilFailedOver(scenario);
-    assertEquals(typeof (await scenario.cluster.history())[0]?.gap_ms, "number");
+    assertEquals(typeof (await scenario.cluster.history())[0]?.downtime_ms, "number");
   }],
   ["the primary's node is killed with all processes", async (scenario) => {
     const { primary } = scenario.before;

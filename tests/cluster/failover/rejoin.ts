@@ -25,7 +25,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       assertMatch(primary.agent.process().output(), hasRewind ? AGENT.rewoundToNode : AGENT.clonedFromNode);
       const [record] = await cluster.history();
       // All nodes were down, so none can say when writes stopped.
-      assertEquals(record?.gap_ms, null);
+      assertEquals(record?.downtime_ms, null);
       const given = record?.given_up.find(({ id }) => id === primary.id);
       assert(given);
       assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);

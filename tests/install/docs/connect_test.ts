@@ -168,10 +168,10 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     ] as const;
     for (const [line, said] of refusals) assertMatch(await ctl(`${line} --yes`, 1), said);
     assertMatch(
-      await ctl("database drop shop --end-sessions", 2),
+      await ctl("database drop shop --terminate-sessions", 2),
       CATALOG.dropDatabasePlan,
     );
-    await ctl("database drop shop --end-sessions --yes");
+    await ctl("database drop shop --terminate-sessions --yes");
     await ctl("database create shop");
     assertMatch(await run(docBlock("docs/operate/connect.md#drop")), CATALOG.dropUserPlan);
     await eventually(SLEEPERS, /count +0/);

@@ -235,7 +235,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       await restartWith(four, "s/^site = main/site = west/");
       await one.retry(addNode);
       await restartWith(four, "s/^join = .*/join = 10.0.0.1:7400/");
-      await four.retry(`pgraft ctl sql query --member node4 "select pgraft_kv_put('from', 'west')"`);
+      await four.retry(`pgraft ctl sql query --node node4 "select pgraft_kv_put('from', 'west')"`);
       assertEquals(await one.run("pgraft ctl kv get from"), "west");
       assertMatch(await one.run("pgraft ctl node list"), /node4 .*learner/);
       for (const voter of [one, two, witness]) await voter.run("! grep code=raft_roles_adjusted /run/pgraft.log");

@@ -3,7 +3,7 @@ export const CATALOG = {
   appSuggestion: /did you mean app/,
   availabilityUnknown: /not known whether every member/,
   cubeMissing: /cube .* missing on node ?\d/i,
-  databaseHasSessions: /open sessions: 1 of shop in shop.*--end-sessions/,
+  databaseHasSessions: /open sessions: 1 of shop in shop.*--terminate-sessions/,
   dropDatabasePlan: /give --yes[^]*kB, owned by shop[^]*sessions .* end/,
   dropUserPlan: /nothing was changed[^]*The user shop is dropped/,
   extensionFilesMissing: /node2 lacks the files of cube, hstore/,

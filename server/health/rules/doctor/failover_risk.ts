@@ -111,7 +111,7 @@ function* checkSessionMoves({ doctor }: Facts): Drafts {
 }
 
 function* checkSessionObstacles(risks: MoveRisks): Drafts {
-  for (const { database, reason, text } of risks.obstacles) {
+  for (const { database, reason, text } of risks.blockers) {
     yield {
       severity: "warning",
       code: "sessions_end",

@@ -75,7 +75,7 @@ export function* inspectIdleSession(
   const { carriedSettings, hasStyleChanged, frontend } = readable;
   if (search.result.kind === "failed") return blocked("unsearched", search.result.reason);
   const { facts } = search.result;
-  const [databaseBlocker] = facts.obstacles;
+  const [databaseBlocker] = facts.blockers;
   if (databaseBlocker) return blocked(databaseBlocker.reason, databaseBlocker.cause);
 
   // A function may have changed a custom setting from the startup packet, which PostgreSQL does not list either.

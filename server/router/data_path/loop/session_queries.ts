@@ -51,7 +51,7 @@ function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
     drained: isDrained,
     in_contact: routes.hasLease,
     epoch: table.epoch,
-    why_waiting: whyClientsWait(loop),
+    waiting_reason: whyClientsWait(loop),
     sessions: sumSessions(counts),
     opening: opening.length,
     waiting: waiting.size,

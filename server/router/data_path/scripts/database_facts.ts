@@ -43,7 +43,7 @@ export interface DatabaseMoveFacts {
   /** The defaults for {@linkcode MOVE_SETTING}. The empty role stands for all, and a later one overrides an earlier. */
   readonly movePresets: readonly { readonly role: string; readonly value: string }[];
   /** The blockers that apply to all sessions of the database. */
-  readonly obstacles: readonly MoveBlocker[];
+  readonly blockers: readonly MoveBlocker[];
   /** A function that reads `currval`, or another definition; null for none. */
   readonly sequenceReader: string | null;
   /** Whether a function may catch the error that such a read gives after a move. */

@@ -134,9 +134,9 @@ export function withResponse(name, show) {
   return tag("div.stack", warningText(asSentence(error), " This is its last answer:"), show(value));
 }
 
-/** @param {readonly { why: string }[]} missing The members that did not respond. */
+/** @param {readonly { reason: string }[]} missing The members that did not respond. */
 export function missingMembers(missing) {
-  return tag("div", missing.map(({ why }) => warningText(asSentence(why))));
+  return tag("div", missing.map(({ reason }) => warningText(asSentence(reason))));
 }
 
 /**

@@ -172,7 +172,7 @@ export const EMPTY_DATABASE: DatabaseMoveFacts = {
   settings: [],
   isListComplete: false,
   movePresets: [],
-  obstacles: [],
+  blockers: [],
   sequenceReader: null,
   catchesErrors: false,
   unlogged: [],
