@@ -175,7 +175,7 @@ groups:
           description: "`pgraft ctl backup list` says why. Fix the repository before the unarchived WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
-        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
@@ -229,7 +229,7 @@ groups:
           description: "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`."
 
       - alert: PgraftCertificateExpiresSoon
-        expr: max by (job, node) (pgraft_findings{code=~"certificate|certificate_ends"})
+        expr: max by (job, node) (pgraft_findings{code=~"certificate|certificate_expiry"})
         for: 10m
         labels:
           severity: warning
@@ -238,7 +238,7 @@ groups:
           description: "Replace the files that `pgraft ctl health` names. The node loads them without a restart."
 
       - alert: PgraftCertificateExpiring
-        expr: max by (job, node) (pgraft_findings{code=~"certificate_ends"})
+        expr: max by (job, node) (pgraft_findings{code=~"certificate_expiry"})
         for: 1m
         labels:
           severity: critical
@@ -328,7 +328,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_ends|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

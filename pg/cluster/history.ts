@@ -60,17 +60,17 @@ export interface HistoryRecord {
 /** Why an epoch ends. */
 export type EpochEndReason =
   /** The agent reports that PostgreSQL has exited, or that its data directory is lost. */
-  | "postmaster_gone"
+  | "postmaster_exited"
   | "postmaster_hung"
   /** An I/O error, a read-only file system, a failed fork, or logins that fail with SQLSTATE class 58. */
   | "system_error"
   | "disk_full"
   /** The primary's node is known to be down, because it refuses connections. */
-  | "node_gone"
+  | "node_down"
   /** The primary's node has been unreachable for `failover_timeout`. */
-  | "node_silent"
+  | "node_unreachable"
   /** The agent has not returned within its grace period. PostgreSQL may still run. */
-  | "agent_gone"
+  | "agent_down"
   /** The winner can no longer become primary, for example because its WAL does not match the grant. */
   | "takeover_failed"
   /** The winner runs and continues trying, but its promotion or its barrier fails. */

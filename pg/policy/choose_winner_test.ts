@@ -58,7 +58,7 @@ Deno.test("a sealed member that has died is waited for only where the others don
 Deno.test("a member with a persistent failure wins again only if the others don't cover (R16)", () => {
   const lost = (reason: EpochEndReason): ClusterState => applyAccepted(openState(), attemptCommand({ reason }));
   const all = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
-  assertEquals(outcome(all, lost("postmaster_gone")), ["grant", 1]);
+  assertEquals(outcome(all, lost("postmaster_exited")), ["grant", 1]);
   assertEquals(outcome(all, lost("disk_full")), ["grant", 3]);
   const few = membersSealedAt({ 1: 200, 2: 90 });
   assertEquals(outcome(few, lost("disk_full")), ["grant", 1]);

@@ -104,7 +104,7 @@ function decideAttempt(
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
   // The incarnation identifies the data directory, and differs if that was wiped or replaced.
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
-  const isRestart = reason === "restart" || (state.paused && reason === "postmaster_gone");
+  const isRestart = reason === "restart" || (state.paused && reason === "postmaster_exited");
   const isAllowedWhilePaused = isRestart && hasItsData;
   if (state.paused && !isAllowedWhilePaused) return wait(assessment, { kind: "paused" });
   if (isCrashLooping(state, input)) return wait(assessment, { kind: "crash_loop" });

@@ -29,7 +29,7 @@ function afterFailures(...failures: readonly (readonly [MemberId, string])[]): C
   });
   return failures.reduce(
     (state, [from, cause]) => beginRecord(state, { ...start, reason: "open_failed", from, cause }),
-    beginRecord(opened, { ...start, reason: "postmaster_gone", from: 1 }),
+    beginRecord(opened, { ...start, reason: "postmaster_exited", from: 1 }),
   );
 }
 

@@ -75,7 +75,7 @@ function assessAlive(
     // report is recent enough: `pledge` is the oldest epoch that the agent may still follow.
     const isConclusive = report && report.pledge >= epoch && report.state !== "starting";
     if (!isConclusive) return { kind: "watch", why: "unreported" };
-    return { kind: "lost", reason: "postmaster_gone", detail: { kind: "data_gone", member } };
+    return { kind: "lost", reason: "postmaster_exited", detail: { kind: "data_gone", member } };
   }
   if (isSwitchStuck(state, primary, input)) {
     return {
@@ -158,7 +158,7 @@ function assessUnreachable(
   if (state.phase.kind === "granted") {
     return {
       kind: "lost",
-      reason: isGone ? "node_gone" : "node_silent",
+      reason: isGone ? "node_down" : "node_unreachable",
       detail: { kind: "lost_before_opening", member, isGone },
     };
   }
@@ -171,7 +171,7 @@ function assessUnreachable(
   if (isDown || isSilent) {
     return {
       kind: "lost",
-      reason: isDown ? "node_gone" : "node_silent",
+      reason: isDown ? "node_down" : "node_unreachable",
       detail: { kind: "wal_stopped", member, isGone },
     };
   }
@@ -186,7 +186,7 @@ function assessUnreachable(
   // Only the agent is missing. Without it the primary cannot be managed, so it is replaced after the grace period.
   const absentMs = observation?.absentMs ?? input.phaseMs;
   if (absentMs < settings.agentGraceMs) return { ...watch, why: stream.kind === "unseen" ? "unseen" : "flows" };
-  return { kind: "lost", reason: "agent_gone", detail: { kind: "agent_absent", member, ms: silentMs } };
+  return { kind: "lost", reason: "agent_down", detail: { kind: "agent_absent", member, ms: silentMs } };
 }
 
 /** What the reachable standbys see of the primary. `silentMs` is the age of its last message to any of them. */

@@ -40,10 +40,10 @@ Deno.test("the primary's own agent reports its failure (R7 a)", () => {
   const told = (patch: Partial<AgentReport>): string =>
     kindOf({ 1: alive(primaryReport({}, patch)), ...standbys(FLOWS) });
   assertEquals(told({}), "fine");
-  assertEquals(told(failed("postmaster_gone", 1)), "postmaster_gone");
+  assertEquals(told(failed("postmaster_exited", 1)), "postmaster_exited");
   assertEquals(told(failed("disk_full", 1)), "disk_full");
   // What it told of another epoch says nothing of this one (R10).
-  assertEquals(told(failed("postmaster_gone", 2)), "fine");
+  assertEquals(told(failed("postmaster_exited", 2)), "fine");
 });
 
 Deno.test("a primary whose directory is gone or replaced is lost, and one that has not reported is not (R7 a)", () => {
@@ -51,22 +51,22 @@ Deno.test("a primary whose directory is gone or replaced is lost, and one that h
   assertEquals(told(null), "watch");
   assertEquals(told(report(1, { pledge: 0, incarnation: null })), "watch");
   assertEquals(told(report(1, { state: "starting", incarnation: null })), "watch");
-  assertEquals(told(report(1, { incarnation: 11 })), "postmaster_gone");
-  assertEquals(told(report(1, { incarnation: null })), "postmaster_gone");
-  const empty = report(1, { pledge: 0, incarnation: null, state: "stopped", ...failed("postmaster_gone") });
-  assertEquals(told(empty), "postmaster_gone");
+  assertEquals(told(report(1, { incarnation: 11 })), "postmaster_exited");
+  assertEquals(told(report(1, { incarnation: null })), "postmaster_exited");
+  const empty = report(1, { pledge: 0, incarnation: null, state: "stopped", ...failed("postmaster_exited") });
+  assertEquals(told(empty), "postmaster_exited");
 });
 
 Deno.test("a primary whose agent is gone is lost when its WAL has stopped too (R7 b)", () => {
   const cases = [
-    { agent: "gone", ms: 5, two: REFUSED, three: REFUSED, is: "node_gone" },
+    { agent: "gone", ms: 5, two: REFUSED, three: REFUSED, is: "node_down" },
     { agent: "gone", ms: 5, two: FLOWS, three: REFUSED, is: "watch" },
     { agent: "gone", ms: 5, two: FLOWS, three: FLOWS, is: "watch" },
-    { agent: "gone", ms: 5, two: SILENT, three: REFUSED, is: "node_gone" },
+    { agent: "gone", ms: 5, two: SILENT, three: REFUSED, is: "node_down" },
     { agent: "gone", ms: 5, two: SILENT, three: SILENT, is: "watch" },
-    { agent: "silent", ms: 1000, two: REFUSED, three: REFUSED, is: "node_gone" },
+    { agent: "silent", ms: 1000, two: REFUSED, three: REFUSED, is: "node_down" },
     { agent: "silent", ms: 4999, two: SILENT, three: SILENT, is: "watch" },
-    { agent: "silent", ms: 5000, two: SILENT, three: SILENT, is: "node_silent" },
+    { agent: "silent", ms: 5000, two: SILENT, three: SILENT, is: "node_unreachable" },
     { agent: "silent", ms: 4999, two: SILENT, three: FLOWS, is: "watch" },
     // Cut, but the port still answers: nothing has been silent for long enough.
     { agent: "gone", ms: 5, two: { ...REFUSED, refused: false }, three: REFUSED, is: "watch" },
@@ -85,14 +85,14 @@ Deno.test("a report's age is added to the silence that it reports (R7 b)", () =>
     2: seen(2, 400),
     3: seen(3, ms),
   });
-  assertEquals(kindOf(all(400)), "node_silent");
+  assertEquals(kindOf(all(400)), "node_unreachable");
   assertEquals(kindOf(all(399)), "watch");
 });
 
 Deno.test("a primary whose agent stays gone is lost after the grace period, although WAL flows (R7 c)", () => {
   const seen = (ms: number): Record<number, Observation> => ({ 1: unheard("gone", ms), ...standbys(FLOWS) });
   assertEquals(kindOf(seen(4999)), "watch");
-  assertEquals(kindOf(seen(5000)), "agent_gone");
+  assertEquals(kindOf(seen(5000)), "agent_down");
   // A new process at its place gets its time to start.
   const returning = { ...unheard("gone", 9000), absentMs: 4999 };
   assertEquals(kindOf({ ...seen(0), 1: returning }), "watch");
@@ -104,14 +104,14 @@ Deno.test("a primary whose agent stays gone is lost after the grace period, alth
 Deno.test("a primary whose agent was stopped on purpose is lost only when its WAL stops (R8)", () => {
   const state = openState({ members: membersById(member(1, { away: true }), member(2), member(3)) });
   assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(FLOWS) }, state), "watch");
-  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
+  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_down");
 });
 
 Deno.test("streaming from the primary of another epoch is no evidence (R7 b)", () => {
   const old = { ...REFUSED, epoch: 0 };
-  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_gone");
+  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_down");
   const flows = { ...FLOWS, epoch: 0 };
-  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(flows, REFUSED) }), "node_gone");
+  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(flows, REFUSED) }), "node_down");
   assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, old) }), "watch");
 });
 
@@ -125,15 +125,15 @@ Deno.test("a primary is not deposed if the others can't replace it without losin
   assertEquals(kindOf(none), "watch");
   // k = 0: nobody but the primary covers it.
   assertEquals(kindOf(gone, openState({ rules: [rule([], 0)] })), "watch");
-  assertEquals(kindOf(gone), "node_gone");
+  assertEquals(kindOf(gone), "node_down");
 });
 
 Deno.test("a winner that has not opened is replaced at once if it is down, and after failover_timeout if it is unreachable (R21)", () => {
   const state = grantedState({ grants: grantedState().grants.map((one) => ({ ...one, promoted: false })) });
   const others = { 1: alive(report(1)), 3: alive(report(3)) };
-  assertEquals(kindOf({ ...others, 2: unheard("gone", 5) }, state), "node_gone");
+  assertEquals(kindOf({ ...others, 2: unheard("gone", 5) }, state), "node_down");
   assertEquals(kindOf({ ...others, 2: unheard("silent", 4999) }, state), "watch");
-  assertEquals(kindOf({ ...others, 2: unheard("silent", 5000) }, state), "node_silent");
+  assertEquals(kindOf({ ...others, 2: unheard("silent", 5000) }, state), "node_unreachable");
   assertEquals(kindOf({ 3: alive(report(3)), 2: unheard("gone", 5) }, state), "watch");
 });
 
@@ -142,14 +142,14 @@ Deno.test("mode off replaces a primary only if its agent is there to seal it (R3
   for (const stream of [REFUSED, SILENT, FLOWS, null]) {
     assertEquals(kindOf({ 1: unheard("gone", 900_000), ...standbys(stream) }, state), "watch");
   }
-  for (const reason of ["postmaster_gone", "postmaster_hung"] as const) {
+  for (const reason of ["postmaster_exited", "postmaster_hung"] as const) {
     assertEquals(kindOf({ 1: alive(primaryReport({}, failed(reason))), ...standbys(SILENT) }, state), reason);
   }
 });
 
 Deno.test("a leader that has not heard of the primary waits as long as for a silent one (R10)", () => {
   assertEquals(kindOf(standbys(SILENT), openState(), 4999), "watch");
-  assertEquals(kindOf(standbys(SILENT), openState(), 5000), "node_silent");
+  assertEquals(kindOf(standbys(SILENT), openState(), 5000), "node_unreachable");
 });
 
 Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () => {
@@ -159,7 +159,7 @@ Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () =
     epoch: 2,
     expected: { kind: "open", epoch: 1 },
     attempt: { kind: "automatic" },
-    reason: "node_gone",
+    reason: "node_down",
     detail: { kind: "wal_stopped", member: 1, isGone: true },
     lostAtMs: 49_995,
     atMs: 50_000,
@@ -173,7 +173,7 @@ Deno.test("an attempt counts on who can't have acknowledged in the epoch, and ne
     alive(report(id, { position: null, followed, following: REFUSED }));
   const last = alive(report(3, { following: REFUSED }));
   const kindWith = (two: Observation, three: Observation): string => kindOf({ ...gone, 2: two, 3: three });
-  assertEquals(kindWith(blank(2, 0), last), "node_gone");
+  assertEquals(kindWith(blank(2, 0), last), "node_down");
   assertEquals(kindWith(blank(2, 1), last), "watch");
   assertEquals(kindWith(blank(2, 0), blank(3, 0)), "watch");
 });
@@ -218,7 +218,7 @@ Deno.test("a primary that too few standbys reach is replaced, later if it is sta
 });
 
 Deno.test("during a pause a stopped primary restarts only if it still has its data (R33)", () => {
-  for (const lost of ["postmaster_gone", "restart"] as const) {
+  for (const lost of ["postmaster_exited", "restart"] as const) {
     const commandFor = (patch: Partial<AgentReport>): string | undefined =>
       decide(
         openState({ paused: true }),

@@ -58,7 +58,7 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
   const { count, waiting } = machine.get(WEBHOOK);
   const message = { id: `${atMs}`, timestamp: "", cluster: "shop", severity: "warning", text: "News" } as const;
   const finding = {
-    code: "silent",
+    code: "node_unreachable",
     severity: "warning",
     member: name,
     title: "Silent",

@@ -248,7 +248,7 @@ Deno.test("explain tells the phase, the members, the rules and the findings", as
 });
 
 Deno.test("explain without a majority tells only what the node knew last", async (t) => {
-  const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable" };
+  const service = { code: "no_quorum", writable: false, spare_nodes: 0, text: "Not writable" };
   const { out } = await ctl(
     ["failover", "status"],
     fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }),

@@ -51,7 +51,7 @@ function section(title: string, lines: readonly string[]): string[] {
 }
 
 function isLeaderless({ service }: ExplainJson): boolean {
-  return service?.code === "no_majority" || service?.code === "no_leader";
+  return service?.code === "no_quorum" || service?.code === "no_leader";
 }
 
 function formatExplanation(response: ExplainJson, session: CtlSession): string {

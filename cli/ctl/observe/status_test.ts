@@ -73,7 +73,7 @@ Deno.test("status puts a finding and its remedy below the verdict, and calls no 
     role: "none",
     state: "stopped",
     trouble: AGENT_UNREACHABLE_TEXT,
-    trouble_code: "silent",
+    trouble_code: "unreachable",
   };
   const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
   const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");

@@ -34,7 +34,7 @@ type BackupProblemCode =
   | "backup_past_damaged"
   | "backup_damaged"
   | "backup_copy_damaged"
-  | "backup_gap"
+  | "backup_wal_missing"
   | "backup_missing"
   | "backup_overdue"
   | "backup_failed"
@@ -42,7 +42,7 @@ type BackupProblemCode =
   | "backup_test_overdue"
   | "backup_untested"
   | "backup_bad_page"
-  | "backup_target"
+  | "backup_repository"
   | "backup_key";
 
 /** A health finding about backups. */
@@ -207,7 +207,7 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
   const gap = archive.gaps.at(-1);
   if (!newest && gap) {
     yield problem(
-      "backup_gap",
+      "backup_wal_missing",
       "the archive has a gap",
       `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${formatLsn(gap.toLsn)}: ${gap.why}. ` +
         "Nothing after it can be restored until the next backup",
@@ -343,7 +343,7 @@ export function backupHealthOf(
   if (policy === null) return null;
   const { archive } = state;
   const problems = repositoryProblems(state, members, nameOf).map((text) =>
-    problem("backup_target", "a node can't use the backup target", text)
+    problem("backup_repository", "a node can't use the backup target", text)
   );
   if (!archive || archive.closedBy !== null) {
     return {

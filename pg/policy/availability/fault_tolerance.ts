@@ -40,7 +40,7 @@ const MAX_SPARE_NODES = 3;
  * - `unknown`: the evidence about `member` is missing or old.
  */
 export type FailoverBlocker =
-  | { readonly kind: "no_majority" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
+  | { readonly kind: "no_quorum" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
   | { readonly kind: "unknown" | "unreachable" | "logins_refused" | "disk_full"; readonly member: MemberId }
   | { readonly kind: "cut_off"; readonly member: MemberId; readonly from: readonly MemberId[] }
   | { readonly kind: "agent_refused"; readonly detail: string };
@@ -101,7 +101,7 @@ export function whyLossStops(
   voters: readonly Voter[],
   lost: readonly MemberId[],
 ): FailoverBlocker | null {
-  if (!hasVoterQuorum(voters, lost)) return { kind: "no_majority" };
+  if (!hasVoterQuorum(voters, lost)) return { kind: "no_quorum" };
   const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
   const voteless = [...lost, ...full];
   if (!hasVoterQuorum(voters, voteless)) {

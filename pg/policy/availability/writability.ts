@@ -26,7 +26,7 @@ const MAX_COMMIT_AGE_MS = 3000;
 
 /** Whether clients can write. Every kind but `writable` names the first check that failed or lacked evidence. */
 export type Writability =
-  | { readonly kind: "no_majority" | "electing" | "upgrading" | "no_usable_data" | "choosing" }
+  | { readonly kind: "no_quorum" | "electing" | "upgrading" | "no_usable_data" | "choosing" }
   | { readonly kind: "no_database"; readonly bootstrapNode: MemberId | null }
   | {
     readonly kind:
@@ -64,7 +64,7 @@ export type Writability =
  * that its commits wait for. A recent write probe must have been acknowledged.
  */
 export function assessWritability(state: ClusterState, observations: Observations, group: GroupView): Writability {
-  if (!group.hasLeader) return { kind: hasVoterQuorum(group.voters, []) ? "electing" : "no_majority" };
+  if (!group.hasLeader) return { kind: hasVoterQuorum(group.voters, []) ? "electing" : "no_quorum" };
   const { phase, upgrade } = state;
   if (phase.kind === "unformed") return { kind: "no_database", bootstrapNode: null };
   if (phase.kind === "bootstrapping") return { kind: "no_database", bootstrapNode: phase.bootstrapNode };

@@ -69,7 +69,7 @@ function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalVi
     if (!server.failing) return null;
     return { reason: server.failing.reason, detail: { kind: "error", text: server.failing.detail } };
   }
-  if (server.kind === "hung") return { reason: "postmaster_gone", detail: { kind: "error", text: server.detail } };
+  if (server.kind === "hung") return { reason: "postmaster_exited", detail: { kind: "error", text: server.detail } };
 
   // The server is no longer a primary. Rule out the deliberate causes before reporting a crash.
   const task = members.get(id)?.task;
@@ -85,7 +85,7 @@ function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalVi
   // If it already runs again as a standby, as after `pg_ctl restart`, the operator did not mean it to stay down.
   return isShutDownExternally && server.kind !== "standby"
     ? { reason: "shut_down", detail: { kind: "shut_down" } }
-    : { reason: "postmaster_gone", detail: { kind: "stopped" } };
+    : { reason: "postmaster_exited", detail: { kind: "stopped" } };
 }
 
 /**

@@ -170,14 +170,14 @@ Deno.test("an epoch that has begun is lost with its server (R7 a, R24)", () => {
   const lost = (patch: ViewPatch): string | null =>
     primaryFailureOf(openState(), primaryTestView(patch))?.reason ?? null;
   assertEquals(lost({}), null);
-  assertEquals(lost({ server: { kind: "stopped" } }), "postmaster_gone");
-  assertEquals(lost({ server: { kind: "leftovers" } }), "postmaster_gone");
-  assertEquals(lost({ server: { kind: "starting" } }), "postmaster_gone");
-  assertEquals(lost({ server: cutStandby() }), "postmaster_gone");
+  assertEquals(lost({ server: { kind: "stopped" } }), "postmaster_exited");
+  assertEquals(lost({ server: { kind: "leftovers" } }), "postmaster_exited");
+  assertEquals(lost({ server: { kind: "starting" } }), "postmaster_exited");
+  assertEquals(lost({ server: cutStandby() }), "postmaster_exited");
   assertEquals(lost({ server: primaryServer({ unanswered: "A lock" }) }), null);
   assertEquals(lost({ server: { kind: "stopped" }, isShutDownExternally: true }), "shut_down");
   // Its disk is a snapshot from before its promotion.
-  assertEquals(lost({ server: cutStandby(), saved: { epoch: 0 } }), "postmaster_gone");
+  assertEquals(lost({ server: cutStandby(), saved: { epoch: 0 } }), "postmaster_exited");
   const failing = { reason: "disk_full", detail: "" } as const;
   assertEquals(lost({ server: primaryServer({ failing }) }), "disk_full");
   assertEquals(primaryFailureOf(openState(), testView(2)), null);
@@ -202,7 +202,7 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
   const promoted = cutStandby({ timeline: 3 });
   assertEquals(reason({ server: promoted }), "takeover_failed");
   const told = testView(2, { server: { kind: "stopped" }, saved: { pledge: 2, epoch: 2, upstream: null } });
-  assertEquals(primaryFailureOf(grantedState(), told)?.reason, "postmaster_gone");
+  assertEquals(primaryFailureOf(grantedState(), told)?.reason, "postmaster_exited");
 });
 
 function failed(count: number, sinceMs: number, cause = "28000"): OpenFailure {

@@ -144,7 +144,7 @@ function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResul
 /** Fails at once without a Raft quorum. A failover cannot help then, even if it allows data loss. */
 export function requireRaftQuorum(ha: Ha): void {
   const service = serviceStatusOf(ha, ha.node.status());
-  if (service?.code !== "no_majority") return;
+  if (service?.code !== "no_quorum") return;
   throw new Problem(
     "no_quorum",
     `${service.text}. pgraft ctl status says how to restore the quorum, or when to use pgraft recover`,

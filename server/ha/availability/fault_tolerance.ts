@@ -57,7 +57,7 @@ export function whyUnreachable(
 export function describeObstacle(obstacle: FailoverBlocker, evidence: Evidence): string {
   const { nameOf } = evidence;
   switch (obstacle.kind) {
-    case "no_majority":
+    case "no_quorum":
       return "no quorum would be left";
     case "paused":
       return "failover is paused";

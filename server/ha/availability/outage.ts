@@ -29,7 +29,7 @@ export const SERVICE_CODES = [
   /** A Raft election is in progress. */
   "no_leader",
   /** Too few Raft voters are reachable to form a quorum. */
-  "no_majority",
+  "no_quorum",
 ] as const;
 
 export type ServiceCode = typeof SERVICE_CODES[number];
@@ -54,12 +54,12 @@ export function describeOutage(
       return { code: "writable", text: `Writable on ${name}` };
     case "electing":
       return { code: "no_leader", text: "Not writable: the nodes elect a leader" };
-    case "no_majority": {
+    case "no_quorum": {
       const { voters } = evidence.group;
       const missing = voters.filter(({ isReached }) => !isReached).map(({ id }) => nameOf(id));
       const names = missing.join(", ");
       return {
-        code: "no_majority",
+        code: "no_quorum",
         text: `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
           `${quorumSize(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
       };

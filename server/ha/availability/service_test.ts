@@ -70,7 +70,7 @@ Deno.test("a whole cluster is writable, and says how many nodes may fail", async
 
 Deno.test("a missing majority is named first, with the nodes that are missing", async (t) => {
   const service = serviceOf(openState(), HEALTHY, group(3, [2, 3]));
-  assertEquals([service.code, service.writable], ["no_majority", false]);
+  assertEquals([service.code, service.writable], ["no_quorum", false]);
   await assertWording(t, service.text);
 });
 

@@ -11,7 +11,7 @@ export type FindingCode = StatusCode | DoctorCode | IsolatedNodeCode | BackupCod
 /** Findings that every node evaluates continuously. They determine whether the cluster is healthy. */
 type StatusCode =
   // Availability
-  | "no_majority"
+  | "no_quorum"
   | "not_writable"
   | "degraded" // Commits wait for no standby, although the mode asks for one.
   | "no_candidate" // No standby may be promoted.
@@ -41,9 +41,9 @@ type StatusCode =
   | "secret_exposed"
   | "token_expiry"
   | "certificate"
-  | "certificate_ends"
+  | "certificate_expiry"
   // Nodes
-  | "silent" // The node's pgraft is unreachable.
+  | "node_unreachable" // The node's pgraft is unreachable.
   | "upgrade_kept" // The node stays on the old major version until the upgrade is finished.
   | "server"
   | "unmeasured"
@@ -61,7 +61,7 @@ type StatusCode =
   | "locks"
   // Operations
   | "backup_job"
-  | "one_copy"
+  | "no_redundancy"
   | "failover"
   | "damage" // A former primary's disk had lost WAL.
   | "job"
@@ -91,7 +91,7 @@ type DoctorCode =
   | "slot_count"
   // pg_hba
   | "hba_trust"
-  | "hba_closed"
+  | "hba_no_clients"
   | "hba_unused"
   | "hba_password"
   // Setup
@@ -104,7 +104,7 @@ type DoctorCode =
   | "slot_failover"
   | "slot_unlimited"
   | "weak_commits" // A role or database lowers synchronous_commit.
-  | "sessions_end"
+  | "sessions_not_movable"
   | "unlogged"
   | "unexamined";
 
@@ -123,7 +123,7 @@ type BackupCode =
   | "backup_past_damaged"
   | "backup_damaged"
   | "backup_copy_damaged"
-  | "backup_gap"
+  | "backup_wal_missing"
   | "backup_missing"
   | "backup_overdue"
   | "backup_failed"
@@ -131,5 +131,5 @@ type BackupCode =
   | "backup_test_overdue"
   | "backup_untested"
   | "backup_bad_page"
-  | "backup_target"
+  | "backup_repository"
   | "backup_key";

@@ -49,7 +49,7 @@ const MEMBER_POSTGRES = v.object({
   sync_waiters: described(UINT, "Commits that wait for standbys"),
   trouble: described(v.nullable(v.string()), "What is wrong, or what the member waits for"),
   trouble_code: described(
-    v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "silent", "fault"])),
+    v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "unreachable", "fault"])),
     "The kind of trouble: work that is no fault, stopped by an operator, a server or an agent that does not answer, or another",
   ),
   copy: described(
@@ -117,7 +117,7 @@ export const AGENT_UNREACHABLE_TEXT = "Its agent does not answer";
 export function isNodeUnreachable(member: MemberJson): boolean {
   // A witness has none of the PostgreSQL fields, and its state is that of pgraft itself.
   const isWitness = member.trouble_code === undefined;
-  return isWitness ? member.state === "stopped" : member.trouble_code === "silent";
+  return isWitness ? member.state === "stopped" : member.trouble_code === "unreachable";
 }
 
 export const NODE_RESPONSE = responseSchema("The member", {

@@ -33,7 +33,7 @@ export function troubleOf(ha: Ha, id: number): MemberTrouble | null {
   if (observation?.agent !== "alive") {
     // The node that answers this request cannot be unreachable. Its agent has not reported yet.
     if (id === ha.node.id) return { code: "fault", text: "It has just started, and waits for a majority" };
-    return { code: "silent", text: AGENT_UNREACHABLE_TEXT };
+    return { code: "unreachable", text: AGENT_UNREACHABLE_TEXT };
   }
 
   const { report } = observation;

@@ -14,7 +14,7 @@ import type { ServiceJson } from "../schemas.ts";
 
 /** The service status that a removed node reports. */
 export const REMOVED_SERVICE = {
-  code: "no_majority",
+  code: "no_quorum",
   writable: false,
   spare_nodes: 0,
   text: "This node was removed or replaced, and does not know how the cluster is",

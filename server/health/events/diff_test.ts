@@ -35,7 +35,7 @@ const GRANT: Grant = {
 const RECORD: HistoryRecord = {
   epoch: 4,
   kind: "failover",
-  reason: "node_gone",
+  reason: "node_down",
   detail: { kind: "stopped" },
   from: 1,
   to: 2,

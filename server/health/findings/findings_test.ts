@@ -45,7 +45,7 @@ function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRe
   return {
     from: 2,
     to: 1,
-    reason: "node_gone",
+    reason: "node_down",
     detail: { kind: "error", text: "Gone" },
     possibleLoss: null,
     damage: [],
@@ -87,16 +87,16 @@ const CASES: readonly OverviewCase[] = [
       cluster: {
         has_quorum: false,
         service: {
-          code: "no_majority",
+          code: "no_quorum",
           writable: false,
           spare_nodes: 0,
           text: "Not writable: 1 of 3",
         },
       },
-      member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" },
+      member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" },
     },
     "down",
-    "no_majority",
+    "no_quorum",
     /sudo systemctl start pgraft/,
   ],
   [
@@ -105,18 +105,18 @@ const CASES: readonly OverviewCase[] = [
       secondSite: "west",
       cluster: {
         has_quorum: false,
-        service: { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3" },
+        service: { code: "no_quorum", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3" },
       },
     },
     "down",
-    "no_majority",
+    "no_quorum",
     /pgraft recover --site west/,
   ],
   [
     "a silent member",
-    { member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } },
+    { member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" } },
     "warning",
-    "silent",
+    "node_unreachable",
     /systemctl start pgraft/,
   ],
   [
@@ -197,7 +197,7 @@ const CASES: readonly OverviewCase[] = [
     "a certificate that ends",
     { measured: { certificates: [{ server: "api", path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
     "warning",
-    "certificate_ends",
+    "certificate_expiry",
   ],
   [
     "a router without a certificate",
@@ -327,9 +327,9 @@ const CASES: readonly OverviewCase[] = [
   ["a member without a role yet", { member: { state: "running", role: "none" } }, "warning", "server"],
   [
     "a witness that is down",
-    { member: { kind: "witness", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } },
+    { member: { kind: "witness", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" } },
     "warning",
-    "silent",
+    "node_unreachable",
   ],
   [
     "a role hook that fails",
@@ -381,7 +381,7 @@ for (const [name, change, level, code, advice] of CASES) {
   });
 }
 
-const DEAD = { role: "none", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent" } as const;
+const DEAD = { role: "none", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" } as const;
 const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
 const CUT_OFF = {
   state: "running",
@@ -433,26 +433,35 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   [
     "a dead standby and its slot",
     { each: { 2: DEAD }, server: { slots: [SLOT_OF_N2] } },
-    "silent n2: slot n1",
+    "node_unreachable n2: slot n1",
   ],
   [
     "a dead standby, and a slot of somebody else",
     { each: { 2: DEAD }, server: { slots: [SLOT] } },
-    "silent n2",
+    "node_unreachable n2",
     "slot n1",
   ],
-  ["a dead standby, and another that lags", { each: { 2: DEAD, 3: { lag_bytes: 99 * MB } } }, "silent n2", "lag n3"],
-  ["the only standby dead", { ids: [1, 2], each: { 2: DEAD }, cluster: { sync: DEGRADED } }, "silent n2: degraded"],
+  [
+    "a dead standby, and another that lags",
+    { each: { 2: DEAD, 3: { lag_bytes: 99 * MB } } },
+    "node_unreachable n2",
+    "lag n3",
+  ],
+  [
+    "the only standby dead",
+    { ids: [1, 2], each: { 2: DEAD }, cluster: { sync: DEGRADED } },
+    "node_unreachable n2: degraded",
+  ],
   [
     "commits that wait for a dead standby",
     { each: { 2: DEAD }, cluster: stopped("commits_wait") },
-    "silent n2: not_writable",
+    "node_unreachable n2: not_writable",
   ],
   [
     "a dead standby, and a primary that refuses logins",
     { each: { 2: DEAD }, cluster: stopped("logins_refused") },
     "not_writable",
-    "silent n2",
+    "node_unreachable n2",
   ],
   [
     "a primary without free connections",
@@ -478,7 +487,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
       each: { 1: HALTED, 2: DEAD, 3: HALTED },
       cluster: stopped("no_primary", { primary: null }),
     },
-    "silent n2",
+    "node_unreachable n2",
     "upgrade: not_writable",
   ],
   [
@@ -486,13 +495,13 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     { ...upgradeAt("open", 2), each: { 2: KEPT }, server: { slots: [SLOT_OF_N2] } },
     "upgrade_kept n2: slot n1",
   ],
-  ["a dead member that keeps the old version", { ...upgradeAt("open", 2), each: { 2: DEAD } }, "silent n2"],
+  ["a dead member that keeps the old version", { ...upgradeAt("open", 2), each: { 2: DEAD } }, "node_unreachable n2"],
   ["an upgrade that is not finished", upgradeAt("open"), "upgrade_files"],
-  ["the last candidate dead", { each: { 2: DEAD }, candidates: 0 }, "silent n2: no_candidate"],
+  ["the last candidate dead", { each: { 2: DEAD }, candidates: 0 }, "node_unreachable n2: no_candidate"],
   [
     "a dead standby that was no candidate",
     { each: { 2: { ...DEAD, tags: { nofailover: true } } }, candidates: 0 },
-    "silent n2",
+    "node_unreachable n2",
     "no_candidate",
   ],
   [
@@ -512,13 +521,13 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
       cluster: stopped("primary_silent", { paused: true }),
       backupProblems: BEHIND,
     },
-    "silent n1: not_writable, server n2, server n3, backup_behind",
+    "node_unreachable n1: not_writable, server n2, server n3, backup_behind",
     "paused",
   ],
   [
     "a dead primary, and a standby with a fault of its own",
     { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: stopped("primary_silent") },
-    "silent n1: not_writable, server n2",
+    "node_unreachable n1: not_writable, server n2",
     "server n3",
   ],
   [
@@ -528,7 +537,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
       cluster: stopped("no_primary", { primary: null }),
       history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
     },
-    "silent n1: not_writable, server n2, server n3",
+    "node_unreachable n1: not_writable, server n2, server n3",
   ],
   [
     "a restart of the primary",
@@ -542,13 +551,13 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ["a firewall between a standby and a primary that works", { each: { 2: CUT_OFF } }, "server n2"],
   [
     "a lost majority, seen by a standby",
-    { each: { 1: DEAD, 2: CUT_OFF, 3: DEAD }, cluster: stopped("no_majority"), backupProblems: BEHIND },
-    "no_majority: server n2, backup_behind",
+    { each: { 1: DEAD, 2: CUT_OFF, 3: DEAD }, cluster: stopped("no_quorum"), backupProblems: BEHIND },
+    "no_quorum: server n2, backup_behind",
   ],
   [
     "a lost majority, seen by the primary",
-    { each: { 1: { open: false, trouble: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_majority") },
-    "no_majority: server n1",
+    { each: { 1: { open: false, trouble: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_quorum") },
+    "no_quorum: server n1",
   ],
   [
     "a primary's full disk",
@@ -581,7 +590,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   [
     "a dead primary, and a standby that can't be measured",
     { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: stopped("primary_silent") },
-    "silent n1: not_writable",
+    "node_unreachable n1: not_writable",
     "unmeasured n2",
   ],
   ["a standby that runs and does not stream", { each: { 2: { state: "running" } } }, "server n2"],
@@ -607,8 +616,8 @@ Deno.test("a cause that stops writes does so in every renderer", async (t) => {
   await assertWording(t, cluster.findings[0]?.text);
   assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
   assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
-    { labels: { code: "silent", severity: "problem", node: "n1", cause: "" }, value: 1 },
-    { labels: { code: "not_writable", severity: "problem", node: "", cause: "silent" }, value: 1 },
+    { labels: { code: "node_unreachable", severity: "problem", node: "n1", cause: "" }, value: 1 },
+    { labels: { code: "not_writable", severity: "problem", node: "", cause: "node_unreachable" }, value: 1 },
   ]);
 });
 
@@ -697,7 +706,7 @@ Deno.test("whatever needs an operator is a problem", () => {
     { member: { state: "stopped", maintenance: true } },
     { member: { trouble: "It waits" } },
     { member: { config } },
-    { backupProblems: [{ severity: "problem", code: "backup_gap", title: "", text: "" }] },
+    { backupProblems: [{ severity: "problem", code: "backup_wal_missing", title: "", text: "" }] },
   ];
   for (const change of changes) {
     assertEquals(clusterWith(change).findings[0]?.severity, "problem", JSON.stringify(change));
@@ -712,11 +721,11 @@ Deno.test("the tag to clear is that of a member that streams", () => {
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {
   const facts = factsWith({
-    member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "silent", lag_bytes: 99 * MB },
+    member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable", lag_bytes: 99 * MB },
   });
   const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
   const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
-  assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["silent"]);
+  assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["node_unreachable"]);
 });
 
 Deno.test("a hundred abandoned slots make five findings, and do not hide a lost one", () => {

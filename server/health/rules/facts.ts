@@ -120,7 +120,7 @@ export function areAllNodesHealthy(members: readonly MemberFacts[]): boolean {
  * during an ordinary election.
  */
 export function lacksQuorum({ service, has_quorum }: Facts): boolean {
-  return service ? service.code === "no_majority" : !has_quorum;
+  return service ? service.code === "no_quorum" : !has_quorum;
 }
 
 export function megabytes(bytes: number): string {

@@ -77,6 +77,6 @@ export function isCausedByWork(
   if (code === "degraded" && standbys.length > 0 && standbys.every(isJoiningNormally)) return true;
 
   // A bootstrap or switchover interrupts the whole cluster, but must not mask a node that fails meanwhile.
-  const areAllAlive = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "silent");
+  const areAllAlive = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "unreachable");
   return isForAll && areAllAlive && EXPECTED_CODES.includes(code);
 }

@@ -46,7 +46,7 @@ export interface Cause {
 }
 
 /** The findings that say that the cluster does not accept writes. */
-export const WRITES_STOP: readonly Cause[] = [{ code: "no_majority" }, { code: "not_writable" }];
+export const WRITES_STOP: readonly Cause[] = [{ code: "no_quorum" }, { code: "not_writable" }];
 
 export type Drafts = Iterable<Draft>;
 

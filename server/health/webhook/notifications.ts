@@ -20,10 +20,10 @@ const NO_PRIMARY = 0;
 /** Findings that get no message: a change of primary has its own, and a backup runs every night. */
 const UNANNOUNCED_CODES: readonly FindingCode[] = ["failover", "backup_job"];
 /** Findings that expire after a day, whether or not they were resolved. */
-const SHOWN_FOR_A_DAY: readonly FindingCode[] = ["one_copy", "damage"];
+const SHOWN_FOR_A_DAY: readonly FindingCode[] = ["no_redundancy", "damage"];
 /** For a code, the findings that the rules report in its place when the same condition changes or gets worse. */
 const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
-  certificate: ["certificate_ends"],
+  certificate: ["certificate_expiry"],
   lag: ["replay_lag"],
   replay_lag: ["lag"],
   no_candidate: ["degraded"],
@@ -32,9 +32,9 @@ const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
   backup_unaudited: ["backup_upload", "backup_behind"],
   backup_copy_damaged: ["backup_past_damaged", "backup_damaged"],
   backup_past_damaged: ["backup_damaged"],
-  backup_gap: ["backup_damaged"],
-  backup_missing: ["backup_gap", "backup_damaged"],
-  backup_overdue: ["backup_missing", "backup_gap", "backup_damaged"],
+  backup_wal_missing: ["backup_damaged"],
+  backup_missing: ["backup_wal_missing", "backup_damaged"],
+  backup_overdue: ["backup_missing", "backup_wal_missing", "backup_damaged"],
   backup_untested: ["backup_test_overdue", "backup_test_failed"],
   backup_test_overdue: ["backup_test_failed"],
 };
@@ -113,15 +113,15 @@ function mayMask(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolea
   const isSameNode = symptom.member === announced.member;
   switch (symptom.code) {
     case "not_writable":
-      // Most rules need a primary that accepts writes. The one for an unreachable node ("silent") does not.
-      return announced.code !== "silent";
-    case "silent":
+      // Most rules need a primary that accepts writes. The one for an unreachable node ("node_unreachable") does not.
+      return announced.code !== "node_unreachable";
+    case "node_unreachable":
     case "unmeasured":
       // Nothing is known about the node.
       return isSameNode;
     case "server":
       // PostgreSQL is out of service, but pgraft responds and still measures the disks.
-      return isSameNode && announced.code !== "silent" && announced.code !== "disk";
+      return isSameNode && announced.code !== "node_unreachable" && announced.code !== "disk";
     default:
       return false;
   }

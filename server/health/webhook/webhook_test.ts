@@ -42,7 +42,7 @@ function began(id: string, text = ""): WebhookMessage {
 }
 
 Deno.test("a finding is announced when it begins, changes its severity, or is known to have ended", () => {
-  const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("silent")];
+  const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("node_unreachable")];
   const cases: [
     open: AnnouncedFinding[],
     present: AnnouncedFinding[],
@@ -56,8 +56,8 @@ Deno.test("a finding is announced when it begins, changes its severity, or is kn
     [[full], [full, low], [], []],
     [[full], [], [], ["ended disk n2"]],
     [[full], [], [full], []],
-    [[full], [silent], [], ["began silent n2"]],
-    [[full], [], [finding("silent", "problem", "n3")], ["ended disk n2"]],
+    [[full], [silent], [], ["began node_unreachable n2"]],
+    [[full], [], [finding("node_unreachable", "problem", "n3")], ["ended disk n2"]],
   ];
   for (const [open, present, others, notification] of cases) {
     assertEquals([...findingNotifications(open, present, others).keys()], notification);
@@ -78,16 +78,16 @@ Deno.test("a finding is not over while a worse one stands in its place, or keeps
   const wraparound = { ...finding("wraparound"), subject: "primary" };
   const ofCluster = (code: FindingCode): AnnouncedFinding => ({ ...finding(code), member: null });
   const cases: [told: AnnouncedFinding, now: AnnouncedFinding, isOver: boolean][] = [
-    [finding("certificate"), finding("certificate_ends"), false],
-    [finding("certificate"), finding("certificate_ends", "problem", "n3"), true],
+    [finding("certificate"), finding("certificate_expiry"), false],
+    [finding("certificate"), finding("certificate_expiry", "problem", "n3"), true],
     [finding("lag"), finding("server"), false],
     [finding("wraparound"), finding("server"), false],
     [wraparound, { ...wraparound, member: "n3" }, false],
     [wraparound, { ...wraparound, member: "n3", title: "reworded" }, false],
     [finding("disk"), finding("disk", "problem", "n3"), true],
-    [finding("silent"), finding("server"), true],
+    [finding("node_unreachable"), finding("server"), true],
     [finding("disk"), finding("server"), true],
-    [finding("silent"), ofCluster("not_writable"), true],
+    [finding("node_unreachable"), ofCluster("not_writable"), true],
     [ofCluster("one_zone"), ofCluster("not_writable"), false],
     [ofCluster("no_candidate"), ofCluster("degraded"), false],
     [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
@@ -132,7 +132,7 @@ Deno.test("a finding continues on another node only if it has the same subject",
 });
 
 Deno.test("a finding that is shown for a day only is not called over", async (t) => {
-  const [notification] = findingNotifications([finding("one_copy")], [], []).values();
+  const [notification] = findingNotifications([finding("no_redundancy")], [], []).values();
   await assertWording(t, notification?.text);
 });
 

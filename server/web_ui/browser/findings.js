@@ -54,7 +54,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   const link = (href, text) => h("a.button", { href }, text);
   if (check === "backups") return link("#/backups", "Show the backups");
   switch (code) {
-    case "silent":
+    case "node_unreachable":
       // The member does not respond.
       return member
         ? [actionButton(`Replace ${member.name}…`, replaceAction(member)), link(`#/node/${id}`, `Show ${member.name}`)]

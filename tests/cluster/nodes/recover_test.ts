@@ -21,7 +21,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     const next = await until(async () => {
       const answer = await survivor.client.request("GET", "/v1/cluster");
       const { service, findings } = okValue(answer) as ClusterJson;
-      return service?.code === "no_majority" ? findings[0]?.text ?? null : null;
+      return service?.code === "no_quorum" ? findings[0]?.text ?? null : null;
     }, { what: "the missing majority is named" });
     assertStringIncludes(next, RECOVER.startNodes(ids));
     assertStringIncludes(next, "pgraft recover");

@@ -352,11 +352,15 @@ async function blamesDeadPrimary(scene: Scene): Promise<void> {
   const { primary } = scene;
   await primary.kill();
   await until(async () => {
-    const [silent] = await untilProblems(scene, `silent ${primary.id}`, "paused null");
+    const [silent] = await untilProblems(scene, `node_unreachable ${primary.id}`, "paused null");
     assertEquals(silent?.consequences.map(({ code }) => code), ["not_writable", "server", "server"]);
   }, { what: "the dead primary has its consequences" });
   await shows(scene, "status", HEALTH.primaryUnreachable);
-  await shows(scene, "metrics", /^(?=[^]*\npgraft_cluster_writable 0)[^]*code="not_writable".*cause="silent"/);
+  await shows(
+    scene,
+    "metrics",
+    /^(?=[^]*\npgraft_cluster_writable 0)[^]*code="not_writable".*cause="node_unreachable"/,
+  );
   primary.restart();
 }
 
@@ -393,7 +397,7 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
   }
   await primary.kill();
   await shows(scene, "health doctor", HEALTH.noQuorum, /clocks +incomplete/);
-  await untilProblems(scene, "no_majority null", "paused null");
+  await untilProblems(scene, "no_quorum null", "paused null");
   await shows(scene, "database session list", sentence, /exit 1$/);
   const file = join(scene.cluster.root, "alone.json");
   assertMatch((await tryCtl(scene, `health report ${file}`)).err, new RegExp(sentence));

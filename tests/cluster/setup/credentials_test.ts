@@ -329,7 +329,8 @@ for (const isSupplied of [false, true]) {
     await t.step("a node is replaced", () =>
       checkDeparture(scene, isSupplied, async () => {
         await scene.stop(third);
-        await scene.eventually("it is down", async () => assertMatch(await scene.curl("/metrics"), /code="silent"/));
+        await scene.eventually("it is down", async () =>
+          assertMatch(await scene.curl("/metrics"), /code="node_unreachable"/));
         third = await scene.join("replacement", `${flags} --replace node4`);
       }));
 

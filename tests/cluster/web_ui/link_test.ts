@@ -96,7 +96,7 @@ Deno.test({
           await showView(tab, "");
           await primary.kill();
           await cluster.opened(epoch);
-          await tab.untilText("[data-code=silent]", "pgraft serve");
+          await tab.untilText("[data-code=node_unreachable]", "pgraft serve");
           assertMatch(await planAction(tab, WEB_UI.replaceButton), WEB_UI.replaceNodePlan);
           await closeDialog(tab);
           primary.restart();

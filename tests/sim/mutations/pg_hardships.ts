@@ -184,7 +184,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_pause_keeps_it_down",
     wrong: "A primary that crashes during a pause stays down.",
     standsFor: "R33, R39",
-    edits: [{ file: "pg/policy/decide.ts", old: 'state.paused && reason === "postmaster_gone"', new: "false" }],
+    edits: [{ file: "pg/policy/decide.ts", old: 'state.paused && reason === "postmaster_exited"', new: "false" }],
     seeds: 1,
   },
   {

@@ -36,7 +36,7 @@ export function* leaderSteps(world: World, views: readonly View[]): Generator<St
     epoch: phase.epoch + 1,
     expected: phase,
     attempt: { kind: "automatic" },
-    reason: "node_gone",
+    reason: "node_down",
     detail: { kind: "stopped" },
     lostAtMs: 0,
     atMs: 0,

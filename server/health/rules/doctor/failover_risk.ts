@@ -114,7 +114,7 @@ function* checkSessionObstacles(risks: MoveRisks): Drafts {
   for (const { database, reason, text } of risks.blockers) {
     yield {
       severity: "warning",
-      code: "sessions_end",
+      code: "sessions_not_movable",
       title: `a switchover ends every session of the database ${database}`,
       text: `It ${text}. If that is needless, declare it`,
       command: reason === "computed_setting"

@@ -46,7 +46,7 @@ function* checkAnyClientAdmitted(rules: readonly ParsedHbaRule[]): Drafts {
   if (rules.every(({ method }) => method === "reject")) {
     yield {
       severity: "warning",
-      code: "hba_closed",
+      code: "hba_no_clients",
       title: "clients can't log in",
       text: "No rule lets a client in over TCP",
       command: `pgraft ctl config hba add NAME ${RULE_TEMPLATE}`,

@@ -79,7 +79,7 @@ function* checkCertificates({ name, nowMs, certificates }: MemberFacts): Drafts 
     const expires = isValid ? "expires" : "expired";
     const draft: Draft = {
       severity: isValid ? "warning" : "problem",
-      code: isUrgent ? "certificate_ends" : "certificate",
+      code: isUrgent ? "certificate_expiry" : "certificate",
       title: `a certificate of ${owner} ${describeExpiry(days)}`,
       text:
         "New connections fail once it has expired, which can stop routers and failover. Replace it and its key; that needs no restart. " +

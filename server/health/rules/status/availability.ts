@@ -37,7 +37,7 @@ function* checkAvailability(facts: Facts): Drafts {
 function removedFinding(facts: Facts): Draft {
   return {
     severity: "problem",
-    code: "no_majority",
+    code: "no_quorum",
     title: "this node is no member any more",
     text: facts.hasUnsavedCommits
       ? "Delete nothing here: docs/runbooks/lost-quorum.md says how to save its commits and bring it back"
@@ -51,7 +51,7 @@ function noQuorumFinding(facts: Facts): Draft {
   const missing = unreachable.map(({ name }) => name).join(", ");
   return {
     severity: "problem",
-    code: "no_majority",
+    code: "no_quorum",
     title: "there is no majority",
     text: `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
       "If they run and only this node is cut off, they may take writes: open their pages. " +
@@ -196,7 +196,7 @@ function whyNotWritable(facts: Facts): Cause[] {
   const primary = memberOf(facts, facts.primary?.id ?? history.at(-1)?.from);
   switch (service?.code) {
     case "no_leader":
-      return members.map(({ id }) => ({ code: "silent", memberId: id }));
+      return members.map(({ id }) => ({ code: "node_unreachable", memberId: id }));
     case "commits_wait":
       return sync?.standbys.flatMap((id) => outageOf(memberOf(facts, id))) ?? [];
     case "logins_refused": {

@@ -21,7 +21,7 @@ function* checkBackupProblems(facts: Facts): Drafts {
 function problemDraft({ severity, code, title, text }: BackupProblem, { primary, nameOf }: Facts): Draft {
   const draft = { severity, code, title, text, command: BACKUP_LIST };
   switch (code) {
-    case "backup_target":
+    case "backup_repository":
       return { ...draft, command: "pgraft ctl backup setup REPOSITORY" };
     case "backup_behind":
       // The archive cannot advance while the cluster accepts no writes.

@@ -27,7 +27,7 @@ export function outageOf(member: MemberFacts | undefined): Cause[] {
 
   const memberId = member.id;
   return [
-    { code: "silent", memberId },
+    { code: "node_unreachable", memberId },
     { code: "server", memberId },
     { code: "upgrade_kept", memberId },
     ...fullDiskOf(member),

@@ -52,7 +52,7 @@ function* checkSingleSurvivor(facts: Facts): Drafts {
 
   yield {
     severity: "warning",
-    code: "one_copy",
+    code: "no_redundancy",
     title: "the data exists only once",
     text: "Bring each lost node back: make a token, and run pgraft init --join TOKEN --replace NAME on its machine",
     command: "pgraft ctl token join",

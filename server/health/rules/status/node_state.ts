@@ -69,7 +69,7 @@ function unreachableDraft(member: MemberFacts): Draft {
   const { name, failure } = member;
   return {
     severity: "problem",
-    code: "silent",
+    code: "node_unreachable",
     title: `pgraft on ${name} does not answer`,
     text: failure ?? "Check its machine and its network, and start pgraft there",
     command: commandsFor(member).start,

@@ -37,7 +37,7 @@ export function attemptCommand(patch: Partial<AttemptCommand> = {}): AttemptComm
     epoch: 2,
     expected: { kind: "open", epoch: 1 },
     attempt: { kind: "automatic" },
-    reason: "node_gone",
+    reason: "node_down",
     detail: { kind: "stopped" },
     lostAtMs: 1,
     atMs: 2,

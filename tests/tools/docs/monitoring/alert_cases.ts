@@ -17,13 +17,13 @@ interface AlertCase {
 /** The finding fires the alert, and another one does not. */
 function memberCase(alert: string, code: string): AlertCase {
   const series = (code: string): string => `pgraft_findings{code="${code}",severity="problem"}`;
-  return { alert, fires: { [series(code)]: 1 }, quiet: [{ [series(code)]: "_x", [series("silent")]: 1 }] };
+  return { alert, fires: { [series(code)]: 1 }, quiet: [{ [series(code)]: "_x", [series("node_unreachable")]: 1 }] };
 }
 
 /** The finding does not fire the alert as a consequence of another. */
 function causeCase(alert: string, code: string): AlertCase {
   const { fires, quiet } = memberCase(alert, code);
-  const consequence = `pgraft_findings{code="${code}",severity="problem",cause="silent"}`;
+  const consequence = `pgraft_findings{code="${code}",severity="problem",cause="node_unreachable"}`;
   return { alert, fires, quiet: [...quiet, { ...quiet[0], [consequence]: 1 }] };
 }
 
@@ -98,18 +98,18 @@ export const ALERT_CASES: readonly AlertCase[] = [
   clusterCase("PgraftKeysNearQuota", "kv_quota"),
   {
     alert: "PgraftNodeUnreachable",
-    fires: { 'pgraft_findings{code="silent"}': 1, up: 1, pgraft_has_leader: 1 },
+    fires: { 'pgraft_findings{code="node_unreachable"}': 1, up: 1, pgraft_has_leader: 1 },
     quiet: [{ 'up{instance="b"}': 0 }, { 'pgraft_has_leader{instance="b"}': 0 }],
   },
   {
     alert: "PgraftDegraded",
-    fires: { 'pgraft_findings{code="degraded",cause="silent"}': 1, pgraft_is_leader: 1 },
+    fires: { 'pgraft_findings{code="degraded",cause="node_unreachable"}': 1, pgraft_is_leader: 1 },
     quiet: [{
-      'pgraft_findings{code="degraded",cause="silent"}': "_x",
+      'pgraft_findings{code="degraded",cause="node_unreachable"}': "_x",
       'pgraft_findings{code="degraded",cause="server",severity="work"}': 1,
     }],
   },
-  { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="silent"}': 1 }, quiet: [] },
+  { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="node_unreachable"}': 1 }, quiet: [] },
   { alert: "PgraftRouterDrained", fires: { pgraft_router_drained: 1 }, quiet: [{ pgraft_router_drained: 0 }] },
   {
     alert: "PgraftRouterRefusesClients",
@@ -133,11 +133,11 @@ export const ALERT_CASES: readonly AlertCase[] = [
   memberCase("PgraftSlotRetainsWal", "slot"),
   memberCase("PgraftSlotLost", "slot_lost"),
   clusterCase("PgraftArchiveBehind", "backup_upload"),
-  clusterCase("PgraftBackupProblem", "backup_gap"),
+  clusterCase("PgraftBackupProblem", "backup_wal_missing"),
   memberCase("PgraftDiskLow", "disk"),
   memberCase("PgraftConnectionsHigh", "connections"),
   memberCase("PgraftCertificateExpiresSoon", "certificate"),
-  memberCase("PgraftCertificateExpiring", "certificate_ends"),
+  memberCase("PgraftCertificateExpiring", "certificate_expiry"),
   clusterCase("PgraftRestartPending", "restart"),
   memberCase("PgraftConfigRefused", "config"),
   memberCase("PgraftRoleHookFailed", "role_hook"),

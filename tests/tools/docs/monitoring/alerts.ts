@@ -93,7 +93,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftNodeUnreachable",
     severity: "warning",
-    expr: `${ofCause("silent")} unless on (job) (up == 0 or pgraft_has_leader == 0)`,
+    expr: `${ofCause("node_unreachable")} unless on (job) (up == 0 or pgraft_has_leader == 0)`,
     after: "2m",
     summary: "A member does not answer the others, though no node that Prometheus knows is down or isolated",
     advice: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it.",
@@ -207,13 +207,13 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     name: "PgraftBackupProblem",
     severity: "warning",
     expr: ofCluster(
-      "backup_gap",
+      "backup_wal_missing",
       "backup_missing",
       "backup_overdue",
       "backup_failed",
       "backup_test_failed",
       "backup_test_overdue",
-      "backup_target",
+      "backup_repository",
       "backup_key",
       "backup_damaged",
       "backup_past_damaged",
@@ -277,7 +277,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftCertificateExpiresSoon",
     severity: "warning",
-    expr: ofMember("certificate", "certificate_ends"),
+    expr: ofMember("certificate", "certificate_expiry"),
     after: "10m",
     summary: "A certificate expires within 14 days",
     advice: "Replace the files that `pgraft ctl health` names. The node loads them without a restart.",
@@ -285,7 +285,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftCertificateExpiring",
     severity: "critical",
-    expr: ofMember("certificate_ends"),
+    expr: ofMember("certificate_expiry"),
     after: "1m",
     summary: "A certificate expires within a day, or has expired",
     advice:
@@ -372,7 +372,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
 /** The first two are raised by PgraftNotWritable and PgraftNoLeader. */
 const NAMED_CODES = new Set([
   "not_writable",
-  "no_majority",
+  "no_quorum",
   ...NAMED_ALERTS.flatMap(({ expr }) => findingCodesOf(expr)),
 ]);
 
