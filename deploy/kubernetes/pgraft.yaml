@@ -56,11 +56,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: db-at-414715e8
+  name: db-at-51e60335
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
 spec:
   clusterIP: None
-  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"414715e8"}
+  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"51e60335"}
   ports: [{ name: api, port: 8008 }]
 ---
 # Every router leads to the right server, so no label has to change at a failover.
@@ -174,7 +174,7 @@ spec:
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
   template:
     metadata:
-      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"414715e8"}
+      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"51e60335"}
       annotations: {}
     spec:
       serviceAccountName: db
@@ -415,7 +415,7 @@ spec:
             - -ec
             - |
               echo "Waiting until all 3 pods are up to date and ready"
-              until [ "`getent ahostsv4 db-at-414715e8 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
+              until [ "`getent ahostsv4 db-at-51e60335 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
               printenv WANTED | pgraft ctl config apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:
