@@ -15,7 +15,7 @@ const ROUNDS = 20;
 const ROUND_MS = 250;
 const LARGE = "x".repeat(900_000);
 
-/** A permission, a request that is sent on every connection and never read, and what the token's owner does meanwhile. */
+/** A permission, a request sent on every connection and never read, and what the token's owner does meanwhile. */
 type Flood = readonly [what: string, permission: string, call: string, body?: string, put?: string];
 
 const FLOODS: readonly Flood[] = [
