@@ -1,6 +1,6 @@
 # PostgreSQL with pgraft. docs/start/docker.md explains how to build and run it.
 
-# A Debian image.
+# The base image must be Debian.
 ARG BASE=debian:13-slim
 
 FROM ${BASE} AS deno
@@ -19,7 +19,7 @@ ARG PROGRAM=bundle
 RUN mkdir /runtime && case $PROGRAM in \
     bundle) install "$(deno eval 'console.log(Deno.execPath())')" /runtime/deno ;; \
     binary) ;; \
-    *) echo "PROGRAM is bundle or binary, and not $PROGRAM" >&2 && exit 2 ;; \
+    *) echo "Invalid PROGRAM $PROGRAM: expected bundle or binary" >&2 && exit 2 ;; \
   esac
 COPY . .
 RUN deno task package "$PROGRAM" && if [ -d dist/bundle ]; then mv dist/bundle /out; else mv dist /out; fi
@@ -27,12 +27,12 @@ RUN deno task package notice /out && install -m 644 LICENSE /out
 
 FROM ${BASE} AS postgresql
 ARG PG_MAJOR=17
-# The user's ID, the locale and the directories are those of the official image, so that its volumes fit.
+# The UID, locale and directories match the official postgres image, so its volumes are compatible.
 RUN groupadd --system --gid 999 postgres \
   && useradd --system --uid 999 --gid postgres --home-dir /var/lib/postgresql --shell /bin/bash postgres
-# libnss-unknown gives any uid a name, which PostgreSQL needs. tini reaps children. socat makes the health check.
-# rclone reaches backup targets other than directories and S3.
-# A version that the distribution lacks comes from the PostgreSQL project's packages.
+# libnss-unknown gives any uid a name, which PostgreSQL needs. tini reaps children. socat runs the health check.
+# rclone supports backup repositories other than directories and S3.
+# Versions that Debian does not ship are installed from the PostgreSQL project's repository.
 RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
   && apt-get install -y --no-install-recommends \
     ca-certificates libnss-unknown locales postgresql-common rclone socat tini xz-utils zstd \
@@ -46,7 +46,7 @@ RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
 ENV PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH LANG=en_US.utf8
 # A second major version, for an upgrade.
 ARG PG_NEXT_MAJOR=
-# More of Debian's packages, such as "postgresql-17-pgvector". The chart can run PgBouncer.
+# Additional Debian packages, such as "postgresql-17-pgvector". PgBouncer is included for the Helm chart.
 ARG PACKAGES=
 RUN export DEBIAN_FRONTEND=noninteractive next=${PG_NEXT_MAJOR:+postgresql-$PG_NEXT_MAJOR} && apt-get update \
   && { [ -z "$next" ] || apt-cache show "$next" | grep -q ^Version || /usr/share/postgresql-common/pgdg/apt.*.sh -y; } \
@@ -56,11 +56,11 @@ ENV PG_NEXT_MAJOR=$PG_NEXT_MAJOR
 
 FROM postgresql
 ENV PGRAFT_CONFIG=/tmp/pgraft/pgraft.conf PGRAFT_API_SOCKET=/tmp/pgraft.sock DENO_DIR=/dev/null/deno
-# An engine may lose a DNS query when a container dies. By default, that would delay the failover by 5 s.
+# The container engine may drop a DNS query when a container dies. The default timeout would delay failover by 5 s.
 ENV RES_OPTIONS="timeout:1 attempts:5"
-# There is no VOLUME, because the node refuses to start without a volume that you have named.
+# No VOLUME is declared: pgraft refuses to start unless you mount a volume explicitly.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["pgraft-check", "/readyz"]
-# PostgreSQL, the router to the primary, the router to standbys, the API.
+# PostgreSQL, read-write router port, read-only router port, HTTP API.
 EXPOSE 5432 7432 7433 8008
 ENTRYPOINT ["tini", "--", "pgraft-entrypoint"]
 CMD ["postgres"]

@@ -1,4 +1,4 @@
-# One node, without failover. To grow to three, start compose.yaml in its place: pg1 keeps its data.
+# A single node without failover. To scale to three nodes, start compose.yaml instead; pg1 keeps its data.
 services:
   pg1:
     extends: { file: compose.yaml, service: pg1 }

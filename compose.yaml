@@ -1,18 +1,19 @@
-# A cluster of three. docs/start/docker.md explains it.
-# Other services connect to db:7432 or router:7432, and programs on this machine to localhost:5432.
-# For a link to the page, run: docker compose exec pg1 pgraft ctl ui
+# A three-node cluster. See docs/start/docker.md.
+# Other services connect to db:7432 or router:7432, and clients on the host to localhost:5432.
+# For a link to the web UI, run: docker compose exec pg1 pgraft ctl ui
 x-node: &node
   image: ${PGRAFT_IMAGE:-pgraft:17}
   pull_policy: never
   environment: &environment
-    POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?put a line POSTGRES_PASSWORD=... into the file .env}
-    PGRAFT_SECRET: ${PGRAFT_SECRET:?put a line PGRAFT_SECRET=... with 32 random characters into the file .env}
+    POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD in the .env file}
+    PGRAFT_SECRET: ${PGRAFT_SECRET:?set PGRAFT_SECRET to 32 random characters in the .env file}
     PGRAFT_NODES: pg1,pg2,pg3
     PGRAFT_RAFT_TLS_NAMES: db
-    PGRAFT_API_UI_URL: http://localhost:${PAGE_PORT:-8008}
+    PGRAFT_API_UI_URL: http://localhost:${UI_PORT:-8008}
     PGRAFT_API_ROUTE_TOKEN_FILE: /tmp/pgraft/route_token
-    # Shared at bootstrap. Change it later with pgraft ctl backup setup.
-    PGRAFT_BACKUP_REPOSITORY: ${PGRAFT_BACKUP_REPOSITORY-/var/backups/pgraft}
+    # Applied cluster-wide at bootstrap. Change it later with pgraft ctl backup setup.
+    # PGRAFT_BACKUP_TARGET is the former name of this variable.
+    PGRAFT_BACKUP_REPOSITORY: ${PGRAFT_BACKUP_REPOSITORY-${PGRAFT_BACKUP_TARGET-/var/backups/pgraft}}
     PGRAFT_RESTORE_TO: ${PGRAFT_RESTORE_TO:-}
     PGRAFT_RESTORE_OPTIONS: ${PGRAFT_RESTORE_OPTIONS:-}
   networks:
@@ -43,9 +44,9 @@ services:
     hostname: pg3
     volumes: ["pg3:/var/lib/postgresql", "backups:/var/backups/pgraft"]
 
-  # A router without a database: sessions through it outlive the update of every node.
-  # socat passes the page on to any node that runs. It ends the page's TLS, since a browser would warn of each node's
-  # certificate; so publish that port on loopback only.
+  # A standalone router, which keeps client sessions open during a rolling update of the nodes.
+  # socat forwards the web UI to any running node. It serves plain HTTP to avoid browser warnings about the nodes'
+  # certificates, so publish that port on loopback only.
   router:
     image: ${PGRAFT_IMAGE:-pgraft:17}
     pull_policy: never
@@ -65,7 +66,7 @@ services:
       - |
           socat TCP-LISTEN:8008,fork,reuseaddr,nodelay OPENSSL:db:8008,pf=ip4,verify=0,nodelay,connect-timeout=1 &
           exec pgraft router
-    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:7432", "127.0.0.1:${PAGE_PORT:-8008}:8008"]
+    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:7432", "127.0.0.1:${UI_PORT:-8008}:8008"]
     healthcheck:
       test: [CMD, pg_isready, --host=127.0.0.1, --port=7432]
       interval: 5s
@@ -75,8 +76,8 @@ services:
     cap_drop: [ALL]
     restart: unless-stopped
 
-  # Makes the router's token and certificate, and ends. So the router, which every client can reach, has no secret that
-  # admits nodes or signs links.
+  # Creates the router's token and certificate, then exits. This keeps the cluster secret, which authenticates nodes and
+  # signs web UI links, out of the client-facing router container.
   router-files:
     image: ${PGRAFT_IMAGE:-pgraft:17}
     pull_policy: never
@@ -90,7 +91,7 @@ services:
     read_only: true
     cap_drop: [ALL]
 
-  # With a line such as PGRAFT_UPGRADE_TO=18 in .env, this upgrades PostgreSQL through pg1's socket, and ends.
+  # Upgrades PostgreSQL through pg1's API socket, then exits. Enable it in .env, for example with PGRAFT_UPGRADE_TO=18.
   upgrade:
     image: ${PGRAFT_IMAGE:-pgraft:17}
     pull_policy: never

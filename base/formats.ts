@@ -65,7 +65,7 @@ export const VARINT: Format<number> = {
       value += (byte & 0x7f) * scale;
       if (byte < 0x80 && value <= Number.MAX_SAFE_INTEGER) return value;
     }
-    throw new FormatError("The bytes have a number above 2^53 - 1");
+    throw new FormatError("The data contains a number greater than 2^53 - 1");
   },
 };
 
@@ -90,26 +90,26 @@ function readByte(reader: ByteReader): number {
   const byte = reader.data[reader.at];
   reader.at += 1;
   if (byte !== undefined) return byte;
-  throw new FormatError("The bytes end too early");
+  throw new FormatError("Unexpected end of data");
 }
 
 /** Reads a length prefix. Each item takes at least one byte, so a count beyond the remaining input is rejected. */
 function readCount(reader: ByteReader): number {
   const count = VARINT.read(reader);
   if (count <= reader.data.length - reader.at) return count;
-  throw new FormatError(`The bytes are too few for ${count} parts`);
+  throw new FormatError(`The data is too short for ${count} elements`);
 }
 
 /** Adds a validation. A violation is bad input when reading, and a bug when writing. */
 export function checked<T>(format: Format<T>, what: string, isValid: (value: T) => boolean): Format<T> {
   return {
     write(writer, value): void {
-      if (!isValid(value)) throw new InvariantError(`The value lacks ${what}`);
+      if (!isValid(value)) throw new InvariantError(`Invalid value: expected ${what}`);
       format.write(writer, value);
     },
     read(reader): T {
       const value = format.read(reader);
-      if (!isValid(value)) throw new FormatError(`The bytes lack ${what}`);
+      if (!isValid(value)) throw new FormatError(`Invalid data: expected ${what}`);
       return value;
     },
   };
@@ -123,7 +123,7 @@ export function oneOf<const T>(values: readonly T[]): Format<T> {
       const code = readByte(reader);
       const value = values[code];
       if (value !== undefined) return value;
-      throw new FormatError(`The bytes have code ${code} for one of ${values}`);
+      throw new FormatError(`Invalid code ${code}: expected the code of one of ${values}`);
     },
   };
 }
@@ -209,7 +209,7 @@ export function decodeAs<T>(format: Format<T>, data: Uint8Array): T {
   const reader = { data, at: 0 };
   const value = format.read(reader);
   if (reader.at === data.length) return value;
-  throw new FormatError(`${data.length - reader.at} bytes are left over`);
+  throw new FormatError(`${data.length - reader.at} unexpected bytes follow the data`);
 }
 
 /** Returns null if the bytes are not exactly one value. */

@@ -74,9 +74,9 @@ const PROGRAM: CliCommand = {
   path: "",
   summary: "Keep PostgreSQL highly available: one binary, no other services",
   examples: {
-    "pgraft demo": "See a failover on this machine, with nothing installed",
+    "pgraft demo": "Try a failover in a temporary local cluster",
     "pgraft serve --config /etc/pgraft/pgraft.conf": "Run a node",
-    "pgraft ctl status": "See the cluster",
+    "pgraft ctl status": "Show the cluster status",
   },
   headings: {
     "Everyday commands": ["demo", "init", "adopt", "serve", "stop", "router", "ctl"],
@@ -100,29 +100,29 @@ const COMMANDS: readonly CliCommand[] = [
   DEMO_COMMAND,
   {
     path: "ctl",
-    summary: "See and change a running cluster, from any of its nodes",
+    summary: "Inspect and manage a running cluster from any node",
     about: [
-      "Data goes to standard output, messages to standard error. While there is no leader, a call " +
-      "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
-      "A command that interrupts service or destroys data asks first, and knows --dry-run. " +
-      "Without a terminal it needs --yes or --force; only node remove has a --force of its own.",
+      "Data is written to standard output, and messages to standard error. While there is no Raft leader, " +
+      "requests are retried until --timeout. Retries use the same idempotency key, so a change is applied only " +
+      "once.",
+      "Commands that interrupt service or destroy data ask for confirmation and support --dry-run. Without a " +
+      "terminal, they require --yes. --force is an alias for --yes, except in node remove.",
       "If a node has the name of a subcommand, such as status or cancel, refer to it by its ID.",
       [
         "Exit codes:",
         "  0    Success",
-        "  1    The command failed or was refused",
-        "  2    The command line is wrong, and nothing was tried",
-        "  3    There is no leader or no quorum, and nothing happened",
+        "  1    The command failed or was rejected",
+        "  2    Invalid command line; nothing was attempted",
+        "  3    No Raft leader or no quorum; nothing was changed",
         "  4    The command timed out, or its outcome is unknown",
-        "  130  Ctrl-C",
+        "  130  Interrupted (Ctrl-C)",
       ].join("\n"),
     ],
     examples: {
-      "pgraft ctl status": "See the cluster",
-      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 node list": "Ask the first of two nodes that answers",
+      "pgraft ctl status": "Show the cluster status",
+      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 node list": "Use the first of two nodes that responds",
       "pgraft ctl switchover 2": "Make node 2 the primary",
-      "pgraft ctl --token-file ~/.pgraft-token --api 10.0.0.1 kv put greeting hello":
-        "Change something from another machine",
+      "pgraft ctl --token-file ~/.pgraft-token --api 10.0.0.1 kv put greeting hello": "Store a key from a remote host",
     },
     headings: {
       "Everyday commands": ["status", "health", "ui", "dsn", "sql", "logs"],
@@ -197,9 +197,9 @@ const COMMANDS: readonly CliCommand[] = [
 function aliasGroup(name: string): CliCommand {
   return {
     path: `ctl ${name}`,
-    summary: "These are ramctrl's words: pgraft ctl help ramctrl lists them",
+    summary: "Run ramctrl-compatible commands; see pgraft ctl help ramctrl",
     hidden: true,
-    examples: { "pgraft ctl help ramctrl": "See all of them" },
+    examples: { "pgraft ctl help ramctrl": "List the ramctrl commands" },
   };
 }
 

@@ -20,7 +20,9 @@ const PORTABLE_COMMAND = /^(?:ctl|completions|help|version)\b/;
 /** Throws on other operating systems, because a node needs /proc and glibc. */
 function requireLinux(command: string): void {
   if (Deno.build.os === "linux") return;
-  throw commandFailure(`${command} needs Linux, and only pgraft ctl runs here: use a container or a virtual machine`);
+  throw commandFailure(
+    `${command} requires Linux; only pgraft ctl runs on this platform. Use a container or a virtual machine`,
+  );
 }
 
 /** Runs what the command line asks for. A failure is thrown, and {@linkcode main} prints it. */

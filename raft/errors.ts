@@ -71,6 +71,6 @@ export class DiskFullError extends Error {
    * @param options The cause.
    */
   constructor(what: string, options?: ErrorOptions) {
-    super(`No space is left on the disk for ${what}: free some space`, options);
+    super(`No space left on device for ${what}. Free disk space`, options);
   }
 }

@@ -151,7 +151,7 @@ export class Node {
     const node = new Node({ config, version, credentials, host, store }, postgres);
     node.local.scope.use(opened.move());
     await node.#startServices().catch(async (error) => {
-      await node.stop().catch(logAtDebug("The stop after a failed start has failed too"));
+      await node.stop().catch(logAtDebug("Could not stop the node after a failed start"));
       throw error;
     });
     return node;
@@ -277,8 +277,8 @@ export class Node {
     if (error && this.#onStop === "keep") this.#onStop = "leave_to_guard";
     const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
     if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;
-    const cause = error ? `. It began with: ${messageOf(error)}` : "";
-    throw new Error(`The stop did not end within ${timeoutMs / 1000} s: check whether a disk hangs${cause}`);
+    const cause = error ? `. The shutdown was caused by: ${messageOf(error)}` : "";
+    throw new Error(`Shutdown timed out after ${timeoutMs / 1000} s: check for an unresponsive disk${cause}`);
   }
 }
 

@@ -64,7 +64,9 @@ export function createRoutes({ ha, members, routing, health, hub, service }: Fea
 
   /** Renders pgraft's own metrics, followed by their compatibility aliases. */
   async function renderMetrics(): Promise<string> {
-    if (!node.config.api.metricsEnabled) throw new Problem("not_found", "api.metrics_enabled is off");
+    if (!node.config.api.metricsEnabled) {
+      throw new Problem("not_found", "Metrics are disabled: api.metrics_enabled is off");
+    }
     const [collectors, renderAliases] = await Promise.all([health.measure(), prepareAliases()]);
     return collectors.render() + renderAliases(collectors);
   }

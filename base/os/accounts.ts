@@ -105,9 +105,9 @@ export function explainReadPermission(path: string): string {
   }
 
   const blocked = parents.find((parent) => !canEnter(parent));
-  if (blocked === undefined) return `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`;
-  return `${user} may not enter ${blocked}: chown root:${group} ${blocked} && chmod 750 ${blocked}, ` +
-    "or put the file elsewhere";
+  if (blocked === undefined) return `${user} has no read permission: chown root:${group} ${path} && chmod 640 ${path}`;
+  return `${user} cannot access directory ${blocked}: chown root:${group} ${blocked} && chmod 750 ${blocked}, ` +
+    "or move the file";
 }
 
 /** Returns false only if permission to search a directory is denied. */

@@ -81,34 +81,34 @@ export async function destroyPath(path: string, reason: Expendable): Promise<voi
 function describe(reason: Expendable): string {
   switch (reason.kind) {
     case "scratch":
-      return "it is a temporary or unfinished copy";
+      return "the data is temporary or incomplete";
     case "no_records":
-      return "no record was written on that timeline";
+      return "no WAL was written on that timeline";
     case "superseded":
-      return "another file has its records";
+      return "another file contains the same records";
     case "given_up":
-      return "it was given up before";
+      return "the data was already discarded";
     case "unwanted":
-      return "no backup and no archive needs it";
+      return "not needed for any backup or WAL archive";
     case "no_room":
-      return "PostgreSQL needs the room, and this is a spare copy";
+      return "PostgreSQL needs the disk space, and this copy is redundant";
     case "cloned":
-      return `a whole clone of ${reason.source} takes its place`;
+      return `replaced by a complete clone of ${reason.source}`;
     case "clone_streams":
-      return `the clone that has replaced it streams from node ${reason.upstream}`;
+      return `the replacement clone is streaming from node ${reason.upstream}`;
     case "held_by_primary":
-      return `node ${reason.primary}, the open primary of epoch ${reason.epoch}, has all of its WAL`;
+      return `node ${reason.primary}, the primary in epoch ${reason.epoch}, has all of this WAL`;
     case "diverged":
-      return `its WAL after ${formatLsn(reason.sinceLsn)} is not in the history of epoch ${reason.epoch}`;
+      return `the WAL after ${formatLsn(reason.sinceLsn)} diverges from the history of epoch ${reason.epoch}`;
     case "half_rewound":
-      return "an interrupted rewind has left it unusable";
+      return "an interrupted rewind left the data directory unusable";
     case "upgraded":
-      return "the new major version has the data";
+      return "the data was upgraded to the new major version";
     case "left_rules":
-      return "no commit depends on its copy any more";
+      return "no commit depends on the node's data anymore";
     case "replaced":
-      return "a new disk replaces it, and the cluster does not need the former one";
+      return "the node has a new disk, and the cluster does not need the old one";
     case "operator":
-      return `an operator has run ${reason.command}`;
+      return `an operator ran ${reason.command}`;
   }
 }

@@ -62,8 +62,8 @@ export function keepProgramReadable(): () => void {
     readableRoot = `file:///proc/self/fd/${directory}/`;
     if (canRead(MODULE_URL.replace(PROGRAM_ROOT, readableRoot))) return;
     throw new Error(
-      `The user as which pgraft runs can't read its program, ${fileURLToPath(MODULE_URL)}: ` +
-        "chmod -R a+rX the program's directory",
+      `The user that runs pgraft cannot read the program file ${fileURLToPath(MODULE_URL)}: ` +
+        "run chmod -R a+rX on the installation directory",
     );
   };
 }

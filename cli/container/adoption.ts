@@ -52,7 +52,7 @@ async function refuseUnsafeAdoption(env: Environment, layout: VolumeLayout): Pro
   const hasOtherNodes = splitHosts(env["PGRAFT_NODES"] ?? "").length > 1;
   if (hasOtherNodes && !env["PGRAFT_CLUSTER_ADOPT"]) {
     refuseContainer(
-      "The volume holds a database, and all nodes must agree to take it over",
+      "The volume contains an existing database, so adoption must be enabled on all nodes",
       'PGRAFT_CLUSTER_ADOPT: "true"',
     );
   }
@@ -67,13 +67,16 @@ async function refuseUnsupportedSettings(env: Environment, layout: VolumeLayout)
     const text = await readDatabaseFile(layout, name) ?? "";
     if (SSL_IS_ON.test(text) && !hasChosenCertificate) {
       refuseContainer(
-        `${name} turns ssl on, and pgraft's certificate would replace the one that your clients trust; set PGRAFT_POSTGRESQL_TLS_CERT, _KEY and _CA, or allow that`,
+        `${name} enables ssl, and pgraft would replace the certificate that your clients trust. ` +
+          "To keep it, set PGRAFT_POSTGRESQL_TLS_CERT, _KEY and _CA. Otherwise, allow the replacement",
         'PGRAFT_POSTGRESQL_AUTO_TLS: "true"',
       );
     }
     if (SETS_HBA_FILE.test(text)) {
       // Only pg_hba.conf is carried over, and it may admit more clients than the file that was in use.
-      throw usageFailure(`${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`);
+      throw usageFailure(
+        `${name} sets hba_file, which is not supported. Copy the rules to pg_hba.conf and remove the setting`,
+      );
     }
   }
 }
@@ -90,7 +93,8 @@ async function refuseFilledUnlogged(layout: VolumeLayout): Promise<void> {
   }
   if ((await listNonEmptyUnlogged(directory, Number(layout.major))).length === 0) return;
   refuseContainer(
-    "Unlogged tables or sequences would be emptied; keep them with ALTER TABLE … SET LOGGED in your former image, or allow it",
+    "Adoption would reset unlogged tables or sequences. " +
+      "To keep their data, run ALTER TABLE … SET LOGGED using the previous image. Otherwise, allow the reset",
     'PGRAFT_EMPTY_UNLOGGED: "true"',
   );
 }
@@ -102,8 +106,10 @@ async function refuseFilledUnlogged(layout: VolumeLayout): Promise<void> {
 async function refuseUncleanDatabase(layout: VolumeLayout): Promise<void> {
   const directory = currentDataDir(layout);
   const reasons = {
-    "postmaster.pid": "still runs or has crashed; start it with its former image, and stop it with docker stop",
-    "standby.signal": "is a standby, or has lost its directory pgraft; use an empty volume, and the node is cloned",
+    "postmaster.pid":
+      "is still running or was not shut down cleanly. Start it with the previous image, then stop it with docker stop",
+    "standby.signal":
+      "is a standby, or the volume's pgraft directory is missing. Use an empty volume, so that the node is cloned",
   };
   for (const [name, reason] of Object.entries(reasons)) {
     if (!await pathExists(join(directory, name))) continue;

@@ -11,21 +11,21 @@ import { FILE_TYPE, textType } from "../framework/value_types.ts";
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
   path: "prepare-container",
   hidden: true,
-  summary: "Configure a container from its variables; the image runs this",
+  summary: "Configure a container from environment variables (used internally by the image)",
   about: [
-    "It reads PGRAFT_NODES, PGRAFT_SECRET and the variables of the official PostgreSQL image, checks the volume, " +
-    "and prints the node's data directory.",
+    "Reads PGRAFT_NODES, PGRAFT_SECRET and the environment variables of the official PostgreSQL image, checks the " +
+    "volume, and prints the node's data directory.",
   ],
   examples: {
     "pgraft prepare-container /tmp/pgraft/pgraft.conf -- -c max_connections=200":
-      "Write the configuration, with one parameter of PostgreSQL",
+      "Write the configuration with one PostgreSQL parameter",
   },
   args: {
     file: requiredArgument(FILE_TYPE, "The configuration file to write"),
-    parameters: restArguments("ARGUMENT", "The arguments of postgres"),
+    parameters: restArguments("ARGUMENT", "Command-line arguments for postgres"),
   },
   run: async ({ args }, { io }) => {
-    if (io.isRoot) throw usageFailure("Root prepares no volume; run this as PostgreSQL's user");
+    if (io.isRoot) throw usageFailure("This command cannot be run as root. Run it as the PostgreSQL OS user");
     const { prepareContainer } = await import("./prepare.ts");
     await io.out(`${await prepareContainer(io, args.file, args.parameters)}\n`);
   },
@@ -34,9 +34,9 @@ export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
 export const PREPARE_ROUTER_COMMAND: CliCommand = defineCommand({
   path: "prepare-router",
   hidden: true,
-  summary: "Derive a router's token and certificates from PGRAFT_SECRET; compose.yaml runs this",
-  examples: { "pgraft prepare-router /tmp": "Write route_token, ca.crt, router.crt and router.key there" },
-  args: { directory: requiredArgument(textType("DIRECTORY"), "Where the files go") },
+  summary: "Derive a router's token and certificates from PGRAFT_SECRET (used by compose.yaml)",
+  examples: { "pgraft prepare-router /tmp": "Write route_token, ca.crt, router.crt and router.key to /tmp" },
+  args: { directory: requiredArgument(textType("DIRECTORY"), "Output directory") },
   run: async ({ args }, { io }) => {
     const { prepareRouter } = await import("./router.ts");
     await prepareRouter(io.env, args.directory);

@@ -22,7 +22,10 @@ export async function moveDatabaseDown({ dataDir }: VolumeLayout): Promise<void>
   const volume = dirname(dataDir);
   const staging = join(volume, STAGING_DIR);
   if (await pathExists(dataDir)) {
-    refuseContainer(`${volume} holds a database, and ${dataDir} may hold another`, `PGDATA: ${dataDir}`);
+    refuseContainer(
+      `Cannot move the database in ${volume}: ${dataDir} already exists and may contain another database`,
+      `PGDATA: ${dataDir}`,
+    );
   }
 
   await Deno.mkdir(staging, { recursive: true, mode: 0o700 });

@@ -34,7 +34,7 @@ export function containerSuperuser(env: Environment): string {
 export function newDatabaseSettings(env: Environment): Record<string, string> {
   if (!env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust") {
     refuseContainer(
-      "The volume has no database yet, and the superuser needs a password",
+      "A superuser password is required to initialize the database",
       "POSTGRES_PASSWORD: a-long-password",
     );
   }
@@ -75,14 +75,18 @@ export function serverArgumentSettings(args: readonly string[]): Record<string, 
     const [, name, value = ""] = /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
     if (name === undefined) {
       refuseContainer(
-        `The image takes only parameters as arguments, and ${word} is none`,
+        `Invalid argument ${word}: the image accepts only PostgreSQL parameters`,
         "command: postgres -c max_connections=200",
       );
     }
 
     const parameter = name.replaceAll("-", "_");
     const reason = ownedReason(parameter);
-    if (reason !== null) throw usageFailure(`The command sets ${parameter}, which pgraft owns: ${reason}; remove it`);
+    if (reason !== null) {
+      throw usageFailure(
+        `The container command sets ${parameter}, which is managed by pgraft: ${reason}. Remove the parameter`,
+      );
+    }
     settings[`postgresql.parameters.${parameter}`] = value;
   }
   return settings;

@@ -93,7 +93,7 @@ async function writeConfiguration(
 ): Promise<NodeConfig> {
   const directory = dirname(file);
   const mkdirFailed = await Deno.mkdir(directory, { recursive: true, mode: 0o700 }).catch(nullIfSystemError) === null;
-  if (mkdirFailed) refuseContainer(`${directory} can't be created`, "tmpfs: [/tmp, /run/postgresql]");
+  if (mkdirFailed) refuseContainer(`Could not create directory ${directory}`, "tmpfs: [/tmp, /run/postgresql]");
 
   const secretSettings = await writeSecretFiles(env, directory);
   await writePrivateFile(file, formatConfigFile({ ...settings, ...secretSettings }));
@@ -101,7 +101,7 @@ async function writeConfiguration(
   const loaded = await loadConfiguration({ args: ["--config", file], env, readFile: readTextFileIfExists });
   if (loaded.ok) return loaded.config;
   throw usageFailure(
-    "The container's variables give a wrong configuration:",
+    "Invalid configuration in the container's environment variables:",
     ...loaded.errors.map(formatConfigProblem),
   );
 }
@@ -126,6 +126,7 @@ async function warnOfSmallShm(io: Io): Promise<void> {
   const isUnlimited = blocks === 0;
   if (isUnlimited || blocks * bsize > SMALL_SHM_BYTES) return;
   await io.err(
-    "pgraft: /dev/shm has 64 MB or less, so large parallel queries will fail; write a line such as:\n  shm_size: 256mb\n",
+    "pgraft: /dev/shm has 64 MB or less, so large parallel queries will fail. " +
+      "Example for the Compose file:\n  shm_size: 256mb\n",
   );
 }

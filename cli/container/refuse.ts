@@ -7,5 +7,5 @@ import { usageFailure } from "../framework/failure.ts";
 
 /** Refuses to start the container. */
 export function refuseContainer(problem: string, composeLine: string): never {
-  throw usageFailure(`${problem}; write a line such as:`, composeLine);
+  throw usageFailure(`${problem}. Example for the Compose file:`, composeLine);
 }

@@ -21,7 +21,7 @@ export async function writeRouteToken(directory: string, caKey: string): Promise
 
 /** Writes what a router needs to serve the nodes that have the same PGRAFT_SECRET. */
 export async function prepareRouter({ PGRAFT_SECRET: secret }: Environment, directory: string): Promise<void> {
-  if (!secret) refuseContainer("The router needs the nodes' secret", "PGRAFT_SECRET: the same as on the nodes");
+  if (!secret) refuseContainer("The router requires the cluster secret", "PGRAFT_SECRET: the same as on the nodes");
   const ca = generateCa(deriveCaKey(secret.trim()));
   const { writeRouterCertificate } = await import("../../server/router/standalone/certificate.ts");
   await writeRouterCertificate(directory, ca);

@@ -97,7 +97,7 @@ function requireVolume(directory: string, { mounts, home, pgdata }: VolumeQuery)
   const volume = mounts.filter((mount) => `${directory}/`.startsWith(`${mount}/`)).toSorted().at(-1);
   if (volume === undefined) {
     refuseContainer(
-      `${directory} is on no volume, so the data would be deleted with the container`,
+      `${directory} is not on a volume, so the data would be deleted with the container`,
       `volumes: ["pgdata:${pgdata ? directory : home}"]`,
     );
   }
@@ -107,8 +107,9 @@ function requireVolume(directory: string, { mounts, home, pgdata }: VolumeQuery)
 function requireSupportedVersion(directory: string, version: string, { major, nextMajor }: VolumeQuery): void {
   const majors = [major, nextMajor].filter((candidate) => candidate !== "");
   if (!majors.includes(version)) {
+    const provided = majors.join(" and ");
     refuseContainer(
-      `${directory} holds data of PostgreSQL ${version}, and this image has ${majors.join(" and ")}`,
+      `${directory} was initialized by PostgreSQL ${version}, but this image provides PostgreSQL ${provided}`,
       `image: pgraft:${version}`,
     );
   }

@@ -19,11 +19,11 @@ const SEARCH_DEPTH = 3;
 export async function refuseUnwritableDirectory(directory: string): Promise<void> {
   if (canWriteDirectory(directory) || !await pathExists(directory)) return;
   const { uid, gid } = await Deno.stat(directory);
-  const problem = `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
+  const problem = `The container user (UID ${Deno.uid()}) cannot write to ${directory}`;
 
   const canRunAsOwner = uid !== 0 && uid !== Deno.uid();
   if (canRunAsOwner) refuseContainer(problem, `user: "${uid}:${gid}"`);
-  throw usageFailure(`${problem}; mount it writable, and run on the host:`, `chown ${Deno.uid()} DIRECTORY`);
+  throw usageFailure(`${problem}. Mount the volume read-write, and run on the host:`, `chown ${Deno.uid()} DIRECTORY`);
 }
 
 /** Refuses a volume that contains a mount point or a tablespace. Neither can move into `dataDir`. */
@@ -34,8 +34,8 @@ export async function refuseUnmovable(volume: string, dataDir: string, mounts: r
   const inside = [...mounts, ...compact(tablespaces)].find((path) => path.startsWith(`${volume}/`));
   if (inside === undefined) return;
   throw usageFailure(
-    `The database must move into ${dataDir}, and ${inside} can't move with it: ` +
-      `with your former image, put that mount or tablespace outside of ${volume}`,
+    `Cannot move the database to ${dataDir} because it contains the mount point or tablespace ${inside}. ` +
+      `Using the previous image, relocate that outside ${volume}`,
   );
 }
 
@@ -44,7 +44,7 @@ export async function refuseOtherDatabase(directory: string, depth = SEARCH_DEPT
   // Skip regular files, and unreadable directories such as lost+found.
   const names = await listNames(directory).catch(nullIfSystemError) ?? [];
   if (names.includes("PG_VERSION")) {
-    refuseContainer(`The volume's database is in ${directory}, where the image does not look`, `PGDATA: ${directory}`);
+    refuseContainer(`Found a database in an unexpected directory of the volume: ${directory}`, `PGDATA: ${directory}`);
   }
   if (depth === 0) return;
   for (const name of names) await refuseOtherDatabase(join(directory, name), depth - 1);
@@ -58,7 +58,7 @@ export async function refuseAnonymousVolume(home: string): Promise<void> {
   const names = await listNames(home);
   if (!names.includes("data") || names.includes(IMAGE_MARK)) return;
   refuseContainer(
-    "The former image kept the database in an unnamed volume, which docker volume ls lists",
+    "The previous image stored the database in an anonymous volume. Find it with docker volume ls, and mount it",
     `volumes: ["THAT_VOLUME:${home}/data"]`,
   );
 }

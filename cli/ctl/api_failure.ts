@@ -23,19 +23,19 @@ const FAILURE_KINDS: ReadonlyMap<string, FailureKind> = new Map([
 const ADVICE: ReadonlyMap<string, string> = new Map([
   [
     "unauthorized",
-    "Name the file of a token with --token-file or PGRAFT_TOKEN_FILE, or run this on the node itself without --api",
+    "Specify a token with --token-file or PGRAFT_TOKEN_FILE, or run the command on a node without --api",
   ],
-  ["forbidden", "Use a token with that right, or the node's own socket"],
+  ["forbidden", "Use a token with the required permission, or the node's Unix socket"],
   ["busy", "Try again in a moment"],
-  ["not_leader", "pgraft ctl status shows which members are there"],
-  ["no_quorum", "pgraft ctl status shows which members are there"],
+  ["not_leader", "Run pgraft ctl status to see which nodes are reachable"],
+  ["no_quorum", "Run pgraft ctl status to see which nodes are reachable"],
   ["outcome_unknown", "The change may have been applied: check before you retry"],
 ]);
 
 /** Hints for a user who cannot connect to the Unix socket. */
 export const SOCKET_ADVICE: readonly string[] = [
-  "Is the node running? Name its configuration with --config FILE, or its socket with --api PATH",
-  "The socket is for root (use sudo), the OS user that runs the node, and the group of api.socket_group",
+  "Is pgraft running? Specify its configuration file with --config FILE, or its socket with --api PATH",
+  "Only root (use sudo), the OS user that runs pgraft, and the group in api.socket_group can use the socket",
   "To connect over TCP, use --api HOST:PORT and --token-file FILE",
 ];
 
@@ -56,7 +56,7 @@ export interface ProblemResponse {
 /** Interprets the status and the parsed body of an error response. */
 export function readProblem(status: number, json: unknown): ProblemResponse {
   const body: ProblemBody = v.is(PROBLEM_BODY, json) ? json : {};
-  const detail = body.detail ?? body.title ?? `The response had status ${status} and no details`;
+  const detail = body.detail ?? body.title ?? `The request failed with HTTP status ${status}`;
   return { status, code: typeof body.code === "string" ? body.code : "", detail, body };
 }
 
@@ -65,7 +65,7 @@ function hintsFor({ code, body }: ProblemResponse, address: string, extraHints: 
   const hints: string[] = [];
   if ("current" in body) hints.push(`Current value: ${JSON.stringify(body.current)}`);
   hints.push(...extraHints);
-  if (body.leader) hints.push(`Node ${body.leader.id} leads; try --api ${body.leader.api}`);
+  if (body.leader) hints.push(`Node ${body.leader.id} is the Raft leader; try --api ${body.leader.api}`);
 
   const advice = ADVICE.get(code);
   if (advice !== undefined) hints.push(advice);

@@ -198,7 +198,7 @@ export class Call {
   /** The failure that sums up all attempts so far. */
   #failure(): CommandFailure {
     if (!this.#isUncertain) return summarizeAttempts(this.#failures, this.#timeoutMs);
-    const message = "No node gave a definite response, so it is not known whether this happened";
+    const message = "No node confirmed the request, so it is not known whether the change was applied";
     return unknownOutcomeFailure(this.#request, message, attemptLines(this.#failures));
   }
 
@@ -241,7 +241,7 @@ export class Call {
         return isStream && response.ok ? { kind: "success", body: response.body } : await readResponse(response);
       } catch (error) {
         if (interrupt.aborted) throw interruptedFailure(this.#request);
-        return signal.aborted ? { kind: "timeout", reason: "no answer in time" } : classifyFetchError(error);
+        return signal.aborted ? { kind: "timeout", reason: "timed out" } : classifyFetchError(error);
       }
     });
   }

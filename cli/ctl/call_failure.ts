@@ -20,9 +20,9 @@ export function summarizeAttempts(attempts: ReadonlyMap<string, FailedAttempt>, 
 
   const hasTimedOut = attempts.values().some(({ kind }) => kind === "timeout");
   return new CommandFailure(
-    `No node answered within ${formatDuration(timeoutMs)}`,
+    `No node responded within ${formatDuration(timeoutMs)}`,
     hasTimedOut ? EXIT.unknown : EXIT.failure,
-    [...attemptLines(attempts), "Allow more with --timeout"],
+    [...attemptLines(attempts), "Increase --timeout to wait longer"],
   );
 }
 
@@ -31,8 +31,8 @@ function unreachableFailure(attempts: ReadonlyMap<string, FailedAttempt>): Comma
   const usesSocket = attempts.keys().some((address) => address.startsWith("/"));
   const hints = usesSocket
     ? SOCKET_ADVICE
-    : ["Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API"];
-  return new CommandFailure(`No node could be reached at ${nodes.join(", ")}`, EXIT.failure, hints, "unreachable");
+    : ["Start a node with pgraft serve, or set --api HOST:PORT or PGRAFT_API to a node's api.advertise address"];
+  return new CommandFailure(`Could not connect to pgraft at ${nodes.join(", ")}`, EXIT.failure, hints, "unreachable");
 }
 
 /** Describes each node's failed attempt in one line. */
@@ -66,6 +66,7 @@ function checkHint({ checkCommand }: SentRequest): string {
 export function outcomeLookupHints(request: SentRequest): string[] {
   if (!isChange(request) || request.isLocal) return [];
   return [
-    `Whether it happened: pgraft ctl raft change ${request.idempotencyKey} (--cancel prevents it from happening later)`,
+    `Look up the outcome: pgraft ctl raft change ${request.idempotencyKey} (add --cancel to cancel a pending ` +
+    "change)",
   ];
 }

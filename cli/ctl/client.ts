@@ -80,7 +80,7 @@ export class CtlClient implements Disposable {
     const request = { method: "GET", path, headers, isIdempotent: true, isStream: true } as const;
     const body = await this.#send(request, v.unknown());
     if (body instanceof ReadableStream) return body;
-    throw commandFailure("The node answered with no stream");
+    throw commandFailure("The node's response has no body");
   }
 
   async #send(request: ApiRequest, schema: v.GenericSchema): Promise<unknown> {
@@ -105,7 +105,7 @@ function openShortPath(socket: string): SocketPath {
     return openSocketPath(socket);
   } catch (error) {
     throw new CommandFailure(
-      `The socket ${socket} cannot be reached: ${messageOf(error)}`,
+      `Could not connect to socket ${socket}: ${messageOf(error)}`,
       EXIT.failure,
       SOCKET_ADVICE,
       "unreachable",

@@ -29,7 +29,7 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
       const common = options as CtlOptions;
       const asksForOtherFormat = (common.output ?? "json") !== "json";
       if (common.json && asksForOtherFormat) {
-        throw usageFailure(`Give either --json or --output ${common.output}`);
+        throw usageFailure(`--json cannot be combined with --output ${common.output}`);
       }
 
       using signal = listenForInterrupt(io);

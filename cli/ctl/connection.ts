@@ -46,17 +46,17 @@ async function findLocalSocket(io: Io, configFile: string | null): Promise<strin
   try {
     return await findApiSocket(configFile, io.env, read);
   } catch (error) {
-    if (isDenied) refuseWithoutSudo(io, ", or give --api and a token");
+    if (isDenied) refuseWithoutSudo(io, ", or specify --api and a token");
     throw commandFailure(
       messageOf(error),
-      "The configuration is needed to find the local node's socket; otherwise name a node with --api",
+      "The configuration file is required to find the local node's socket. Alternatively, specify --api",
     );
   }
 }
 
 async function readTlsFiles(io: Io, { caFile, certFile, keyFile }: CtlOptions): Promise<TlsOptions> {
   if ((certFile === null) !== (keyFile === null)) {
-    throw usageFailure("A certificate and its key belong together: give --cert-file and --key-file, or neither");
+    throw usageFailure("--cert-file and --key-file must be specified together");
   }
 
   const tls: TlsOptions = {};

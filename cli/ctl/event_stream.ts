@@ -40,11 +40,13 @@ export async function followEventStream(
       if (event.id !== null) headers = { "last-event-id": event.id };
     }
     if (signal.aborted) break;
-    if (once && isBroken) throw commandFailure("The connection was lost, so events may be missing: repeat the command");
+    if (once && isBroken) {
+      throw commandFailure("The connection was lost, so events may be missing. Run the command again");
+    }
     if (once) return;
 
     retryUntilMs = performance.now() + timeoutMs;
-    await session.note("The stream ended; opening it again");
+    await session.note("The event stream was closed; reconnecting");
     await pause(systemClock(), RECONNECT_PAUSE_MS, signal);
   }
   return EXIT.interrupted;

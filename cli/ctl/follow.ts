@@ -29,7 +29,7 @@ interface ClusterOperation<T> {
 function waitIfLeaderless(error: unknown): Progress<never> {
   const isLeaderless = error instanceof CommandFailure && error.exitCode === EXIT.noLeader;
   if (!isLeaderless) throw error;
-  return { state: "running", text: "Waiting for a leader" };
+  return { state: "running", text: "Waiting for a Raft leader" };
 }
 
 /**
@@ -61,10 +61,16 @@ export async function followOperation<T>(session: CtlSession, { name, hint, poll
     // Ctrl-C also fails the poll in progress, and is reported below.
     if (!signal.aborted) {
       if (!(error instanceof CommandFailure)) throw error;
-      throw new CommandFailure(`${name} may go on, but can't be watched: ${error.message}`, EXIT.unknown, [hint]);
+      throw new CommandFailure(
+        `${name} may still be in progress, but the status check failed: ${error.message}`,
+        EXIT.unknown,
+        [hint],
+      );
     }
   }
 
-  if (signal.aborted) throw new CommandFailure(`Interrupted. ${name} goes on`, EXIT.interrupted, [hint]);
-  throw new CommandFailure(`${name} has not finished in time; it goes on`, EXIT.unknown, [hint]);
+  if (signal.aborted) {
+    throw new CommandFailure(`Interrupted. ${name} continues in the background`, EXIT.interrupted, [hint]);
+  }
+  throw new CommandFailure(`Timed out waiting. ${name} continues in the background`, EXIT.unknown, [hint]);
 }

@@ -22,7 +22,7 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
 
 /** Formats a member's state as a table cell. */
 export function stateCell(member: MemberJson): TableCell {
-  if (isNodeUnreachable(member)) return { text: "no answer", style: "red" };
+  if (isNodeUnreachable(member)) return { text: "unreachable", style: "red" };
   const style = STATE_STYLES.get(member.state);
   const text = formatMemberState(member);
   return style === undefined ? text : { text, style };
@@ -36,7 +36,7 @@ export function formatMemberState(
   member: Pick<MemberJson, "state" | "copy">,
   stepPercent = 1,
 ): string {
-  const { state } = member;
+  const state = member.state === "sealed" ? "waiting" : member.state;
   const progress = member.copy;
   if (!progress || progress.total_bytes === 0) return state;
   const share = progress.done_bytes / progress.total_bytes;
@@ -72,7 +72,7 @@ export function formatMemberNotes(member: MemberJson): string {
   if (member.leaving) notes.push("being removed");
   if (member.maintenance) notes.push("maintenance");
   if (pending.length > 0) notes.push("restart pending");
-  if (fault !== null) notes.push("settings refused");
+  if (fault !== null) notes.push("configuration rejected");
 
   for (const [name, value] of Object.entries(member.tags)) {
     if (value === true) notes.push(name);

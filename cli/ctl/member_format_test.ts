@@ -72,6 +72,10 @@ Deno.test("describeQuorum() names whom commits wait for", async (t) => {
   await assertWording(t, texts);
 });
 
+Deno.test("a sealed node is shown as waiting", () => {
+  assertEquals(formatMemberState(sampleOf(MEMBER, { state: "sealed" })), "waiting");
+});
+
 Deno.test("formatPhases() leaves out what is not known", async (t) => {
   const phases_ms = { detect: 0, seal: 30, promote: null, barrier: null, open: null };
   await assertWording(t, formatPhases({ phases_ms }));

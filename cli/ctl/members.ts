@@ -31,9 +31,13 @@ export async function fetchCurrentCluster({ client }: CtlSession): Promise<Clust
   const cluster = await client.cluster();
   const knowsLeader = cluster.leader_id !== 0;
   if (cluster.has_quorum && knowsLeader) return cluster;
-  throw new CommandFailure("The contacted node knows no leader, so its answer could be out of date", EXIT.noLeader, [
-    "pgraft ctl status shows which members are there",
-  ]);
+  throw new CommandFailure(
+    "The contacted node has no Raft leader, so its information may be out of date",
+    EXIT.noLeader,
+    [
+      "Run pgraft ctl status to see the state of each node",
+    ],
+  );
 }
 
 /** Whether clients that want `role` may connect to a member now. */
@@ -52,18 +56,21 @@ export async function chooseMember(
   options: Values<typeof MEMBER_OPTIONS>,
 ): Promise<MemberAddress> {
   const { role, node: memberId } = await resolveNodeNames(session.client, options);
-  if (role !== null && memberId !== null) throw usageFailure("Give either --role or --node");
+  if (role !== null && memberId !== null) throw usageFailure("--role cannot be combined with --node");
 
   if (memberId !== null) {
     // Unlike its role, a member's address can be trusted without a quorum.
     const { members } = await session.client.cluster();
-    return requireAddress(members.find(({ id }) => id === memberId), `Node ${memberId} is no member with PostgreSQL`);
+    return requireAddress(
+      members.find(({ id }) => id === memberId),
+      `Node ${memberId} is not a database node of this cluster`,
+    );
   }
 
   const wantedRole = role ?? "primary";
   const { members } = await fetchCurrentCluster(session);
   const member = members.find((candidate) => servesAs(candidate, wantedRole));
-  return requireAddress(member, `No member serves as ${wantedRole} now`);
+  return requireAddress(member, `No node with role "${wantedRole}" is available`);
 }
 
 function requireAddress(member: MemberJson | undefined, failureMessage: string): MemberAddress {
@@ -73,7 +80,12 @@ function requireAddress(member: MemberJson | undefined, failureMessage: string):
 }
 
 function memberNotFound(message: string): CommandFailure {
-  return new CommandFailure(message, EXIT.failure, ["pgraft ctl status shows the members"], "not_found");
+  return new CommandFailure(
+    message,
+    EXIT.failure,
+    ["Run pgraft ctl status to see the state of each node"],
+    "not_found",
+  );
 }
 
 /** Lists the members that run PostgreSQL. */
@@ -86,7 +98,7 @@ export async function fetchDatabaseNodes({ client }: CtlSession): Promise<Member
 export async function fetchDatabaseNode(session: CtlSession, node: number): Promise<MemberJson> {
   const member = (await fetchDatabaseNodes(session)).find(({ id }) => id === node);
   if (member) return member;
-  throw memberNotFound(`Node ${node} is no member with PostgreSQL`);
+  throw memberNotFound(`Node ${node} is not a database node of this cluster`);
 }
 
 /** Whether a member is a running primary or a streaming standby. */
@@ -102,7 +114,7 @@ export function isPrimary(member: MemberJson): boolean {
 /** The failure for an ID that belongs to a witness (a member without PostgreSQL), or to no member. */
 export function notADatabaseNode(node: number): CommandFailure {
   return commandFailure(
-    `Node ${node} is not a member with PostgreSQL`,
-    "pgraft ctl status shows which members are there",
+    `Node ${node} is not a database node of this cluster`,
+    "Run pgraft ctl status to see the state of each node",
   );
 }

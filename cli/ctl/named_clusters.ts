@@ -40,7 +40,7 @@ export async function readNamedCluster(io: Io, name: string): Promise<Partial<Ct
   const settings = new Map(entries.filter(({ section }) => section === name).map((entry) => [entry.key, entry]));
   for (const { key, line } of settings.values()) {
     if (!CLUSTER_KEYS.some((allowed) => allowed === key)) {
-      throw usageFailure(`${path}:${line}: There is no key ${key}; allowed: ${CLUSTER_KEYS.join(", ")}`);
+      throw usageFailure(`${path}:${line}: Unknown setting ${key}; allowed: ${CLUSTER_KEYS.join(", ")}`);
     }
   }
 
@@ -48,7 +48,7 @@ export async function readNamedCluster(io: Io, name: string): Promise<Partial<Ct
   if (!api) {
     const clusterNames = entries.filter(({ key }) => key === "api").map(({ section }) => section);
     const hints = [`Add a section [${name}] with a line api = HOST:PORT`];
-    if (clusterNames.length > 0) hints.push(`It has ${clusterNames.join(", ")}`);
+    if (clusterNames.length > 0) hints.push(`Configured clusters: ${clusterNames.join(", ")}`);
     throw usageFailure(`${path} has no address for the cluster ${quoteInput(name)}`, ...hints);
   }
 
@@ -72,7 +72,7 @@ function parseAddresses(list: string, location: string): ApiAddress[] {
   return list.split(",").map((text) => {
     const address = parseApiAddress(text.trim());
     if (address) return address;
-    throw usageFailure(`${location}: api takes ${API_ADDRESS_TYPE.allowed}`);
+    throw usageFailure(`${location}: Invalid value for api: expected ${API_ADDRESS_TYPE.allowed}`);
   });
 }
 

@@ -62,10 +62,10 @@ async function findNodeId(client: CtlClient, name: string): Promise<number> {
   const names = members.map(({ id, name }) => `${quoteInput(name)} (${id})`);
   throw new CommandFailure(
     match === undefined
-      ? `No node has the name ${quoteInput(name)}`
-      : `More than one node has the name ${quoteInput(name)}: give its number`,
+      ? `Node ${quoteInput(name)} does not exist`
+      : `Node name ${quoteInput(name)} is ambiguous; specify the node ID`,
     EXIT.failure,
-    [`The nodes are ${names.join(", ")}`, "A cluster is named with --cluster, not by an argument"],
+    [`The nodes are ${names.join(", ")}`, "To select a cluster, use --cluster"],
     "not_found",
   );
 }

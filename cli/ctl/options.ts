@@ -38,40 +38,40 @@ export function parseApiAddress(text: string): ApiAddress | null {
 
 /** The options of every command of ctl. */
 export const CTL_OPTIONS = {
-  api: listOption(API_ADDRESS_TYPE, "A node's API; many, or with commas, are tried in order until one answers", {
+  api: listOption(API_ADDRESS_TYPE, "A node's API address; repeat or separate with commas to try several in order", {
     env: "PGRAFT_API",
-    fallback: "default the socket of the node on this machine",
+    fallback: "default the local node's socket",
   }),
   cluster: valueOption(
     textType("NAME"),
-    "A section of ~/.config/pgraft/ctl.conf; it replaces --api and the options for token and certificates",
+    "Use this section of ~/.config/pgraft/ctl.conf instead of --api and the token and certificate options",
   ),
-  clusterName: valueOption(textType("NAME"), "Have a node refuse the command unless its cluster has this name"),
-  config: valueOption(FILE_TYPE, "The configuration of the node on this machine, which says where its socket is", {
+  clusterName: valueOption(textType("NAME"), "Fail unless the cluster has this name"),
+  config: valueOption(FILE_TYPE, "The local node's configuration file, used to find its socket", {
     short: "c",
     env: CONFIG_FILE_VARIABLE,
   }),
-  tokenFile: valueOption(FILE_TYPE, "The file of the token to show to the API; its socket needs none", {
+  tokenFile: valueOption(FILE_TYPE, "File containing the API token; not required for the Unix socket", {
     env: "PGRAFT_TOKEN_FILE",
   }),
   caFile: valueOption(
     FILE_TYPE,
-    "Certificate authorities to trust beside the system's, PEM; the API is then reached by HTTPS",
+    "Additional CA certificates to trust (PEM); enables HTTPS",
     { env: "PGRAFT_CA_FILE" },
   ),
-  certFile: valueOption(FILE_TYPE, "The certificate to show to an API that asks for one, PEM; with --key-file", {
+  certFile: valueOption(FILE_TYPE, "Client certificate (PEM); requires --key-file", {
     env: "PGRAFT_CERT_FILE",
   }),
-  keyFile: valueOption(FILE_TYPE, "The private key of that certificate, PEM", { env: "PGRAFT_KEY_FILE" }),
+  keyFile: valueOption(FILE_TYPE, "Private key of the client certificate (PEM)", { env: "PGRAFT_KEY_FILE" }),
   timeout: optionWithDefault(
     secondsType("TIME", 1, HOUR_MS),
     "10s",
-    "How long a call may take, including all retries",
+    "Request timeout, including retries",
     { short: "t" },
   ),
   output: valueOption(choiceType("FORMAT", OUTPUT_FORMATS), "table (the default), json, yaml or csv", { short: "o" }),
   json: flagOption("The same as --output json", { short: "j" }),
-  quiet: flagOption("Print no confirmations and notes", { short: "q" }),
+  quiet: flagOption("Suppress success and progress messages", { short: "q" }),
 };
 
 export type CtlOptions = Values<typeof CTL_OPTIONS>;
@@ -84,22 +84,22 @@ export const YES_OPTION: OptionSpec<boolean> = flagOption(
 /** The options of a command that interrupts service or destroys data. */
 export const CONFIRM_OPTIONS = {
   yes: YES_OPTION,
-  dryRun: flagOption("Say what would happen, and change nothing", { short: "n" }),
+  dryRun: flagOption("Show what would happen without making changes", { short: "n" }),
 };
 
 export type ConfirmFlags = Values<typeof CONFIRM_OPTIONS>;
 
 /** `--wait` of a command that always waits. The flag is accepted, and has no effect. */
-export const ALWAYS_WAIT_OPTION: OptionSpec<boolean> = flagOption("The default: return when it is done");
+export const ALWAYS_WAIT_OPTION: OptionSpec<boolean> = flagOption("Wait for completion (the default)");
 
 /** Overrides the check that refuses to take away a standby which commits depend on. */
-export const ALLOW_DOWNTIME_OPTION = flagOption("Go on although writes would stop until a standby streams");
+export const ALLOW_DOWNTIME_OPTION = flagOption("Proceed even if writes would stop until a standby is streaming");
 
-export const WIDE_OPTION: OptionSpec<boolean> = flagOption("Show all columns, also beyond 80 characters");
+export const WIDE_OPTION: OptionSpec<boolean> = flagOption("Show all columns");
 
 /** `--timeout` of a command that waits for long work. */
 export function waitTimeoutOption(minutes: number): OptionSpec<number> {
-  return optionWithDefault(secondsType("TIME", 1, DAY_MS), `${minutes}min`, "How long to wait for the end", {
+  return optionWithDefault(secondsType("TIME", 1, DAY_MS), `${minutes}min`, "How long to wait for completion", {
     short: "t",
   });
 }

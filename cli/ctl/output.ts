@@ -26,7 +26,7 @@ export async function formatData(format: DataFormat, body: unknown): Promise<str
 export async function formatStreamItem(format: DataFormat, item: unknown): Promise<string> {
   if (format === "json") return `${JSON.stringify(item)}\n`;
   if (format === "yaml") return `---\n${await formatData(format, item)}`;
-  throw usageFailure("A stream can't be printed as CSV; give --output json or yaml");
+  throw usageFailure("Cannot print a stream as CSV; use --output json or yaml");
 }
 
 /** Lists the defined fields of an object, or the items of an array. A scalar has none. */

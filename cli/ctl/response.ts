@@ -14,12 +14,12 @@ const MAX_RESPONSE_BYTES = 256 * 1024 * 1024;
 
 /** Explanations of Deno's TLS handshake errors. These errors occur before the request is sent. */
 const TLS_REASONS: Partial<Record<TlsErrorCode, string>> = {
-  unknown_issuer: "its certificate is not signed by an authority of --ca-file",
-  expired: "its certificate has expired",
-  wrong_name: "its certificate is for another name than the address given",
-  client_certificate_required: "it asks for a certificate; give --cert-file and --key-file",
-  not_tls: "it does not speak TLS; ask http://",
-  unexpected_tls: "it speaks HTTPS; give --ca-file, or ask https://",
+  unknown_issuer: "the server certificate is not signed by a trusted CA; check --ca-file",
+  expired: "the server certificate has expired",
+  wrong_name: "the server certificate does not match the host name",
+  client_certificate_required: "the server requires a client certificate; specify --cert-file and --key-file",
+  not_tls: "the server does not use TLS; use http://",
+  unexpected_tls: "the server requires HTTPS; specify --ca-file or use https://",
 };
 
 /** Why an attempt gave no result. */
@@ -36,7 +36,7 @@ export type AttemptOutcome = FailedAttempt | { readonly kind: "success"; readonl
 /** Reads a response's JSON body, up to the size limit. */
 export async function readResponse(response: Response): Promise<AttemptOutcome> {
   const bytes = await readBounded(response.body, MAX_RESPONSE_BYTES);
-  if (bytes === null) return { kind: "broken", reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes` };
+  if (bytes === null) return { kind: "broken", reason: `the response exceeds ${MAX_RESPONSE_BYTES} bytes` };
   const body = parseJsonBody(new TextDecoder().decode(bytes) || "{}");
   if (!response.ok) {
     const problem = readProblem(response.status, body);
@@ -81,7 +81,7 @@ export function validateResponse<S extends v.GenericSchema>(schema: S, body: unk
   const fault = issue.input === undefined ? "is missing" : `is not of type ${issue.expected}`;
   throw commandFailure(
     `${what} has an unexpected format: ${v.getDotPath(issue) ?? "the body"} ${fault}`,
-    "Check that the address is a pgraft node, and use the ctl of that node's version",
+    "Check that the address is a pgraft node, and that pgraft ctl has the same version as the node",
   );
 }
 

@@ -5,8 +5,9 @@
  */
 
 /** Warns that a new secret does not revoke the trust in certificates. */
-export const CA_NOT_REPLACED = "The CA was not replaced, and every previous secret yields its key. " +
-  "A former machine is trusted until you have followed docs/runbooks/rotate-credentials.md";
+export const CA_NOT_REPLACED =
+  "The CA was not replaced, and its key can be derived from any previous cluster secret. Removed hosts " +
+  "remain trusted until you follow docs/runbooks/rotate-credentials.md";
 
 /**
  * Says whether the previous secret still works. One that the operator supplied is not invalidated automatically.
@@ -14,5 +15,6 @@ export const CA_NOT_REPLACED = "The CA was not replaced, and every previous secr
 export function describePreviousSecret(isInvalidated: boolean): string {
   return isInvalidated
     ? "The previous cluster secret and its join tokens are no longer valid"
-    : "The cluster secret that you supplied stays valid, and health warns until you run pgraft ctl token secret rotate";
+    : "The cluster secret that you supplied stays valid. " +
+      "A health warning is shown until you run pgraft ctl token secret rotate";
 }

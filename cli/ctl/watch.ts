@@ -39,7 +39,7 @@ export const WATCH_OPTION: OptionSpec<number | null> = valueOption(
 export const WATCH_INTERVAL_OPTION: OptionSpec<number> = optionWithDefault(
   INTERVAL_TYPE,
   "2s",
-  "The time between two frames",
+  "The refresh interval",
 );
 
 /** Turns a failure into a frame. A watched node may be down for a while, which must not end the command. */
@@ -71,7 +71,7 @@ export async function printOrWatch(
     const { body, text, exitCode } = await fetchOutput().catch(outputOfFailure);
     if (signal.aborted) break;
     const time = io.now().toISOString();
-    const screen = [CLEAR_SCREEN + paint("dim", `${time}, Ctrl-C ends`), "", text, ""].flat().join("\n");
+    const screen = [CLEAR_SCREEN + paint("dim", `${time}, press Ctrl-C to exit`), "", text, ""].flat().join("\n");
     await session.printItem({ time, ...body }, io.outIsTerminal ? screen : undefined);
     if (frame === count) return exitCode;
     await pause(systemClock(), intervalMs, signal);

@@ -50,9 +50,7 @@ export class ActionHistory {
     if (!view?.primary || !haveWritesResumed) return null;
 
     const { id, epoch } = view.primary;
-    event.outcome = epoch === previousEpoch
-      ? `node${id} is the primary as before`
-      : `node${id} is the primary, in epoch ${epoch}`;
+    event.outcome = epoch === previousEpoch ? `node${id} is still the primary` : `node${id} is now the primary`;
     this.#measurement = null;
     return event;
   }

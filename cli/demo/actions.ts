@@ -11,10 +11,10 @@ const SWITCHOVER_TIMEOUT_MS = 75_000;
 
 /** The user's actions and their keys. */
 export const DEMO_ACTIONS = [
-  { key: "k", word: "kill", help: "kill the primary's node" },
-  { key: "f", word: "freeze", help: "freeze it" },
+  { key: "k", word: "kill", help: "kill primary" },
+  { key: "f", word: "freeze", help: "freeze primary" },
   { key: "t", word: "thaw", help: "thaw" },
-  { key: "b", word: "back", help: "bring back what was killed" },
+  { key: "b", word: "back", help: "bring back killed nodes" },
   { key: "s", word: "switchover", help: "switch over" },
   { key: "q", word: "quit", help: "quit" },
 ] as const;
@@ -41,11 +41,13 @@ export async function performAction(
   const primary = running.find(({ id }) => id === primaryId);
   switch (action) {
     case "kill":
-      if (!primary) throw new Error("There is no primary to kill: wait, or bring nodes back");
+      if (!primary) {
+        throw new Error("There is no primary to kill: wait for the failover, or bring back the killed nodes");
+      }
       await primary.kill();
       return describeAction([primary], "killed");
     case "freeze":
-      if (!primary) throw new Error("There is no primary to freeze: wait, or thaw");
+      if (!primary) throw new Error("There is no primary to freeze: wait for the failover, or thaw the frozen nodes");
       primary.freeze();
       return describeAction([primary], "frozen");
     case "thaw": {
@@ -58,12 +60,12 @@ export async function performAction(
       const down = nodes.filter(({ condition }) => condition === "killed" || condition === "ended");
       if (down.length === 0) throw new Error("No node was killed");
       for (const node of down) node.start();
-      return describeAction(down, "brought back");
+      return describeAction(down, "restarted");
     }
     case "switchover":
-      if (!running[0]) throw new Error("No node runs: bring one back");
+      if (!running[0]) throw new Error("No node is running: bring back or thaw a node");
       await requestSwitchover(running[0]);
-      return "the primary was changed";
+      return "switchover completed";
   }
 }
 
@@ -76,5 +78,5 @@ async function requestSwitchover(node: LocalNode): Promise<void> {
   const signal = AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS);
   const response = await node.fetchApi("/v1/switchover", { ...jsonRequest("POST", {}), signal });
   const body = await response.json();
-  if (!response.ok) throw new Error(`There was no switchover: ${readProblem(response.status, body).detail}`);
+  if (!response.ok) throw new Error(`Switchover failed: ${readProblem(response.status, body).detail}`);
 }

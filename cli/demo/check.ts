@@ -31,7 +31,7 @@ async function verifyStandby({ cluster, client }: Demo, node: LocalNode, onPrima
       if (hasCaughtUp || isLastAttempt) return rows;
     } catch (cause) {
       // The restarted server may reject or drop connections for a while.
-      if (isLastAttempt) throw new Error(`node${node.id} does not let clients in`, { cause });
+      if (isLastAttempt) throw new Error(`node${node.id} is not accepting connections`, { cause });
     }
     await pause(systemClock(), VERIFY_RETRY_MS, cluster.signal);
     cluster.signal.throwIfAborted();
@@ -40,8 +40,8 @@ async function verifyStandby({ cluster, client }: Demo, node: LocalNode, onPrima
 
 function problemsOf(where: string, { lost, twice }: RowCheck): string[] {
   return compact([
-    lost !== 0 && `${where} lacks ${lost} acknowledged rows`,
-    twice !== 0 && `${where} has ${twice} rows twice`,
+    lost !== 0 && `${where} is missing ${lost} acknowledged rows`,
+    twice !== 0 && `${where} has ${twice} duplicate rows`,
   ]);
 }
 
@@ -51,15 +51,15 @@ export async function checkDemo(demo: Demo, startedMs: number, printLine: PrintL
   const elapsedSince = (atMs: number): number => Math.round(performance.now() - atMs);
   const nodesStartedMs = performance.now() - demo.writableMs;
 
-  await printLine("Waiting until both standbys stream");
-  const initialView = await cluster.waitForView("two standbys stream", isDemoHealthy);
+  await printLine("Waiting until both standbys are streaming");
+  const initialView = await cluster.waitForView("two standbys are streaming", isDemoHealthy);
   const oldPrimary = present(initialView.primary, "the primary of a healthy cluster");
   const healthyMs = elapsedSince(nodesStartedMs);
   client.startMeasurement();
   await client.waitForRows(ROWS_PER_PHASE);
 
   const killed = cluster.node(oldPrimary.id);
-  await printLine(`Killing node${killed.id}, the primary: its agent and its PostgreSQL`);
+  await printLine(`Killing node${killed.id}, the primary (both pgraft and PostgreSQL)`);
   client.startMeasurement();
   await killed.kill();
   await client.waitForRows(ROWS_PER_PHASE);
@@ -70,10 +70,10 @@ export async function checkDemo(demo: Demo, startedMs: number, printLine: PrintL
     ({ primary }) => primary !== null && primary.epoch > oldPrimary.epoch,
   );
 
-  await printLine(`node${failedOverView.primary?.id} has taken over; bringing node${killed.id} back`);
+  await printLine(`node${failedOverView.primary?.id} is the new primary; restarting node${killed.id}`);
   const restartedMs = performance.now();
   killed.start();
-  const finalView = await cluster.waitForView(`node${killed.id} streams again`, isDemoHealthy);
+  const finalView = await cluster.waitForView(`node${killed.id} is streaming again`, isDemoHealthy);
   const newPrimary = present(finalView.primary, "the primary of a healthy cluster");
   const rejoinMs = elapsedSince(restartedMs);
 
@@ -84,7 +84,7 @@ export async function checkDemo(demo: Demo, startedMs: number, printLine: PrintL
   const onStandby = await verifyStandby(demo, killed, onPrimary);
   const problems = [
     ...problemsOf("the primary", onPrimary),
-    ...problemsOf(`node${killed.id}, which came back,`, onStandby),
+    ...problemsOf(`node${killed.id} (restarted)`, onStandby),
   ];
   return {
     ok: problems.length === 0,

@@ -44,10 +44,10 @@ export interface DemoCheckReport {
 /** Formats a report as a table, followed by the verdict. */
 export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
   const rows = [
-    ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
-    ["start until both standbys streamed", formatSeconds(report.whole_ms)],
-    [`node${report.killed} killed: longest time without writes`, formatSeconds(report.downtime_ms)],
-    [`node${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
+    ["time from start to first write", formatSeconds(report.writable_ms)],
+    ["time until both standbys were streaming", formatSeconds(report.whole_ms)],
+    [`write downtime after killing node${report.killed}`, formatSeconds(report.downtime_ms)],
+    [`time for node${report.killed} to rejoin as a standby`, formatSeconds(report.back_ms)],
     ["total time", formatSeconds(report.total_ms)],
     ["rows acknowledged", String(report.rows_acknowledged)],
     ["rows with an unknown outcome", String(report.rows_doubtful)],
@@ -55,12 +55,12 @@ export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
     ["duplicate rows", String(report.rows_twice)],
   ];
   const verdict = report.ok
-    ? paint("green", `As promised: node${report.primary} is the primary, in epoch ${report.epoch}`)
-    : paint("red", `Not as promised: ${report.problems.join("; ")}`);
+    ? paint("green", `Check passed: node${report.primary} is the primary, and no acknowledged row was lost`)
+    : paint("red", `Check failed: ${report.problems.join("; ")}`);
   return [
     `pgraft demo --check, ${report.postgresql}`,
     "",
-    ...tableLines(["WHAT", "FIGURE"], rows, paint),
+    ...tableLines(["MEASUREMENT", "VALUE"], rows, paint),
     "",
     verdict,
   ];

@@ -73,7 +73,7 @@ export class DemoClient {
   async connectToPrimary(timeoutMs: number): Promise<LabSession> {
     const sessions = this.cluster.nodes.map((node) => this.connect(node));
     const primary = await Promise.any(sessions.map(async (session) => {
-      if (await session.isStandby(timeoutMs)) throw new Error("It is a standby");
+      if (await session.isStandby(timeoutMs)) throw new Error("The server is a standby");
       return session;
     })).catch(nullIf(AggregateError));
 
@@ -81,7 +81,7 @@ export class DemoClient {
       if (session !== primary) session[Symbol.dispose]();
     }
     if (primary) return primary;
-    throw new Error("No server takes writes");
+    throw new Error("No server is accepting writes");
   }
 
   /** Compares a server's rows with the writer's record. */

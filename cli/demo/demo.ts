@@ -56,7 +56,7 @@ export async function startDemo(
   const { webUiUrl } = await cluster.start();
 
   await printLine("The demo sets failover_timeout to 1 s; the default is 10 s");
-  await printLine("Waiting for the nodes to elect a leader and create the database");
+  await printLine("Waiting for the nodes to elect a Raft leader and create the database");
   await using _progress = printProgress(cluster, printLine);
   const password = randomHex(PASSWORD_BYTES);
   await createRoleAndTable(cluster, password, printLine, limits);
@@ -74,7 +74,7 @@ function acceptsWrites({ primary, members }: ClusterJson): boolean {
 
 /** Waits for a primary, and connects to its Unix socket as the superuser. */
 async function connectAsSuperuser(cluster: DemoCluster, timeoutMs: number): Promise<LabSession> {
-  const { primary } = await cluster.waitForView("a primary takes writes", acceptsWrites, timeoutMs);
+  const { primary } = await cluster.waitForView("a primary accepts writes", acceptsWrites, timeoutMs);
   const { directory, ports } = cluster.node(primary?.id);
   return new LabSession({ path: join(directory, "run", `.s.PGSQL.${ports.postgres}`) });
 }

@@ -22,7 +22,7 @@ import { LiveDemo } from "./live.ts";
 
 /** With a longer temporary directory, the paths of the nodes' sockets would exceed the kernel's limit. */
 const MAX_TMPDIR_BYTES = 47;
-const CLEANED_UP = "Everything is stopped, and nothing is left behind";
+const CLEANED_UP = "Stopped all nodes and removed the demo's files";
 
 async function shortTempDirectory(): Promise<string> {
   const pathBytes = new TextEncoder().encode(await Deno.realPath(tmpdir())).length;
@@ -46,7 +46,7 @@ async function withDemo<T>(
   forceSignal.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
 
   for (const stale of await removeStaleDirectories(root)) {
-    await printLine(`Cleared away ${stale}, left by a demo that was killed`);
+    await printLine(`Removed ${stale}, left by a demo that was killed`);
   }
 
   const cluster = new DemoCluster(root, await findLabPostgres(root, options), signal, portReservations);

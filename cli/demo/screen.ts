@@ -91,9 +91,9 @@ function formatLost(lost: number | null, paint: Paint): string {
 }
 
 function clientLine({ acknowledged, lost, sinceLastRowMs }: DemoScreen, paint: Paint): string {
-  const line = `A client writes: ${acknowledged} rows acknowledged, ${formatLost(lost, paint)}`;
+  const line = `Test client: ${acknowledged} rows acknowledged, ${formatLost(lost, paint)}`;
   if (sinceLastRowMs < MIN_OUTAGE_MS) return line;
-  return line + paint("yellow", `, no answer for ${formatSeconds(sinceLastRowMs)}`);
+  return line + paint("yellow", `, no response for ${formatSeconds(sinceLastRowMs)}`);
 }
 
 /** Warns when too few nodes are running for a quorum. */
@@ -122,7 +122,7 @@ export function clientReport(screen: DemoScreen): string {
 
 export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {
   const { postgresVersion, root, nodes, view, events, note, password, webUi } = screen;
-  const header = ["NODE", "AGENT", "ROLE", "STATE", "RAFT", "TIMELINE", "LAG", "POSTGRESQL"];
+  const header = ["NODE", "PGRAFT", "ROLE", "STATE", "RAFT", "TIMELINE", "LAG", "POSTGRESQL"];
   const keys = DEMO_ACTIONS.map(({ key, help }) => `${paint("bold", key)} ${help}`);
   const notes = note === "" ? [] : [paint("yellow", note)];
   return [
@@ -137,9 +137,7 @@ export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {
     "",
     `Keys: ${keys.join(", ")}`,
     "",
-    webUi.isOpen
-      ? "The page is open in your browser, with the same buttons:"
-      : "Open the page in a browser. It has the same buttons:",
+    webUi.isOpen ? "The web UI is open in your browser:" : "Open the web UI in a browser for the same controls:",
     `  ${webUi.url}`,
     "",
     "Try, in another terminal:",

@@ -30,7 +30,7 @@ const PICTURE: DemoScreen = {
   acknowledged: 1234,
   sinceLastRowMs: 12,
   lost: 0,
-  events: [{ what: "node1 was killed", downtimeMs: 231, outcome: "node2 is the primary, in epoch 2" }],
+  events: [{ what: "node1 was killed", downtimeMs: 231, outcome: "node2 is now the primary" }],
   note: "",
 };
 

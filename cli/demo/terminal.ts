@@ -55,7 +55,7 @@ export async function* readActions(
       // A stray key is ignored, but a script's unknown command is reported.
       if (action) yield action.word;
       else if (input && !inIsTerminal) {
-        await err(`pgraft: commands are ${DEMO_ACTIONS.map(({ word }) => word).join(", ")}\n`);
+        await err(`pgraft: Unknown command; valid commands are ${DEMO_ACTIONS.map(({ word }) => word).join(", ")}\n`);
       }
     }
   }

@@ -63,5 +63,7 @@ export function usageFailure(message: string, ...hints: readonly string[]): Comm
  */
 export function refuseWithoutSudo({ isRoot }: { readonly isRoot: boolean }, alternative = ""): void {
   if (isRoot) return;
-  throw commandFailure(`Only root and the node's user may read its configuration: run this with sudo${alternative}`);
+  throw commandFailure(
+    `Only root and the node's OS user can read the node's configuration: run this with sudo${alternative}`,
+  );
 }

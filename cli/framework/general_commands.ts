@@ -34,11 +34,12 @@ async function printHelp(words: readonly string[], { io, root }: CliContext): Ou
 export const GENERAL_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "completions",
-    summary: "Print a script that teaches a shell to complete pgraft's commands",
+    summary: "Generate a shell completion script",
     examples: {
-      "source <(pgraft completions bash)": "Complete in this bash; put the line into ~/.bashrc to keep it",
-      "pgraft completions zsh > ~/.zfunc/_pgraft": "Complete in zsh, when ~/.zfunc is in fpath before compinit",
-      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish": "Complete in fish",
+      "source <(pgraft completions bash)": "Enable completion in bash; add the line to ~/.bashrc to make it permanent",
+      "pgraft completions zsh > ~/.zfunc/_pgraft":
+        "Enable completion in zsh; ~/.zfunc must be in fpath before compinit",
+      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish": "Enable completion in fish",
     },
     args: { shell: requiredArgument(choiceType("SHELL", SHELLS), "The shell: bash, zsh or fish") },
     run: async ({ args }, { io, root }) => {
@@ -47,16 +48,16 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "help",
-    summary: "Print the help of a command",
+    summary: "Show help for a command",
     examples: { "pgraft help ctl kv put": "The same as pgraft ctl kv put --help" },
-    args: { words: restArguments("COMMAND", "The words of the command") },
+    args: { words: restArguments("COMMAND", "The command name") },
     run: ({ args }, context) => printHelp(args.words, context),
   }),
   defineCommand({
     path: "ctl help",
-    summary: "Print the help of a command, or of a topic: all, ramctrl",
+    summary: "Show help for a command or topic (all, ramctrl)",
     examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
-    args: { words: restArguments("COMMAND", "The words after ctl") },
+    args: { words: restArguments("COMMAND", "The command name, without ctl") },
     run: ({ args }, context) => printHelp(["ctl", ...args.words], context),
   }),
   defineCommand({

@@ -94,8 +94,8 @@ export function fullHelp(node: CommandNode, color: boolean): string {
 
   const paragraphs = [...definition.about ?? []];
   const otherNames = definition.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
-  if (otherNames) paragraphs.push(`Other names: ${otherNames}`);
-  if (definition.instead) paragraphs.push(`The usual way: pgraft ${definition.instead}`);
+  if (otherNames) paragraphs.push(`Aliases: ${otherNames}`);
+  if (definition.instead) paragraphs.push(`Preferred command: pgraft ${definition.instead}`);
 
   const options = [...node.ownOptions().flatMap(optionLines), ...termLines("-h, --help", "Print this help")];
   if (parent === null) options.push(...termLines("-V, --version", "Print the version"));

@@ -12,7 +12,7 @@ import type { Io } from "./io.ts";
 export function readNamedFile(io: Io, path: string): Promise<Uint8Array> {
   return io.readFile(path).catch((error) => {
     if (error instanceof CommandFailure) throw error;
-    throw commandFailure(`The file ${path} cannot be read: ${messageOf(error)}`);
+    throw commandFailure(`Could not read file ${path}: ${messageOf(error)}`);
   });
 }
 
@@ -25,5 +25,5 @@ export async function readNamedText(io: Io, path: string): Promise<string> {
 export async function readExactText(io: Io, path: string): Promise<string> {
   const bytes = await (path === "-" ? io.readInput() : readNamedFile(io, path));
   if (isUtf8(bytes)) return new TextDecoder().decode(bytes);
-  throw commandFailure("The input is not UTF-8; convert it, for example with iconv");
+  throw commandFailure("The input is not valid UTF-8; convert it, for example with iconv");
 }

@@ -47,7 +47,7 @@ async function readInputFrom(stream: ReadableStream<Uint8Array<ArrayBuffer>>, na
   const bytes = await readBounded(stream, MAX_INPUT_BYTES);
   if (bytes !== null) return bytes;
   throw new CommandFailure(
-    `${name} holds more than ${MAX_INPUT_BYTES} bytes, the maximum size of an entry`,
+    `${name} exceeds ${MAX_INPUT_BYTES} bytes, the maximum size of an entry`,
     EXIT.failure,
   );
 }

@@ -56,7 +56,7 @@ export function parseValue<T>(type: ValueType<T>, text: string | null | undefine
   if (typeof text !== "string") throw usageFailure(`${name} is missing`);
   const parsed = type.parse(text);
   if (parsed.ok) return parsed.value;
-  throw usageFailure(`${name} is ${quoteInput(text)}; allowed: ${type.allowed}`);
+  throw usageFailure(`Invalid value ${quoteInput(text)} for ${name}; allowed: ${type.allowed}`);
 }
 
 /** A boolean option that takes no value. */
@@ -66,7 +66,7 @@ export function flagOption(help: string, names?: OptionNames): OptionSpec<boolea
 
 /** Returns the value of an option that may occur only once; null if it is absent or has no value. */
 function onlyValue(occurrences: readonly (string | null)[], name: string): string | null {
-  if (occurrences.length > 1) throw usageFailure(`${name} is given twice`);
+  if (occurrences.length > 1) throw usageFailure(`${name} was specified more than once`);
   return occurrences[0] ?? null;
 }
 

@@ -49,7 +49,7 @@ function parseArguments({ words, node }: CommandScan): Values<ArgumentTable> {
   }
 
   const [excess] = remaining;
-  if (excess !== undefined) throw usageFailure(`Nothing more is expected, got ${quoteInput(excess)}`);
+  if (excess !== undefined) throw usageFailure(`Unexpected argument ${quoteInput(excess)}`);
   return values;
 }
 
@@ -57,7 +57,7 @@ function parseArguments({ words, node }: CommandScan): Values<ArgumentTable> {
 function missingArgumentsHint({ args }: CommandNode, wordCount: number): string {
   const required = args.filter(({ count }) => count === "one").map(({ type }) => type.placeholder);
   if (required.length <= 1 || wordCount >= required.length) return "";
-  return `; give ${required.join(" ")}`;
+  return `; expected ${required.join(" ")}`;
 }
 
 /** Parses the options. One that is not on the command line falls back to its environment variable. */

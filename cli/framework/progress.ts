@@ -38,7 +38,7 @@ export class ProgressPrinter {
       return EXIT.ok;
     } catch (error) {
       if (error instanceof CommandFailure) throw error;
-      this.print(`${failurePrefix}. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
+      this.print(`${failurePrefix}. ${signal.aborted ? "The command was interrupted" : messageOf(error)}`);
       return signal.aborted ? EXIT.interrupted : EXIT.failure;
     } finally {
       await this.#printed;

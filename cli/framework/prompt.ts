@@ -24,16 +24,16 @@ export async function confirmAction(
   signal = new AbortController().signal,
 ): Promise<void> {
   if (!io.inIsTerminal) {
-    throw usageFailure("Standard input is not a terminal, so pgraft cannot ask for confirmation; give --yes", ...lines);
+    throw usageFailure("Standard input is not a terminal, so pgraft cannot ask for confirmation; use --yes", ...lines);
   }
-  await io.err(`${escapeLines(lines.join("\n"))}\nGo on? [y/N] `);
+  await io.err(`${escapeLines(lines.join("\n"))}\nContinue? [y/N] `);
   const answer = await Promise.race([io.readLine(), untilInterrupted(signal)]);
-  if (!/^y(es)?$/i.test(answer?.trim() ?? "")) throw commandFailure("Nothing was done");
+  if (!/^y(es)?$/i.test(answer?.trim() ?? "")) throw commandFailure("Canceled; nothing was changed");
 }
 
 /** Reads a line from the terminal without showing it. */
 export async function promptForPassword(io: Io, label: string): Promise<string> {
-  if (!io.inIsTerminal) throw usageFailure("--password needs a terminal; --help shows the other ways");
+  if (!io.inIsTerminal) throw usageFailure("--password requires a terminal; see --help for alternatives");
   // Raw mode turns off the echo, but also the terminal's line editing, which the loop below replaces.
   Deno.stdin.setRaw(true);
   try {
@@ -50,7 +50,7 @@ export async function promptForPassword(io: Io, label: string): Promise<string> 
         else typed.push(key);
       }
     }
-    throw usageFailure(`A password may have ${MAX_PASSWORD_CHARS} characters`);
+    throw usageFailure(`The password must not exceed ${MAX_PASSWORD_CHARS} characters`);
   } finally {
     Deno.stdin.setRaw(false);
     await io.err("\n");

@@ -75,8 +75,8 @@ export function ramctrlHelp(ctl: CommandNode): string {
     return termLines(words, `pgraft ${definition.instead ?? definition.path}`);
   });
   return formatLines(
-    "The commands of ramctrl work after pgraft ctl.",
-    "These are pgraft's own names for them:",
+    "pgraft ctl accepts the following ramctrl commands.",
+    "Each is listed with its pgraft equivalent:",
     "",
     ...lines,
   );

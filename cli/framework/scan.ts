@@ -153,8 +153,8 @@ export class CommandScan {
 
     const { key, spec } = option;
     const { type, isValueOptional } = spec;
-    if (!type && value !== null) throw usageFailure(`${flag} takes no value, got ${quoteInput(value)}`);
-    if (type && value === null && !isValueOptional) throw usageFailure(`${flag} needs a value: ${type.placeholder}`);
+    if (!type && value !== null) throw usageFailure(`${flag} does not accept a value, got ${quoteInput(value)}`);
+    if (type && value === null && !isValueOptional) throw usageFailure(`${flag} requires a value: ${type.placeholder}`);
     this.occurrences.set(key, [...this.occurrences.get(key) ?? [], value]);
   }
 
@@ -168,7 +168,7 @@ export class CommandScan {
     // Otherwise it must stand for a positional argument, as `--node 2` does for NODE.
     const position = this.node.args.findIndex(({ type }) => ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder));
     if (position < 0) throw unknownOption(this.node, flag);
-    if (value === null || this.#namedArguments.has(position)) throw usageFailure(`${flag} needs exactly one value`);
+    if (value === null || this.#namedArguments.has(position)) throw usageFailure(`${flag} requires exactly one value`);
     this.#namedArguments.set(position, value);
   }
 

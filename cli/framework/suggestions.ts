@@ -86,7 +86,7 @@ export function unknownOption({ options, definition }: CommandNode, flag: string
   if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
 
   const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
-  return usageFailure(`There is no option ${flag} here${didYouMean(suggestOption(flag, known))}`);
+  return usageFailure(`Unknown option ${flag}${didYouMean(suggestOption(flag, known))}`);
 }
 
 function suggestOption(flag: string, known: readonly string[]): string | null {
@@ -106,7 +106,7 @@ export function unknownCommand(node: CommandNode, word: string, nextWord = ""): 
 
   const replacement = REMOVED_COMMANDS.get(path);
   if (replacement) return usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
-  return usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(node, word))}`);
+  return usageFailure(`Unknown command ${quoteInput(word)}${didYouMean(suggestCommand(node, word))}`);
 }
 
 /** Guesses what `word` means, from the most to the least certain: a forgotten `ctl`, another tool's command, a typo. */

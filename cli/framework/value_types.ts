@@ -38,7 +38,7 @@ export function textType(placeholder: string): ValueType<string> {
 export const HOUR_MS = 3_600_000;
 export const DAY_MS = 24 * HOUR_MS;
 
-export const FILE_TYPE: ValueType<string> = valueType("FILE", "the name of a file", (text) => text || null, "files");
+export const FILE_TYPE: ValueType<string> = valueType("FILE", "a file path", (text) => text || null, "files");
 export const DIRECTORY_TYPE: ValueType<string> = { ...FILE_TYPE, placeholder: "DIRECTORY" };
 
 /** A decimal integer without a sign, from `min` to `max` inclusive. */

@@ -42,7 +42,7 @@ export function nodeAccount(): OsAccount | null {
   const account = findAccount(USER) ?? findAccount(FALLBACK_USER);
   if (account) return account;
   throw new Error(
-    `Root can't run PostgreSQL, and there is no user ${USER}: make one, or run the demo as an ordinary user`,
+    `PostgreSQL cannot run as root, and OS user ${USER} does not exist; create it, or run the demo as a regular user`,
   );
 }
 
@@ -59,9 +59,9 @@ export async function findLabPostgres(root: string, { major, printLine }: LabOpt
   await Promise.all(printing);
   const account = nodeAccount();
   if (account && account.name !== USER) {
-    await printLine(`There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`);
+    await printLine(`OS user ${USER} does not exist; running PostgreSQL as ${account.name}, in ${root}`);
   }
-  const origin = isFromNpm ? "from npm" : `of ${binDir}`;
+  const origin = isFromNpm ? "from npm" : `from ${binDir}`;
   return { binDir, account, description: `PostgreSQL ${version} ${origin}` };
 }
 

@@ -89,6 +89,6 @@ export async function killProcesses(root: string, find = processesUsing, timeout
     return remaining.length === 0 ? true : null;
   }, { clock: systemClock(), timeoutMs, everyMs: POLL_MS });
   if (remaining.length > 0) {
-    throw new Error(`Processes ${remaining.join(", ")} of "${root}" do not end: kill them, and remove it`);
+    throw new Error(`Could not terminate processes ${remaining.join(", ")}; kill them, then remove "${root}"`);
   }
 }

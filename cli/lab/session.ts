@@ -51,7 +51,7 @@ export class LabSession implements Disposable {
     this.#syncWaitWarning = null;
     const query = this.#sql.unsafe(text, params).then((rows) => [...rows]);
     const result = await withTimeout(query, { clock: systemClock(), timeoutMs });
-    if (result === null) throw new Error(`No answer within ${timeoutMs} ms`);
+    if (result === null) throw new Error(`Query timed out after ${timeoutMs} ms`);
     if (this.#syncWaitWarning !== null) throw new Error(this.#syncWaitWarning);
     return result.value;
   }

@@ -22,7 +22,7 @@ async function isListening({ api }: NodeConfig): Promise<boolean> {
 
 /** Daemonizes: runs this command line again in a new session, and waits until that node's API listens. */
 export async function startRamdDaemon(config: NodeConfig, args: readonly string[]): Promise<void> {
-  if (await isListening(config)) throw new Error(`A node already runs in ${config.node.dataDir}: stop it first`);
+  if (await isListening(config)) throw new Error(`A node is already running in ${config.node.dataDir}. Stop it first`);
 
   const [program = "", ...runtimeWords] = ownCommand();
   const child = new Deno.Command(program, {
@@ -36,8 +36,10 @@ export async function startRamdDaemon(config: NodeConfig, args: readonly string[
 
   const state = await waitForStart(child, config);
   child.unref();
-  if (state === "exited") throw new Error("The node did not start: see its log, or run it with --foreground");
-  if (state === "starting") throw new Error(`The node (process ${child.pid}) is still starting: see its log`);
+  if (state === "exited") throw new Error("The node failed to start. Check its log, or run it with --foreground");
+  if (state === "starting") {
+    throw new Error(`Timed out waiting for the node (PID ${child.pid}), which is still starting. Check its log`);
+  }
 }
 
 /** Waits until the node listens, its process exits, or the time is up. */
@@ -60,12 +62,15 @@ export async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
   await using resources = new AsyncDisposableStack();
   const file = resources.use(
     await Deno.open(path, { write: true, create: true, mode: 0o644 }).catch((cause) => {
-      throw new Error(`${messageOf(cause)}: give a --pid-file that the node's user may write`, { cause });
+      throw new Error(
+        `Could not open the PID file: ${messageOf(cause)}. Specify a --pid-file that the node's OS user can write to`,
+        { cause },
+      );
     }),
   );
   // The exclusive lock shows that a node is running, so a file left by a crash is no obstacle. The file must not be
   // truncated or removed before the lock is held.
-  if (!await file.tryLock(true)) throw new Error(`A running node holds ${path}: stop it first`);
+  if (!await file.tryLock(true)) throw new Error(`PID file ${path} is locked by a running node. Stop that node first`);
 
   // The node's user cannot remove a file from a directory of root's, so it empties the file instead.
   resources.defer(() => Deno.remove(path).catch(() => file.truncate()));

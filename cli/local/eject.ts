@@ -16,15 +16,16 @@ export const EJECT_COMMAND: CliCommand = defineCommand({
   path: "eject",
   summary: "Convert this stopped node to standalone PostgreSQL. Use it when pgraft cannot run, or to uninstall it",
   about: [
-    "It is the emergency exit, and the way to leave pgraft. It needs no leader, no majority and no login, " +
-    "and deletes no data. It says what this copy may lack, asks, and prints the command that starts the server.",
-    "All other nodes must stay off for good, and only one copy may be ejected. If it is interrupted, run it again.",
+    "The command requires no quorum and no authentication, and deletes no data. It reports which commits may be " +
+    "missing on this node, asks for confirmation, and prints the command that starts PostgreSQL. To keep using " +
+    "pgraft after losing the quorum, use pgraft recover instead. If no node has usable data, use pgraft restore.",
+    "Eject only one node, and keep all other nodes shut down permanently. If the command is interrupted, run it again.",
   ],
   examples: {
-    "pgraft eject --dry-run": "Show how far this copy is, to compare it with the others",
-    "pgraft eject": "Ask, and eject",
+    "pgraft eject --dry-run": "Show this node's WAL position, to compare it with the other nodes",
+    "pgraft eject": "Eject this node after confirmation",
   },
-  options: { yes: YES_OPTION, dryRun: flagOption("Say what would happen, and change nothing") },
+  options: { yes: YES_OPTION, dryRun: flagOption("Show what would be done without changing anything") },
   ...NODE_ARGUMENTS,
   run: async ({ options: { yes, dryRun }, args }, context) => {
     const { io } = context;

@@ -16,10 +16,10 @@ import { NODE_ARGUMENTS, REWIND_OPTION } from "./node_flags.ts";
 export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "stop",
-    summary: "Stop the node on this machine",
-    about: ["It waits until the node has stopped. With --postgres a primary switches over first."],
+    summary: "Stop the node on this host",
+    about: ["Waits until the node has stopped. With --postgres, a primary performs a switchover first."],
     examples: { "pgraft stop --postgres": "Stop the node and its PostgreSQL" },
-    options: { postgres: flagOption("Stop PostgreSQL whatever on_stop says, also if the node is not running") },
+    options: { postgres: flagOption("Stop PostgreSQL regardless of on_stop, even if pgraft is not running") },
     ...NODE_ARGUMENTS,
     run: async ({ options, args }, context) => {
       const config = await loadLocalConfig(context, args.settings);
@@ -29,20 +29,21 @@ export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "rejoin",
-    summary: "Make the removed node on this machine a new member",
+    summary: "Add the removed node on this host back to its cluster",
     about: [
-      "This is for containers and hand-written files; otherwise use pgraft init --replace. " +
-      "The node's data is moved aside, not deleted. A running node joins at once, a stopped one at its next start.",
-      "The command reads the cluster's secret from standard input; pgraft ctl token secret show prints it on a member. " +
-      "With an empty line the node uses its secret_file.",
+      "Use this command for containers and manually configured nodes; otherwise use pgraft init --replace. The " +
+      "node's data is moved aside, not deleted. " +
+      "A running node joins immediately, and a stopped node joins at its next start.",
+      "The cluster secret is read from standard input. To print it, run pgraft ctl token secret show on a node in " +
+      "the cluster. If the input is empty, the node uses its secret_file.",
     ],
-    examples: { "pgraft rejoin": "Ask for the secret, and join" },
-    options: { force: flagOption("Accept a node that has not heard of its removal"), rewind: REWIND_OPTION },
+    examples: { "pgraft rejoin": "Prompt for the cluster secret and rejoin" },
+    options: { force: flagOption("Rejoin even if this node has no record of its removal"), rewind: REWIND_OPTION },
     ...NODE_ARGUMENTS,
     run: async ({ options, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      const prompt = "The cluster's secret (empty for secret_file)";
+      const prompt = "Cluster secret (leave empty to use secret_file)";
       const input = io.inIsTerminal ? await promptForPassword(io, prompt) : await io.readLine();
       // Without input the secret is null, and the node uses its secret_file.
       const secret = input?.trim() || null;
@@ -52,15 +53,22 @@ export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "wipe",
-    summary: "Delete the data of the removed node on this machine",
-    about: ["The node stops, and does not start again until pgraft rejoin. A member is refused."],
-    examples: { "pgraft wipe --yes": "Delete without a question" },
+    summary: "Delete the data of the removed node on this host",
+    about: [
+      "The node is stopped, and cannot start again until you run pgraft rejoin. " +
+      "The command fails if the node has not been removed from the cluster.",
+    ],
+    examples: { "pgraft wipe --yes": "Delete the data without asking for confirmation" },
     options: { yes: YES_OPTION },
     ...NODE_ARGUMENTS,
     run: async ({ options: { yes }, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      if (!yes) await confirmAction(io, [`The database and the Raft log of ${config.node.name} will be deleted.`]);
+      if (!yes) {
+        await confirmAction(io, [
+          `The PostgreSQL data directory and the Raft log of ${config.node.name} will be deleted.`,
+        ]);
+      }
       const { wipeLocalNode } = await import("../../server/mod.ts");
       await io.out(formatLines(...await wipeLocalNode(config)));
     },

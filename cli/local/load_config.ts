@@ -83,5 +83,5 @@ export async function loadLocalConfig(
 
   if (loaded.errors.some(({ isDenied }) => isDenied)) refuseWithoutSudo(context.io);
   await context.io.err(formatCheckReport(loaded));
-  throw usageFailure("Nothing was done");
+  throw usageFailure("The configuration is invalid. Nothing was changed");
 }

@@ -21,9 +21,9 @@ export const NODE_FLAGS: SettingFlags = {
     [
       "Settings:",
       "  -c, --config FILE",
-      "        The configuration file; PGRAFT_CONFIG",
+      "        Configuration file; PGRAFT_CONFIG",
       "  --set SECTION.KEY=VALUE",
-      "        Any setting by its name in the file",
+      "        Override a setting, using its name in the configuration file",
       "",
       settingsHelp(),
     ].join("\n"),
@@ -31,14 +31,14 @@ export const NODE_FLAGS: SettingFlags = {
 
 /** The part of a command's definition that lets it take the settings of this machine's node. */
 export const NODE_ARGUMENTS = {
-  args: { settings: restArguments("SETTING", "The settings of this node, as flags") },
+  args: { settings: restArguments("SETTING", "Node settings, as flags") },
   settingFlags: NODE_FLAGS,
 };
 
 /** The settings that a command writes into a new file. */
 export const WRITTEN_FLAGS: SettingFlags = {
   names: NODE_FLAGS.names.filter((name) => name !== "--config"),
-  help: () => "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
+  help: () => "Settings:\n  See pgraft serve --help. Examples: --cluster-name, --postgresql-listen",
 };
 
 /** Parses {@linkcode WRITTEN_FLAGS}, or throws a usage failure. */
@@ -61,5 +61,5 @@ export function withDataDirectory(directory: string, settings: SettingTexts): Re
 
 /** Shared by `pgraft init --replace` and `pgraft rejoin`, which both bring a former member back. */
 export const REWIND_OPTION = flagOption(
-  "After recover --site: rewind the data, and keep only its WAL, instead of cloning",
+  "After recover --site: rewind the data directory instead of cloning it; only a copy of the old WAL is kept",
 );

@@ -27,7 +27,7 @@ interface RamdConfig {
  */
 export async function loadRamdConfig(path: string, args: readonly string[], env: Environment): Promise<RamdConfig> {
   const text = await readConfigFileIfExists(path);
-  if (text === null) throw new Error(`There is no ${path}: give --config FILE`);
+  if (text === null) throw new Error(`Configuration file ${path} does not exist. Specify one with --config FILE`);
   const entries = parseRamFile(text, path);
 
   const defaults: Record<string, string> = {};

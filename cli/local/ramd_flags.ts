@@ -7,23 +7,23 @@ import { formatArgument, splitArguments } from "../../server/platform/config/arg
 import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
 
-export const RAMD_HELP = `Run a node: pgraft serve, with ramd's flags and keys
+export const RAMD_HELP = `Run a node like pgraft serve, with ramd's options and configuration format
 
 Usage:
   ramd [start] [options] [SETTING...]
 
 Options:
-  -c, --config FILE      The configuration file; else ${DEFAULT_CONFIG_FILE}
-  -D, --daemonize        Go to the background, and return when the node listens
-      --foreground       Stay in the foreground, whatever the file says
+  -c, --config FILE      Configuration file; defaults to ${DEFAULT_CONFIG_FILE}
+  -D, --daemonize        Run in the background; return once the node is listening
+      --foreground       Run in the foreground, overriding the configuration file
   -l, --log-level LEVEL  debug, info, notice, warning, error or fatal
   -L, --log-file FILE    Append the log to this file
-  -p, --pid-file FILE    Keep the process ID in this file
-      --check            Print the settings, and run nothing
+  -p, --pid-file FILE    Write the process ID to this file
+      --check            Validate and print the settings, then exit
   -h, --help             Print this help
   -V, --version          Print the version
 
-pgraft serve --help lists the settings. pgraft import translates the file.
+See pgraft serve --help for the settings, and pgraft import to convert ramd.conf.
 `;
 
 /** Other names of ramd's own flags. */
@@ -60,7 +60,7 @@ function takesValue(flag: string, next?: string): boolean {
 }
 
 function requireFile(flag: string, value: string | null): string {
-  if (!value) throw new Error(`A file is missing after ${flag}`);
+  if (!value) throw new Error(`Option ${flag} requires a file name`);
   return value;
 }
 
@@ -97,7 +97,7 @@ export function parseRamdFlags(args: readonly string[]): RamdFlags {
         break;
       case "--daemonize": {
         const parsed = BOOLEAN_TYPE.parse(value ?? "true");
-        if (!parsed.ok) throw new Error(`${flag} takes true or false`);
+        if (!parsed.ok) throw new Error(`Invalid value for ${flag}: expected true or false`);
         flags.daemonize = parsed.value;
         break;
       }

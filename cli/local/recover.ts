@@ -18,8 +18,8 @@ import { textType } from "../framework/value_types.ts";
 import { loadLocalConfig } from "./load_config.ts";
 import { NODE_ARGUMENTS } from "./node_flags.ts";
 
-const SPLIT_BRAIN_WARNING = "If they ever start again with their old data, they can open a second primary: " +
-  "docs/runbooks/lost-quorum.md says how to bar them";
+const SPLIT_BRAIN_WARNING = "Warning: restarting the lost nodes with their old data can create a second primary " +
+  "(split brain). To fence them, see docs/runbooks/lost-quorum.md";
 
 interface RecoverFlags {
   readonly lost: readonly string[];
@@ -38,18 +38,20 @@ type RecoveryResult =
 async function readLostNodes(io: Io, flags: RecoverFlags, expected: readonly string[]): Promise<readonly string[]> {
   if (flags.lost.length > 0 || !io.inIsTerminal) return flags.lost;
 
-  await io.err(`Type the names of the nodes that are off for good (${expected.join(", ")}): `);
+  await io.err(`To confirm, type the names of the permanently lost nodes (${expected.join(", ")}): `);
   const answer = await io.readLine() ?? "";
   return answer.split(/[\s,]+/).filter((name) => name !== "");
 }
 
 function describeRecovery(site: string | null, { wasRunning }: { readonly wasRunning: boolean }): string {
-  const subject = wasRunning ? "this node" : "start this node, and it";
-  const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
-  return `Done: ${subject} ${outcome}. ` +
-    "Bring back each lost node with pgraft ctl token join here, and pgraft init --join TOKEN --replace NAME there.\n" +
-    "A node that pgraft init did not set up runs pgraft rejoin, with the secret that pgraft ctl token secret show prints here.\n" +
-    `${CA_NOT_REPLACED}.\n`;
+  const subject = wasRunning ? "This node" : "Start this node, and it";
+  const outcome = site === null
+    ? "will become the primary"
+    : `will promote site ${site}; no action is required on the other nodes of that site`;
+  return `Recovery completed. ${subject} ${outcome}.\nTo replace a lost node, run pgraft ctl token join on this ` +
+    "host, then pgraft init --join TOKEN --replace NAME on that node's host.\nIf the node was not set up with " +
+    "pgraft init, run pgraft ctl token secret show on this host, then pgraft rejoin on that node's " +
+    `host.\n${CA_NOT_REPLACED}.\n`;
 }
 
 /** Runs `work`, and prints what it deletes or moves aside. That usually goes to the node's log, which is not open. */
@@ -89,7 +91,7 @@ async function recover(config: NodeConfig, flags: RecoverFlags, io: Io): Outcome
   try {
     result = await confirmAndRecover(config, flags, io);
   } catch (error) {
-    await io.err(`Nothing was done. ${messageOf(error)}\n`);
+    await io.err(`Recovery failed. ${messageOf(error)}\n`);
     return EXIT.failure;
   }
 
@@ -99,7 +101,7 @@ async function recover(config: NodeConfig, flags: RecoverFlags, io: Io): Outcome
       return EXIT.ok;
     case "no_nodes_named":
     case "wrong_nodes_named":
-      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${result.lost.join()}\n`);
+      await io.err(`Nothing was changed. To continue, list all permanently lost nodes: --lost ${result.lost.join()}\n`);
       return result.kind === "no_nodes_named" ? EXIT.usage : EXIT.failure;
     case "recovered":
       await io.out(describeRecovery(flags.site, result));
@@ -111,23 +113,27 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
   path: "recover",
   summary: "Force a new quorum from a surviving node or site. Use it when the other nodes are permanently lost",
   about: [
-    "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
-    "It refuses if the WAL archive is ahead of this node, or still growing. " +
-    "The node is then the only member of its cluster; pgraft init --replace brings the others back.",
-    "With --site, all members of that site stay, and the best of their copies becomes the primary. They must be running.",
+    "This command uses the data of a surviving node, not a backup. If the other nodes can be restarted, do that " +
+    "instead. If no node has usable data, use pgraft restore. To run PostgreSQL without pgraft, use pgraft eject.",
+    "Run it on the surviving node with the most recent data; pgraft may be running there. It reports the possible " +
+    "data loss and asks for confirmation. It fails if the WAL archive is ahead of this node or is still growing. " +
+    "The result is a single-node cluster. Add the other nodes back with pgraft init --replace.",
+    "With --site, all nodes of that site remain in the cluster and must be running. " +
+    "The node with the most recent data becomes the primary.",
   ],
   examples: {
-    "pgraft recover --config /etc/pgraft/pgraft.conf": "Show what this node has, and ask which nodes are off for good",
-    "pgraft recover --lost node2,node3": "Skip the prompt: these two never start again with their old data",
-    "pgraft recover --site west": "Go on with the members of site west, after the primary's site is lost",
+    "pgraft recover --config /etc/pgraft/pgraft.conf": "Show the possible data loss, and prompt for the lost nodes",
+    "pgraft recover --lost node2,node3":
+      "Recover without a prompt; node2 and node3 must never restart with their old data",
+    "pgraft recover --site west": "Promote site west after the primary site is lost",
   },
   options: {
-    lost: listOption(textType("NODE"), "The names or IDs of the nodes that are off for good: all others", {
-      fallback: "asked for",
+    lost: listOption(textType("NODE"), "Names or IDs of all permanently lost nodes", {
+      fallback: "prompted for if omitted",
     }),
-    site: valueOption(textType("SITE"), "Keep all members of this node's site"),
-    skipArchive: flagOption("Continue without the commits that only the archive has"),
-    dryRun: flagOption("Say what would happen, and change nothing"),
+    site: valueOption(textType("SITE"), "Recover with all nodes of this site, which must include this node"),
+    skipArchive: flagOption("Accept the loss of commits that exist only in the WAL archive"),
+    dryRun: flagOption("Show what would be done without changing anything"),
   },
   ...NODE_ARGUMENTS,
   run: async ({ options, args }, context) => {

@@ -8,14 +8,15 @@ import { parseRouterOptions, ROUTER_OPTIONS } from "./router_options.ts";
 
 export const ROUTER_COMMAND: CliCommand = defineCommand({
   path: "router",
-  summary: "Run a router without a database",
+  summary: "Run a standalone connection router",
   about: [
-    "It is no member of the cluster and keeps no state, so its sessions outlive the restart or replacement of any node. " +
-    "Make its token with pgraft ctl token create NAME --permission route. The pg_hba rules must admit this machine.",
+    "A standalone router is stateless and is not a cluster node, so its sessions survive the restart or replacement " +
+    "of any node. Create its token with pgraft ctl token create NAME --permission route. " +
+    "The pg_hba rules must allow connections from this host.",
   ],
   examples: {
     "pgraft router --api https://10.0.0.1:8008 --token-file router.token --ca-file ca.crt":
-      "Serve the applications of this machine",
+      "Route connections for the applications on this host",
   },
   options: ROUTER_OPTIONS,
   run: async ({ options }, { io }) => {

@@ -37,21 +37,33 @@ const DEFAULT_ADDRESSES: Readonly<Record<string, string>> = {
 const DRAIN_TIMEOUT = "5s";
 
 const OPTIONS = {
-  api: requiredOption(textType("URLS"), "The APIs of some nodes, with commas; the router learns the others", {
-    env: "PGRAFT_ROUTER_API",
+  api: requiredOption(
+    textType("URLS"),
+    "Comma-separated API URLs of one or more nodes; the others are discovered automatically",
+    {
+      env: "PGRAFT_ROUTER_API",
+    },
+  ),
+  tokenFile: requiredOption(FILE, "File containing an API token with the route permission", {
+    env: "PGRAFT_ROUTER_TOKEN_FILE",
   }),
-  tokenFile: requiredOption(FILE, "A token with the right to route", { env: "PGRAFT_ROUTER_TOKEN_FILE" }),
-  caFile: valueOption(FILE, "The authority of the APIs' certificates", { env: "PGRAFT_ROUTER_CA_FILE" }),
-  tlsCert: valueOption(FILE, "The certificate for clients; without one the router makes its own", {
+  caFile: valueOption(FILE, "CA certificate for verifying the nodes' API certificates", {
+    env: "PGRAFT_ROUTER_CA_FILE",
+  }),
+  tlsCert: valueOption(FILE, "TLS certificate presented to clients; generated if omitted", {
     env: "PGRAFT_ROUTER_TLS_CERT",
   }),
-  tlsKey: valueOption(FILE, "Its key", { env: "PGRAFT_ROUTER_TLS_KEY" }),
-  health: valueOption(textType("HOST:PORT"), "Where /livez, /readyz and /metrics are served, without a token", {
+  tlsKey: valueOption(FILE, "Private key for --tls-cert", { env: "PGRAFT_ROUTER_TLS_KEY" }),
+  health: valueOption(textType("HOST:PORT"), "Listen address for /livez, /readyz and /metrics (unauthenticated)", {
     env: "PGRAFT_ROUTER_HEALTH",
   }),
-  drainTimeout: valueOption(textType("TIME"), `How long sessions may go on after SIGTERM (default: ${DRAIN_TIMEOUT})`, {
-    env: "PGRAFT_ROUTER_DRAIN_TIMEOUT",
-  }),
+  drainTimeout: valueOption(
+    textType("TIME"),
+    `Time to wait for sessions to finish after SIGTERM (default: ${DRAIN_TIMEOUT})`,
+    {
+      env: "PGRAFT_ROUTER_DRAIN_TIMEOUT",
+    },
+  ),
 };
 
 /** An option for each setting. Its value stays text until {@linkcode parseSettings} has applied the default. */
@@ -79,7 +91,7 @@ function parseSettings(options: Readonly<Record<string, string | null>>): Standa
 function parseApiUrl(api: string): string {
   const url = URL.parse(api.trim());
   if (url?.protocol === "http:" || url?.protocol === "https:") return url.origin;
-  throw usageFailure(`--api has "${api}"; give URLs such as https://10.0.0.1:8008`);
+  throw usageFailure(`Invalid value "${api}" for --api: expected a URL such as https://10.0.0.1:8008`);
 }
 
 export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
@@ -91,7 +103,7 @@ export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
 export function parseRouterOptions(options: Values<typeof OPTIONS>): Omit<StandaloneRouterOptions, "signal" | "force"> {
   const { api, tokenFile, caFile, tlsCert, tlsKey, health } = options;
   const hasOnlyOneTlsFile = (tlsCert === null) !== (tlsKey === null);
-  if (hasOnlyOneTlsFile) throw usageFailure("Give both --tls-cert and --tls-key, or neither");
+  if (hasOnlyOneTlsFile) throw usageFailure("--tls-cert and --tls-key must be used together");
 
   // --health and --drain-timeout have no setting, and borrow the syntax of an address and a duration.
   return {

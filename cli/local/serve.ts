@@ -15,18 +15,20 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
   path: "serve",
   summary: "Run a node",
   about: [
-    "Settings are read from flags, then environment variables, then the file of --config " +
-    "(/etc/pgraft/pgraft.conf when it is there), then defaults.",
+    "In order of precedence, settings come from flags, environment variables, the configuration file (--config, or " +
+    "/etc/pgraft/pgraft.conf if it exists) and defaults.",
   ],
   examples: {
-    "pgraft serve --config /etc/pgraft/pgraft.conf": "Run the node that a file describes",
-    "pgraft serve --config node1.conf --check":
-      "Print every setting with its source, and what is wrong, and run nothing",
-    "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 --raft-listen 127.0.0.1:7400": "Run a node alone",
+    "pgraft serve --config /etc/pgraft/pgraft.conf": "Run a node with a configuration file",
+    "pgraft serve --config node1.conf --check": "Validate the configuration without starting the node",
+    "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 --raft-listen 127.0.0.1:7400":
+      "Run a single-node cluster",
   },
   options: {
-    check: flagOption("Print the settings with their sources and exit, 2 if they are wrong"),
-    adopt: flagOption("The same as --cluster-adopt=true. It carries no settings over: use pgraft adopt"),
+    check: flagOption("Validate the settings, print them with their sources, and exit (with code 2 if invalid)"),
+    adopt: flagOption(
+      "Same as --cluster-adopt=true. To migrate the existing PostgreSQL settings too, use pgraft adopt",
+    ),
   },
   args: { settings: restArguments("SETTING", "The settings below, as flags") },
   settingFlags: NODE_FLAGS,

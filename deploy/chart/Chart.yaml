@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pgraft
-description: PostgreSQL that stays available, without an operator
+description: Highly available PostgreSQL with automatic failover, without an operator
 type: application
 version: 0.1.0-alpha.1
 appVersion: 0.1.0-alpha.1

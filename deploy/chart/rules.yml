@@ -9,8 +9,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No node knows a primary that takes new clients and commits"
-          description: "The first line of `pgraft ctl status` gives the reason. `pgraft ctl failover status` names what a failover waits for."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No node reports a primary that accepts connections and writes"
+          description: "Run `pgraft ctl status` for the reason, and `pgraft ctl failover status` to see what is blocking a failover."
 
       - alert: PgraftNoLeader
         expr: count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1
@@ -18,8 +18,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No node knows a Raft leader, so routers take no writers and nothing fails over"
-          description: "Start the missing nodes, or repair the network between them. Only if a majority is lost for good, use the `pgraft recover` command that `pgraft ctl status` names."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: There is no Raft leader, so routers reject read-write connections and failover is not possible"
+          description: "Start the missing nodes, or repair the network between them. Only if the quorum is permanently lost, use the `pgraft recover` command that `pgraft ctl status` reports."
 
       - alert: PgraftClusterDown
         expr: max by (job) (up{job=~"pgraft.*"}) == 0
@@ -27,7 +27,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Prometheus reaches no node"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Prometheus cannot scrape any node"
           description: "Run `pgraft ctl status` on a node. If the cluster works, check `listen` in `[api]`, the firewall, the token and the certificates."
 
       - alert: PgraftNotScraped
@@ -36,7 +36,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No scrape job has a name that begins with pgraft, so a dead cluster would raise no alert"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No scrape job name starts with pgraft, so a cluster outage would not trigger an alert"
           description: "Rename the job, or repair its service discovery."
 
       - alert: PgraftNodeDown
@@ -46,7 +46,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Prometheus cannot scrape the node"
-          description: "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl node remove NODE`."
+          description: "Check the node's log and start the node. It rejoins automatically. If the host is lost, replace it or run `pgraft ctl node remove NODE`."
 
       - alert: PgraftNodeIsolated
         expr: (pgraft_node_info unless on (job, instance) pgraft_has_leader == 1) and on (job) pgraft_is_leader == 1
@@ -54,8 +54,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The node runs, but has no contact with the leader"
-          description: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The node is running but cannot reach the Raft leader"
+          description: "Check connectivity on the Raft port in both directions. The node's log shows whether it was rejected, is still joining, or was removed."
 
       - alert: PgraftNodeUnreachable
         expr: max by (job, node) (pgraft_findings{code="node_unreachable",cause="",severity!="work"}) unless on (job) (up == 0 or pgraft_has_leader == 0)
@@ -63,8 +63,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A member does not answer the others, though no node that Prometheus knows is down or isolated"
-          description: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A node is unreachable from its peers, although no scraped node is down or isolated"
+          description: "Run the command that `pgraft ctl health` suggests. If the job does not scrape that node, add it."
 
       - alert: PgraftNoSpareNode
         expr: max by (job) (pgraft_cluster_service{code=~"unprotected|protection_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1
@@ -72,8 +72,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One more failure may stop writes, or the evidence against that is missing"
-          description: "Bring back the nodes that `pgraft ctl status` shows as missing, and restart no other. A cluster of two needs a witness."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One more failure may stop writes, or fault tolerance is unknown"
+          description: "Bring back the nodes that `pgraft ctl status` shows as missing, and do not restart any others. A two-node cluster needs a witness."
 
       - alert: PgraftNoFailoverCandidate
         expr: max by (job) (pgraft_findings{code=~"no_candidate",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -81,7 +81,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No streaming standby may replace the primary"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No streaming standby can be promoted"
           description: "`pgraft ctl failover status` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag."
 
       - alert: PgraftDegraded
@@ -91,7 +91,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: New commits exist only on the primary"
-          description: "Bring the standby back. The protection returns when it has caught up. `pgraft ctl replication mode strict` makes commits wait in future."
+          description: "Bring the standby back online. Synchronous replication resumes when it has caught up. `pgraft ctl replication mode strict` blocks commits in this situation instead."
 
       - alert: PgraftFailoverPaused
         expr: max by (job) (pgraft_findings{code=~"paused",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -100,7 +100,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Automatic failover is paused"
-          description: "Run `pgraft ctl failover resume` when the work is done."
+          description: "Run `pgraft ctl failover resume` when maintenance is complete."
 
       - alert: PgraftPrimaryChanged
         expr: max by (job) (pgraft_postgresql_epoch) > (max by (job) (pgraft_postgresql_epoch offset 10m) > 0)
@@ -109,7 +109,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The primary changed or restarted in the last ten minutes"
-          description: "`pgraft ctl history` shows the reason and how long writes stopped. Check that the old primary streams again."
+          description: "`pgraft ctl history` shows the reason and the downtime. Check that the old primary is streaming again."
 
       - alert: PgraftFrequentElections
         expr: max by (job) (increase(pgraft_leader_changes_total[15m])) > 5
@@ -118,7 +118,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The Raft leader changed more than five times in 15 minutes"
-          description: "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`."
+          description: "Look for packet loss, slow disks and overloaded hosts. On a slow network, raise `election_timeout`."
 
       - alert: PgraftPostgresNotServing
         expr: max by (job, node) (pgraft_findings{code="server",cause="",severity!="work"})
@@ -126,7 +126,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: PostgreSQL is not serving as a primary or streaming standby, or pgraft reports an error for it"
           description: "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory."
 
       - alert: PgraftReplicationLag
@@ -135,8 +135,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The standby is 16 MB or 10 s behind, because WAL does not arrive"
-          description: "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Replication lag is at least 16 MB or 10 s because WAL is arriving too slowly"
+          description: "Check the standby's network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
 
       - alert: PgraftReplayLag
         expr: max by (job, node) (pgraft_findings{code="replay_lag",cause="",severity!="work"})
@@ -144,8 +144,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly"
-          description: "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Replay lag is at least 16 MB or 10 s, so reads are stale and promotion would be slow"
+          description: "Check the standby for long-running queries, a slow disk, and `pg_is_wal_replay_paused()`."
 
       - alert: PgraftSlotRetainsWal
         expr: max by (job, node) (pgraft_findings{code=~"slot"})
@@ -153,8 +153,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A slot is not read, or keeps more than half of the WAL that it may"
-          description: "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A replication slot is inactive, or retains more than half of max_slot_wal_keep_size"
+          description: "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop your own slots if they are no longer needed."
 
       - alert: PgraftSlotLost
         expr: max by (job, node) (pgraft_findings{code=~"slot_lost"})
@@ -162,8 +162,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A replication slot has lost WAL that it needs"
-          description: "pgraft recreates its own slots. Drop any other, and set its consumer up again. Consider a higher `max_slot_wal_keep_size`."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: WAL required by a replication slot has been removed"
+          description: "pgraft recreates its own slots. Drop any other lost slot and reinitialize its consumer. Consider a higher `max_slot_wal_keep_size`."
 
       - alert: PgraftArchiveBehind
         expr: max by (job) (pgraft_findings{code=~"backup_upload|backup_behind",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -171,8 +171,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: WAL is not archived, or the archive is over a minute later than upload_interval allows"
-          description: "`pgraft ctl backup list` says why. Fix the repository before the unarchived WAL exceeds `max_backlog`."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: WAL archiving is failing, or its delay exceeds upload_interval by more than a minute"
+          description: "`pgraft ctl backup list` shows the reason. Fix the repository before the unarchived WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
         expr: max by (job) (pgraft_findings{code=~"backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -180,8 +180,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive has a gap, is damaged or was claimed by another cluster"
-          description: "`pgraft ctl backup list` names the problem and its remedy."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive is missing WAL, is corrupted or was claimed by another cluster"
+          description: "`pgraft ctl backup list` reports the problem and how to fix it."
 
       - alert: PgraftDiskLow
         expr: max by (job, node) (pgraft_findings{code=~"disk"})
@@ -190,7 +190,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A disk has less than 15% free, or less than max_wal_size"
-          description: "Enlarge it, or free space. Look for unused slots, a failing `archive_command`, and data that was moved aside. A clone needs room for a second copy."
+          description: "Enlarge the disk, or free space. Look for unused slots, a failing `archive_command`, and data that was moved aside. A clone needs disk space for a second data directory."
 
       - alert: PgraftDiskFull
         expr: max by (job, node) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1
@@ -198,7 +198,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A disk has less than 5% free, or refuses writes"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A disk has less than 5% free, or is rejecting writes"
           description: "Free space now, and check the other nodes: they hold the same data. Never delete files in `pg_wal` or `raft`."
 
       - alert: PgraftDiskSlow
@@ -207,8 +207,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One in ten writes to the Raft log takes over 256 ms"
-          description: "Each step of a failover waits for such a write. Check the disk, or give the node's directory its own."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: More than 10% of Raft log writes take over 256 ms"
+          description: "Each step of a failover waits for such a write. Check the disk, or move the node's directory to a dedicated disk."
 
       - alert: PgraftNodeOverloaded
         expr: 1 - rate(pgraft_event_loop_delay_seconds_bucket{le="0.1"}[5m]) / ignoring (le) rate(pgraft_event_loop_delay_seconds_count[5m]) > 0.1
@@ -216,8 +216,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: One in ten of the node's timers runs over 100 ms late"
-          description: "A late node may be taken for dead. Check CPU limits and swapping, and let pgraft raise its priority (`nice` in `[node]`)."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Event loop delay exceeds 100 ms in more than 10% of samples"
+          description: "An overloaded node may be considered down. Check CPU limits and swapping, and let pgraft raise its priority (`nice` in `[node]`)."
 
       - alert: PgraftConnectionsHigh
         expr: max by (job, node) (pgraft_findings{code=~"connections"})
@@ -225,8 +225,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: 80% of PostgreSQL's connections are in use"
-          description: "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: At least 80% of PostgreSQL's connections are in use"
+          description: "Reduce client pool sizes, or raise `max_connections` with `pgraft ctl config set`."
 
       - alert: PgraftCertificateExpiresSoon
         expr: max by (job, node) (pgraft_findings{code=~"certificate|certificate_expiry"})
@@ -235,7 +235,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A certificate expires within 14 days"
-          description: "Replace the files that `pgraft ctl health` names. The node loads them without a restart."
+          description: "Replace the files that `pgraft ctl health` reports. The node loads them without a restart."
 
       - alert: PgraftCertificateExpiring
         expr: max by (job, node) (pgraft_findings{code=~"certificate_expiry"})
@@ -244,7 +244,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A certificate expires within a day, or has expired"
-          description: "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one."
+          description: "Replace the certificate before restarting anything: only established connections keep working after it expires. If it is already replaced, check the node's log for why the new one was rejected."
 
       - alert: PgraftTokenExpiresSoon
         expr: max by (job) (pgraft_findings{code=~"token_expiry",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -253,7 +253,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A named token expires within 14 days"
-          description: "Replace and then revoke the tokens that `pgraft ctl health` names. A standalone router terminates its sessions when its token expires."
+          description: "Replace and then revoke the tokens that `pgraft ctl health` reports. A standalone router terminates its sessions when its token expires."
 
       - alert: PgraftKeysNearQuota
         expr: max by (job) (pgraft_findings{code=~"kv_quota",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -261,8 +261,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Keys take more than 80 % of their quota"
-          description: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The key-value store uses more than 80% of its quota"
+          description: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, key-value writes are rejected."
 
       - alert: PgraftRestartPending
         expr: max by (job) (pgraft_findings{code=~"restart",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
@@ -270,7 +270,7 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Changed parameters wait for a restart"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Changed parameters require a restart"
           description: "`pgraft ctl restart --pending` restarts one node at a time, the primary last."
 
       - alert: PgraftConfigRefused
@@ -279,7 +279,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: PostgreSQL refuses the cluster's parameters or pg_hba rules"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: PostgreSQL rejected the cluster's parameters or pg_hba rules"
           description: "`pgraft ctl config show` gives the reason. Correct the value, or run `pgraft ctl config rollback VERSION`."
 
       - alert: PgraftRoleHookFailed
@@ -289,7 +289,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The on_role_change program failed"
-          description: "The node's log has its error. pgraft does not retry: repair the program and restart pgraft, which runs it again."
+          description: "See the node's log for the error. pgraft does not retry: repair the program and restart pgraft, which runs it again."
 
       - alert: PgraftLongMaintenance
         expr: max by (job, node) (pgraft_findings{code=~"maintenance"})
@@ -298,7 +298,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The node is still in maintenance"
-          description: "Run `pgraft ctl node maintenance NODE off` when the work is done."
+          description: "Run `pgraft ctl node maintenance NODE off` when maintenance is complete."
 
       - alert: PgraftRouterDrained
         expr: pgraft_router_drained == 1
@@ -306,7 +306,7 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router takes no new sessions"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router is drained and is not accepting new sessions"
           description: "Run `pgraft ctl node router resume` on that node."
 
       - alert: PgraftRouterRefusesClients
@@ -315,8 +315,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router keeps refusing clients"
-          description: "Run `pgraft ctl node router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router is repeatedly rejecting connections"
+          description: "Run `pgraft ctl node router status` on that node, and look up the alert's `reason` in `docs/reference/messages.md`."
 
       - alert: PgraftMixedVersions
         expr: count by (job) (count by (job, version) (pgraft_node_info)) > 1
@@ -333,5 +333,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The cluster has a problem that no other alert names"
-          description: "`pgraft ctl health` gives its cause and its remedy."
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The cluster has a problem that no other alert covers"
+          description: "`pgraft ctl health` shows the cause and how to fix it."

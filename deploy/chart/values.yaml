@@ -6,83 +6,85 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# A major version of PostgreSQL to upgrade to, such as 18. The image must have both; a new image alone upgrades nothing.
+# PostgreSQL major version to upgrade to, such as 18. The image must contain both the old and the new version.
+# Changing the image alone does not start a major upgrade.
 upgradeTo: ""
 
-# The number of PostgreSQL servers: 1, or 3 to 9.
+# Number of database nodes: 1, or 3 to 9.
 replicas: 3
 
-# PostgreSQL's parameters follow limits.memory. Kubernetes reserves as much, unless you set requests.memory.
+# PostgreSQL is tuned to limits.memory. requests.memory defaults to the same value.
 resources:
   requests: { cpu: 500m }
   limits: { memory: 1Gi }
 
-# A later change needs the steps of "Grow the volumes" in the guide.
+# To change these values after installation, see "Grow the volumes" in docs/start/kubernetes.md.
 storage:
   size: 10Gi
   storageClass: ""
-  # With a size, WAL gets a volume of its own.
+  # Set a size to store WAL on a separate volume.
   wal:
     size: ""
     storageClass: ""
 
 # Each user gets a Secret RELEASE-USER, with a password and connection strings for its database.
-# Further keys: createdb, superuser, and passwordSecret, a Secret of your own with the key "password".
+# Optional keys: createdb, superuser, and passwordSecret (an existing Secret with the key "password").
 users:
   app: { database: app }
-# Further key: extensions, a list.
+# Optional key: extensions (a list of names).
 databases:
   app: { owner: app }
-# PostgreSQL's parameters and pgraft's shared settings, as for pgraft ctl config set.
+# PostgreSQL parameters and cluster-wide pgraft settings, as accepted by pgraft ctl config set.
 parameters: {}
-# Who may log in. The first rule that matches decides.
+# Client authentication rules in pg_hba.conf format. The first matching rule applies.
 hba:
   - hostssl all all all scram-sha-256
 
 backup:
   # s3://BUCKET/PREFIX, rclone:REMOTE:PATH, or /backups together with claimName.
   repository: ""
-  # Further keys of [backup], such as keep_for, s3_region and s3_endpoint.
+  # Additional [backup] settings, such as keep_for, s3_region and s3_endpoint.
   settings: {}
-  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. Without one, the pods use their workload identity.
+  # Secret with environment variables such as AWS_ACCESS_KEY_ID. If empty, the pods use workload identity.
   credentialsSecret: ""
-  # A claim that all pods can write, mounted at /backups.
+  # PersistentVolumeClaim that is writable by all pods, mounted at /backups.
   claimName: ""
 
 restore:
-  # Empty volumes get the state that backup.repository had at this time, or "latest".
+  # Point-in-time recovery target: a timestamp or "latest". Restores from backup.repository if the volumes are empty.
   to: ""
-  # Further options of pgraft restore, such as --archive=ID if the repository has several archives.
+  # Additional options for pgraft restore, such as --archive=ID if the repository has several archives.
   options: []
 
 serviceAccount:
-  # Your cloud's annotation for workload identity goes here.
+  # Add your cloud provider's workload identity annotation here.
   annotations: {}
 
 tls:
-  # A Secret with tls.crt and tls.key for the routers to show to clients, such as one of cert-manager.
+  # Secret with the tls.crt and tls.key that the routers use for client connections, for example from cert-manager.
   secretName: ""
 
-# A Secret of your own in place of RELEASE-cluster. Tools that only run helm template, such as Argo CD, need it.
+# Existing Secret to use instead of RELEASE-cluster. Required for tools that only run helm template, such as Argo CD.
 existingSecret: ""
 
-# Routers without a database. Sessions through them outlive the database's pods. With 0, clients use the pods' own.
+# Standalone routers, which keep client sessions open while database pods are replaced.
+# With 0 replicas, clients connect to the routers in the database pods.
 router:
   replicas: 2
-  # Its own, so that a new image for the database leaves the routers running.
+  # Set separately, so that updating the database image does not restart the routers.
   image:
     repository: pgraft
     tag: "17"
-  # How long a router that is replaced lets its sessions go on.
+  # Seconds that a terminating router waits for its sessions to finish.
   drainSeconds: 300
   resources:
     requests: { cpu: 100m, memory: 128Mi }
 
-# A pool in front of the routers, as the Service RELEASE-pool. It runs from the routers' image.
+# Connection pooler in front of the routers, exposed as the Service RELEASE-pool. Uses router.image.
 pgbouncer:
   enabled: false
   replicas: 2
-  # Keys of [pgbouncer].
+  # Settings for the [pgbouncer] section of pgbouncer.ini.
   settings:
     pool_mode: transaction
     max_client_conn: 1000
@@ -93,7 +95,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Needs the Prometheus Operator. The alert rules cover all clusters, so enable them in one release.
+# Requires the Prometheus Operator. The alert rules cover all clusters, so enable them in only one release.
 monitoring:
   podMonitor: false
   rules: false
@@ -101,10 +103,11 @@ monitoring:
 
 networkPolicy:
   enabled: true
-  # Who may reach the routers, the pool and the API, as "from" of a NetworkPolicy. Empty admits all.
+  # Clients allowed to reach the routers, PgBouncer and the API, as a NetworkPolicy "from" list. Empty allows all.
   clients: []
 
-# With "require", a server stays pending rather than share a machine, or give one zone half of the servers.
+# With "require", a database pod stays Pending if it would share a host with another database pod (machines),
+# or if one zone would contain at least half of the database pods (zones).
 spread:
   machines: require
   zones: prefer
@@ -118,7 +121,7 @@ podSecurityContext:
 
 clusterDomain: cluster.local
 
-# For all pods: servers, routers, the pool and jobs. Only the servers get affinity.podAntiAffinity.
+# Applied to database, router, PgBouncer and job pods. affinity.podAntiAffinity applies only to database pods.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
@@ -126,7 +129,7 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
-# For the database's pods.
+# Applied to database pods only.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

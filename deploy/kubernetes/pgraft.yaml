@@ -1,6 +1,6 @@
 # "deno task docs manifest" writes this file from deploy/chart. See docs/start/kubernetes.md.
 ---
-# Raft and PostgreSQL's own port are for the pods of this release only.
+# Only the pods of this release can connect directly to the Raft and PostgreSQL ports.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -40,7 +40,7 @@ metadata:
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
   annotations: {}
 ---
-# Gives each pod a name, also before it is ready.
+# Provides a DNS name for each pod, even before the pod is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,18 +52,18 @@ spec:
   selector: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
   ports: [{ name: api, port: 8008 }]
 ---
-# Lists the ready pods of this revision. So the job sees the end of an update without a right in Kubernetes' API.
+# Lists the ready pods of this revision, so the job can detect a completed rollout without Kubernetes API permissions.
 apiVersion: v1
 kind: Service
 metadata:
-  name: db-at-51e60335
+  name: db-at-004e5303
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
 spec:
   clusterIP: None
-  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"51e60335"}
+  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"004e5303"}
   ports: [{ name: api, port: 8008 }]
 ---
-# Every router leads to the right server, so no label has to change at a failover.
+# Every router tracks the current primary, so no labels change during a failover.
 apiVersion: v1
 kind: Service
 metadata:
@@ -75,7 +75,7 @@ spec:
   selector: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: router }
   ports: [{ name: postgresql, port: 5432, targetPort: 7433 }]
 ---
-# Every router leads to the right server, so no label has to change at a failover.
+# Every router tracks the current primary, so no labels change during a failover.
 apiVersion: v1
 kind: Service
 metadata:
@@ -103,7 +103,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 315
       automountServiceAccountToken: false
-      enableServiceLinks: false # They would add variables named PGRAFT_….
+      enableServiceLinks: false # Service links would add environment variables named PGRAFT_….
       securityContext: {"fsGroup":999,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -144,7 +144,7 @@ spec:
             httpGet: { path: /readyz, port: health }
             periodSeconds: 1
             timeoutSeconds: 5
-          # Services send new connections here for a moment longer, and nothing says when they have stopped.
+          # Services keep routing new connections to a terminating pod briefly, and do not signal when they stop.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           volumeMounts:
             - { name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }
@@ -169,18 +169,18 @@ metadata:
 spec:
   replicas: 3
   serviceName: db-nodes
-  podManagementPolicy: Parallel # The initial members wait for each other.
+  podManagementPolicy: Parallel # The initial nodes wait for each other.
   minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
   template:
     metadata:
-      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"51e60335"}
+      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"004e5303"}
       annotations: {}
     spec:
       serviceAccountName: db
       terminationGracePeriodSeconds: 150
       automountServiceAccountToken: false
-      enableServiceLinks: false # They would add variables named PGRAFT_….
+      enableServiceLinks: false # Service links would add environment variables named PGRAFT_….
       securityContext: {"fsGroup":999,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -230,13 +230,13 @@ spec:
             - name: PGRAFT_POSTGRESQL_MEMORY
               valueFrom: { resourceFieldRef: { resource: limits.memory } }
           ports: [{ name: api, containerPort: 8008 }]
-          # A restore takes as long as it takes, and the node answers only afterwards.
+          # A restore can take a long time, and the node does not respond until it completes.
           startupProbe:
             httpGet: { path: /livez, port: api, scheme: HTTPS }
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 600
-          # The cluster replaces a hung node within seconds. A restart of a pod that is only short of CPU makes things worse.
+          # Failover handles a hung node within seconds. This probe is lenient, so that a CPU-starved pod is not restarted.
           livenessProbe:
             httpGet: { path: /livez, port: api, scheme: HTTPS }
             timeoutSeconds: 10
@@ -286,7 +286,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  # A refusal would only be repeated. A pod that is evicted begins again.
+  # A rejected change is not retried. An evicted pod is restarted.
   backoffLimit: 0
   podFailurePolicy:
     rules: [{ action: Ignore, onPodConditions: [{ type: DisruptionTarget, status: "True" }] }]
@@ -300,7 +300,7 @@ spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
-      enableServiceLinks: false # They would add variables named PGRAFT_….
+      enableServiceLinks: false # Service links would add environment variables named PGRAFT_….
       securityContext: {"fsGroup":999,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}}
       containers:
         - name: apply
@@ -357,7 +357,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  # A refusal would only be repeated. A pod that is evicted begins again.
+  # A rejected change is not retried. An evicted pod is restarted.
   backoffLimit: 0
   podFailurePolicy:
     rules: [{ action: Ignore, onPodConditions: [{ type: DisruptionTarget, status: "True" }] }]
@@ -371,7 +371,7 @@ spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
-      enableServiceLinks: false # They would add variables named PGRAFT_….
+      enableServiceLinks: false # Service links would add environment variables named PGRAFT_….
       securityContext: {"fsGroup":999,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}}
       containers:
         - name: apply
@@ -415,7 +415,7 @@ spec:
             - -ec
             - |
               echo "Waiting until all 3 pods are up to date and ready"
-              until [ "`getent ahostsv4 db-at-51e60335 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
+              until [ "`getent ahostsv4 db-at-004e5303 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
               printenv WANTED | pgraft ctl config apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:

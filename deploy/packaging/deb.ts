@@ -99,7 +99,7 @@ async function stageControl(root: string, architecture: string): Promise<void> {
 /** Builds the Debian package in a folder, and returns its path. */
 export async function buildDeb(folder: string): Promise<string> {
   if (Deno.build.os !== "linux") {
-    throw new Error("The Debian package contains this machine's Deno: build it on Linux");
+    throw new Error("The Debian package must be built on Linux, because it includes the Deno binary of the build host");
   }
   const architecture = Deno.build.arch === "x86_64" ? "amd64" : "arm64";
   await using root = await stagingFolder();

@@ -4,7 +4,7 @@ self=$(readlink -f -- "$0") || exit
 here=${self%/*}
 deno=$here/deno
 if [ ! -x "$deno" ] && ! deno=$(command -v deno); then
-  echo "pgraft needs Deno: put deno on PATH or into $here" >&2
+  echo "pgraft requires Deno: install deno in PATH or in $here" >&2
   exit 127
 fi
 # Deno insists on a place for its cache, but runs if it cannot create it. In /tmp, another user could plant code.

@@ -16,7 +16,8 @@ function packageJson(): string {
   const manifest = {
     name: "pgraft",
     version: VERSION,
-    description: "High availability for PostgreSQL, without other services. On macOS, only pgraft ctl runs",
+    description:
+      "High availability for PostgreSQL with built-in Raft consensus. On macOS, only pgraft ctl is supported",
     keywords: ["postgresql", "high-availability", "failover", "raft"],
     license: "Apache-2.0",
     // npm compares it with the provenance.

@@ -7,7 +7,7 @@ const name = "@deno/" + platform + "-" + arch + (platform === "linux" ? "-glibc"
 try {
   console.log(require("node:module").createRequire(argv[1]).resolve(name + "/package.json"));
 } catch {
-  console.error("pgraft lacks " + name + ": install it without --omit=optional, on a Linux with glibc (not Alpine)");
+  console.error("Missing package " + name + ". Install pgraft without --omit=optional, on glibc Linux (not Alpine)");
   process.exit(127);
 }' "$self") || exit
 case ${0##*/} in ramd | ramctrl) set -- "--program-name=${0##*/}" "$@" ;; esac

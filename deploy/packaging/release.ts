@@ -55,7 +55,9 @@ async function releaseBinary(folder: string, { check }: { readonly check: boolea
     if (!check) throw error;
     // This differs only in the runtime, so it fails too if anything else is wrong.
     await rehearseCompile();
-    return await printBuilt("The binary is NOT built: the program compiles, but the compiler cannot get its runtime");
+    return await printBuilt(
+      "The binary was NOT built: the program compiles, but the compiler could not download its runtime",
+    );
   }
   await requireVersion("The binary", binary);
   // No test runs the compiled program, so it must show a failover here.
@@ -86,7 +88,7 @@ async function release(args: string[]): Promise<void> {
   const blockers = releaseBlockers(source);
   for (const line of blockers) await printBuilt(`Before a release: ${line}`);
   if (!check && blockers.length > 0) {
-    throw new Error("This commit is no release: rehearse with --check");
+    throw new Error("This commit is not ready for release. Use --check for a trial build");
   }
   await using built = await stagingFolder();
   await releaseNpmPackage(built.path);

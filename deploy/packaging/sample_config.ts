@@ -4,9 +4,9 @@ import { describeDefault } from "../../server/platform/config/help.ts";
 import { FREE_SECTIONS, KNOWN_SETTINGS, type KnownSetting } from "../../server/platform/config/setting_names.ts";
 
 const COMMENT_WIDTH = 78;
-const INTRODUCTION =
-  "Every setting of a pgraft node, with its default. The node reads /etc/pgraft/pgraft.conf, which pgraft init " +
-  "writes. Copy the lines that you need, and check them with pgraft serve --check.";
+const INTRODUCTION = "This file lists all pgraft settings with their defaults. " +
+  "pgraft reads /etc/pgraft/pgraft.conf, which is created by pgraft init. " +
+  "Copy the lines that you need into that file, and validate it with pgraft serve --check.";
 
 function comment(text: string): string[] {
   return wrapText(text, COMMENT_WIDTH).map((line) => `# ${line}`);

@@ -43,13 +43,15 @@ export async function provideEmbedded(
   { major, directory, onProgress }: EmbeddedOptions,
 ): Promise<{ readonly binDir: string; readonly version: string }> {
   const platform = npmPlatform();
-  if (platform === null) throw new EmbeddedError(`npm has no PostgreSQL for ${Deno.build.os} on ${Deno.build.arch}`);
+  if (platform === null) {
+    throw new EmbeddedError(`Embedded PostgreSQL is not available for ${Deno.build.os} on ${Deno.build.arch}`);
+  }
   const pinned = listPinnedPackages(platform);
   // The list is sorted newest first.
   const pin = pinned.find((candidate) => major === null || candidate.major === major);
   if (!pin) {
     const available = pinned.map((candidate) => candidate.major).reverse().join(", ");
-    throw new EmbeddedError(`npm's PostgreSQL is pinned for ${available} and not for ${major}`);
+    throw new EmbeddedError(`Embedded PostgreSQL ${major} is not available. Available versions: ${available}`);
   }
 
   const version = pin.version.split(".", 2).join(".");
@@ -106,7 +108,7 @@ async function createSymlinks(from: string, to: string): Promise<void> {
     const escapesPackage = [source, target].some((path) => isAbsolute(path) || normalize(path).startsWith(".."));
     if (escapesPackage) {
       throw new EmbeddedError(
-        `The package's ${LINKS_FILE} names "${source}" and "${target}", one of which is outside of it`,
+        `Invalid link in ${LINKS_FILE}: "${source}" or "${target}" is outside the package`,
       );
     }
     await Deno.symlink(relative(dirname(target), source), join(to, target));

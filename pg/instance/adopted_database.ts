@@ -32,7 +32,8 @@ export class AdoptedDatabase {
     if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
       throw new InstanceError(
         "bad_setting",
-        `The database in "${path}" has no superuser "${superuser}" that may log in: set superuser in [postgresql] to one that it has`,
+        `The database in "${path}" has no superuser "${superuser}" with LOGIN. Set superuser in ` +
+          "[postgresql] to an existing superuser",
       );
     }
   }

@@ -50,16 +50,18 @@ export async function listAdoptionProblems(
 async function ownerProblem(dataDir: string): Promise<string | null> {
   const { uid, mode } = await Deno.stat(dataDir);
   if (uid !== Deno.uid()) {
-    return `"${dataDir}" belongs to user ${uid}, and PostgreSQL would run as ${currentUserAndGroup().user}: set os_user in [postgresql], or chown -R the directory`;
+    return `"${dataDir}" is owned by user ${uid}, but PostgreSQL would run as ${currentUserAndGroup().user}. Set ` +
+      "os_user in [postgresql], or change the owner with chown -R";
   }
   const isExposed = mode !== null && (mode & FORBIDDEN_MODE_BITS) !== 0;
-  return isExposed ? `"${dataDir}" can be entered by others: chmod 0700 it` : null;
+  return isExposed ? `"${dataDir}" is accessible to other users. Run chmod 0700 on the directory` : null;
 }
 
 function runningProblem(dataDir: string): string | null {
   const [pid] = postgresPidsIn(dataDir);
   if (pid === undefined) return null;
-  return `PostgreSQL runs in "${dataDir}" (process ${pid}): stop it in order, with pg_ctl stop -m fast or its service, and see to it that nothing starts it again`;
+  return `PostgreSQL is running in "${dataDir}" (process ${pid}). Shut it down cleanly with pg_ctl stop -m fast or ` +
+    "its service manager, and disable automatic restarts";
 }
 
 /** Whether pgraft managed the directory before, in which case it wrote standby.signal. */
@@ -74,28 +76,32 @@ async function stateProblem(dataDir: string, { controlState }: PresentData, resu
   if (!await wasManaged(dataDir)) signals.push("standby.signal");
   for (const name of signals) {
     if (await pathExists(join(dataDir, name))) {
-      return `"${dataDir}" has a ${name}, so it is a standby or a backup that never ran: start it, promote it, and stop it in order`;
+      return `"${dataDir}" contains ${name}, so it is a standby or an unrecovered backup. Start the server, promote ` +
+        "it, and shut it down cleanly";
     }
   }
   if (controlState === "shut down in recovery") {
-    return `"${dataDir}" is a standby's: adopt its primary's, or promote it and stop it in order`;
+    return `"${dataDir}" is the data directory of a standby. Adopt the primary, or promote the ` +
+      "standby and shut it down cleanly";
   }
   // An interrupted adoption has passed this check before, and may itself have crashed in single-user mode.
   if (controlState === "shut down" || resumes) return null;
-  return `PostgreSQL was not stopped in order in "${dataDir}" (it was left "${controlState}"): start it, and stop it with pg_ctl stop -m fast`;
+  return `PostgreSQL was not shut down cleanly in "${dataDir}" (cluster state "${controlState}"). Start it, ` +
+    "then run pg_ctl stop -m fast";
 }
 
 /** Checks the directory's postgresql.conf. Debian keeps that file elsewhere, so it may be missing. */
 async function settingProblems(options: InstanceOptions, dataDir: string): Promise<string[]> {
   if (!await pathExists(join(dataDir, "postgresql.conf"))) return [];
   const { code, stdout, stderr } = await showSetting(options.binaries, dataDir, "data_directory");
-  if (code !== 0) return [`"${dataDir}/postgresql.conf" cannot be read: ${lastLines(stderr)}. Correct the file`];
+  if (code !== 0) return [`"${dataDir}/postgresql.conf" could not be read: ${lastLines(stderr)}. Correct the file`];
 
   // The setting may name this directory by its resolved path, or through a symlink as pgraft is configured to.
   const configuredDir = stdout.trim();
   if (configuredDir !== dataDir && configuredDir !== options.dataDir) {
     return [
-      `"${dataDir}/postgresql.conf" leads to another data_directory, "${configuredDir}": take that line out, or adopt the other one`,
+      `"${dataDir}/postgresql.conf" sets data_directory to "${configuredDir}". Remove that ` +
+      "line, or adopt that directory",
     ];
   }
 
@@ -105,6 +111,6 @@ async function settingProblems(options: InstanceOptions, dataDir: string): Promi
   );
   const targets = RECOVERY_TARGET_SETTINGS.filter((_, index) => values[index]?.stdout.trim());
   return targets.map((name) =>
-    `${name} is set in its postgresql.conf, so that recovery would end before all of the log: take it out`
+    `${name} is set in postgresql.conf, which would stop recovery before the end of WAL. Remove the parameter`
   );
 }

@@ -68,7 +68,7 @@ export class Bootstrap {
       if (control.ok) return { systemId: control.value.systemId };
       throw new InstanceError(
         "unreadable_data",
-        `initdb's pg_control cannot be used, ${control.reason}: check the disk`,
+        `Invalid pg_control after initdb: ${control.reason}. Check the disk`,
       );
     });
   }
@@ -85,7 +85,7 @@ export class Bootstrap {
     singleUserOutput(
       result,
       `Creating the role "${replicationUser}"`,
-      "Nothing was left behind; mend that and start again",
+      "No data directory was created. Fix the cause and restart pgraft",
     );
   }
 
@@ -95,7 +95,8 @@ export class Bootstrap {
     if (!fault?.blocksAllClients) return;
     throw new InstanceError(
       "bad_setting",
-      `${fault.why}. Nobody could log in to the database, so it is not made: correct the rule, and start pgraft again`,
+      `${fault.why}. The database was not created because no client could log in. Correct ` +
+        "the rule and restart pgraft",
     );
   }
 
@@ -110,7 +111,7 @@ export class Bootstrap {
     if (problems === null) {
       throw new InstanceError(
         "foreign_data",
-        `"${path}" is empty, so there is nothing to adopt: correct data_dir in [postgresql]`,
+        `Cannot adopt "${path}": the directory is empty. Correct data_dir in [postgresql]`,
       );
     }
     if (problems.length > 0) throw new InstanceError("foreign_data", problems.join("; "));

@@ -19,30 +19,31 @@ const MAX_CHECKPOINT_BYTES = 192;
  */
 export async function findCheckpointMismatch(data: DataDir, wal: Wal, end: ShutdownCheckpoint): Promise<string | null> {
   const [pid] = postgresPidsIn(data.path);
-  if (pid !== undefined) return `process ${pid} works in it`;
+  if (pid !== undefined) return `the directory is in use by process ${pid}`;
   const state = await data.inspect();
-  if (state.kind === "empty") return "it is empty";
+  if (state.kind === "empty") return "the directory is empty";
   if (state.kind === "unusable") return state.reason;
-  if (state.systemId !== end.systemId) return "it holds another database";
+  if (state.systemId !== end.systemId) return "the database system identifier differs from the primary's";
   const isCleanStandby = state.controlState === "shut down in recovery" &&
     await pathExists(data.file("standby.signal"));
   if (!isCleanStandby) {
-    return "it is not a standby that was shut down cleanly";
+    return "the server is not a standby, or was not shut down cleanly";
   }
 
   // The next promotion takes the following timeline ID. If this standby already had a history file with that ID,
   // PostgreSQL would mistake two different timelines for one (T27 in docs/internals/rules.md).
   const newest = await wal.newestTimeline();
   if (state.timeline !== end.timeline || newest !== end.timeline) {
-    return `it is on timeline ${state.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
+    return `the standby is on timeline ${state.timeline} (latest known timeline ${newest}), and the primary is ` +
+      `on timeline ${end.timeline}`;
   }
   if (state.checkpointLsn !== end.checkpointLsn) {
     const actual = formatLsn(state.checkpointLsn);
-    return `its last checkpoint is at ${actual}, and the primary's at ${formatLsn(end.checkpointLsn)}`;
+    return `the standby's last checkpoint is at ${actual}, but the primary's is at ${formatLsn(end.checkpointLsn)}`;
   }
   // `checkpointLsn` is the start of the record, whereas replaying it may move the minimum recovery point to its end.
   if (state.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES) {
-    return "it has replayed WAL after the primary's last checkpoint";
+    return "the standby has replayed WAL after the primary's last checkpoint";
   }
   return null;
 }

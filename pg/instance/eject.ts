@@ -87,7 +87,7 @@ async function chooseParameters(
   if (config === null) return await readWrittenParameters(data);
   const fault = await files.parameters.check(config.parameters).catch(messageOf);
   if (fault === null) return config.parameters;
-  await note(`The cluster's newest parameters did not pass the check, so the server keeps its last ones: ${fault}`);
+  await note(`The latest cluster parameters failed validation, so the server keeps its previous values: ${fault}`);
   return await readWrittenParameters(data);
 }
 
@@ -119,9 +119,11 @@ async function chooseRules({ files }: Instance, { config, note }: EjectionOption
   if (config !== null) {
     const fault = await files.checkRules(config.hba).catch(messageOf);
     if (fault === null) return config.hba;
-    await note(`The newest pg_hba rules did not pass the check, so the server keeps its last ones: ${fault}`);
+    await note(`The latest pg_hba rules failed validation, so the server keeps its previous rules: ${fault}`);
   }
-  if (files.acceptedRules === null) await note("No pg_hba rule of the cluster is known here: add yours to pg_hba.conf");
+  if (files.acceptedRules === null) {
+    await note("The cluster's pg_hba rules are not available on this node. Add your rules to pg_hba.conf");
+  }
   return files.acceptedRules?.rules ?? [];
 }
 
@@ -132,7 +134,7 @@ async function mayKeepArchiving(data: DataDir, { backupTarget, note }: EjectionO
   const target = backupTarget.replace(/\/+$/, "");
   const repository = new RegExp(`${RegExp.escape(target)}(?![\\w.-])`);
   if (!repository.test(await readSetting(data, "archive_command"))) return true;
-  await note("archive_command names the cluster's backup target, so archiving is turned off");
+  await note("Archiving was disabled because archive_command refers to the cluster's backup repository");
   return false;
 }
 
@@ -152,8 +154,10 @@ export async function describeEjected(data: DataDir): Promise<string[]> {
   const socketDir = plainSocketDir(data);
   const walDir = await linkTarget(data.file("pg_wal"));
   const socketLocation = socketDir === "." ? data.path : socketDir;
-  const notes = [`Its settings are in ${data.file("postgresql.conf")}, and its socket is in ${socketLocation}`];
-  if (walDir !== null) notes.push(`Its WAL stays in ${walDir}`);
-  if (data.options.tls) notes.push("It has its own copy of the TLS certificate, which pgraft no longer renews");
+  const notes = [
+    `The configuration file is ${data.file("postgresql.conf")}, and the socket directory is ${socketLocation}`,
+  ];
+  if (walDir !== null) notes.push(`WAL remains in ${walDir}`);
+  if (data.options.tls) notes.push("The server has its own copy of the TLS certificate, which pgraft no longer renews");
   return notes;
 }

@@ -15,7 +15,7 @@ import { listTitles } from "./host/processes.ts";
 import type { Instance } from "./instance.ts";
 import type { FoundWalEnd } from "./wal/wal.ts";
 
-const OTHER_NODE_HINT = "eject the copy of another node";
+const OTHER_NODE_HINT = "eject another node";
 
 /** A data directory that has passed the checks. */
 export interface EjectableDataDir {
@@ -29,7 +29,7 @@ export interface EjectableDataDir {
 /** Describes an interrupted clone, rewind or upgrade, and what the operator can do about it; null if there is none. */
 export async function whyUnfinished(path: string): Promise<string | null> {
   if (await pathExists(rewindMarker(path))) {
-    return `A rewind of "${path}" did not finish, so its data is part old, part new: ${OTHER_NODE_HINT}`;
+    return `A rewind of "${path}" did not finish, so the data is inconsistent: ${OTHER_NODE_HINT}`;
   }
 
   const { staging, upgradeStaging, newVersion, formerVersion } = siblingsOf(path);
@@ -46,13 +46,14 @@ export async function whyUnfinished(path: string): Promise<string | null> {
 async function recoveryHint(path: string, staging: string): Promise<string> {
   // The previous data is still in place.
   if (await pathExists(join(path, CONTROL_FILE))) {
-    return `${OTHER_NODE_HINT}, or remove "${staging}" to eject the data from before it`;
+    return `${OTHER_NODE_HINT}, or remove "${staging}" to eject the previous data directory`;
   }
 
   // The swap was interrupted: the previous data was moved aside, but the new data was not moved in.
   const { replaced } = siblingsOf(path);
   if (!await pathExists(path) && await pathExists(replaced)) {
-    return `${OTHER_NODE_HINT}, or remove "${staging}" and rename "${replaced}" to "${path}" to eject the data from before it`;
+    return `${OTHER_NODE_HINT}, or remove "${staging}" and rename "${replaced}" to "${path}" to eject ` +
+      "the previous data directory";
   }
   return OTHER_NODE_HINT;
 }
@@ -71,10 +72,10 @@ export async function checkEjection(
   const { data } = instance;
   const { path } = data;
   const state = await data.inspect();
-  if (state.kind === "empty") throw refusal(`"${path}" holds no database: ${OTHER_NODE_HINT}`);
+  if (state.kind === "empty") throw refusal(`Data directory "${path}" is empty: ${OTHER_NODE_HINT}`);
   if (state.kind === "unusable") throw refusal(state.reason);
   if (!await hasWrittenParameters(data)) {
-    throw refusal(`pgraft has never run the database in "${path}": start it as it is`);
+    throw refusal(`The database in "${path}" was never managed by pgraft. Start PostgreSQL directly`);
   }
 
   // A server left by an interrupted ejection is tolerated, because the next ejection begins by stopping it.
@@ -83,8 +84,8 @@ export async function checkEjection(
   if (running.length > 0 && !isEarlierEjection) {
     throw new InstanceError(
       "not_stopped",
-      `PostgreSQL or another program still runs in "${path}", as process ${running[0]?.pid}: ` +
-        "end it, or run pgraft stop --postgres",
+      `Data directory "${path}" is still in use by process ${running[0]?.pid}. Stop that process, or ` +
+        "run pgraft stop --postgres",
     );
   }
 
@@ -101,12 +102,12 @@ async function requireConsistent(data: DataDir, end: FoundWalEnd): Promise<void>
   if (await isRecoveringBackup(data)) {
     const { replaced } = siblingsOf(path);
     let hint = OTHER_NODE_HINT;
-    if (await pathExists(replaced)) hint += `, or put the data from before it, "${replaced}", in its place`;
-    throw refusal(`The copy in "${path}" was cloned or rewound, and is not consistent yet: ${hint}`);
+    if (await pathExists(replaced)) hint += `, or move the previous data directory "${replaced}" back`;
+    throw refusal(`Data directory "${path}" was cloned or rewound, and is not consistent yet: ${hint}`);
   }
   if (end.isShort) {
     throw refusal(
-      `The WAL of "${path}" ends at ${formatLsn(end.lsn)}, where its data is not consistent yet: ${OTHER_NODE_HINT}`,
+      `WAL in "${path}" ends at ${formatLsn(end.lsn)}, before the consistent recovery point: ${OTHER_NODE_HINT}`,
     );
   }
 }

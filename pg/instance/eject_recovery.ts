@@ -88,8 +88,8 @@ export async function endRecovery(instance: Instance, { newestTimeline, note }: 
       `PostgreSQL did not finish the recovery of "${data.path}"; its log ends with: ${await serverLog.tail()}`,
     );
   }
-  if (fork.switchLsn >= end.lsn) return await note(`Recovery has ended on timeline ${timeline}`);
-  await note(`Warning: recovery has ended early, at ${formatLsn(fork.switchLsn)}, so later commits are missing`);
+  if (fork.switchLsn >= end.lsn) return await note(`Recovery completed on timeline ${timeline}`);
+  await note(`Warning: recovery ended early at ${formatLsn(fork.switchLsn)}, so later commits are missing`);
 }
 
 /** Reads the WAL from the last checkpoint to its end. `findWalEnd()` works in steps, so it is called until done. */

@@ -54,7 +54,7 @@ export async function initdb(
         throw commandFailed(
           `initdb in "${staging}"`,
           result,
-          "Nothing was left behind; mend that, or initdb_locale and initdb_options in [postgresql]",
+          "No data directory was created. Fix the cause, or check initdb_locale and initdb_options in [postgresql]",
         );
       }
     }

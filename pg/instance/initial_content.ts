@@ -72,7 +72,7 @@ export async function createBootstrapContent(
   }
 
   const result = await server.exited;
-  if (result.code !== 0) throw commandFailed("Filling the new database", result, RETRY_HINT);
+  if (result.code !== 0) throw commandFailed("Initializing the new database", result, RETRY_HINT);
 }
 
 /** Creates the role and the database, and runs the script. CREATE DATABASE cannot share a transaction with the rest. */
@@ -82,14 +82,15 @@ async function runStatements(data: DataDir, { user, database, sql }: BootstrapCo
 
   if (user) {
     const password = user.password === null ? "" : ` PASSWORD ${quoteLiteral(user.password)}`;
-    await create(`Making first_user "${user.name}"`, `CREATE ROLE ${quoteIdentifier(user.name)} LOGIN${password}`);
+    await create(`Creating first_user "${user.name}"`, `CREATE ROLE ${quoteIdentifier(user.name)} LOGIN${password}`);
   }
   if (database !== null) {
     const owner = user ? ` OWNER ${quoteIdentifier(user.name)}` : "";
-    await create(`Making first_database "${database}"`, `CREATE DATABASE ${quoteIdentifier(database)}${owner}`);
+    await create(`Creating first_database "${database}"`, `CREATE DATABASE ${quoteIdentifier(database)}${owner}`);
   }
   if (sql) {
-    const formatError = (why: string): string => `The SQL of "${sql.path}" failed: ${why}; correct it: ${RETRY_HINT}`;
+    const formatError = (why: string): string =>
+      `SQL script "${sql.path}" failed: ${why}. Fix the script; ${RETRY_HINT}`;
     await runScript(data, database ?? "postgres", sql.text, SQL_TIMEOUT_MS, formatError);
   }
 }
@@ -114,5 +115,5 @@ async function runProgram(
   options.log("info", "init_program_started", "Running the initialization program", { program });
   const result = await runCommand("/usr/bin/env", [program], { env, timeoutMs: SQL_TIMEOUT_MS, signal });
   if (result.code === 0) return;
-  throw commandFailed(`"${program}"`, { ...result, stdout: "" }, `Correct it: ${RETRY_HINT}`);
+  throw commandFailed(`"${program}"`, { ...result, stdout: "" }, `Fix the program; ${RETRY_HINT}`);
 }

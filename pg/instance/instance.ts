@@ -182,7 +182,7 @@ export class Instance {
     if ((await data.control())?.controlState !== "shut down") {
       throw new InstanceError(
         "not_stopped",
-        `PostgreSQL in "${data.path}" has not shut down cleanly, so it starts only as a standby`,
+        `PostgreSQL in "${data.path}" was not shut down cleanly, so it can only start as a standby`,
       );
     }
 
@@ -230,13 +230,14 @@ export class Instance {
     if (status === null) {
       throw new InstanceError(
         "timeout",
-        `PostgreSQL did not read its files again within ${timeoutMs} ms: see "${this.serverLog.path}" for an error in them`,
+        `PostgreSQL did not reload its configuration within ${timeoutMs} ms. Check ` +
+          `"${this.serverLog.path}" for errors`,
       );
     }
     if (status.fault === null) return null;
 
-    return "PostgreSQL keeps its former pg_hba rules, " +
-      `since the new ones are wrong at ${withoutPasswords(status.fault)}: correct the rule`;
+    return "PostgreSQL kept its previous pg_hba rules because of an error at " +
+      `${withoutPasswords(status.fault)}. Correct the rule`;
   }
 
   /** Restores standby.signal and the default files that reject clients, after an outside edit or promotion (R25). */
@@ -287,7 +288,7 @@ export class Instance {
       const errors = await this.serverLog.tail(faultLines);
       throw new InstanceError(
         "start_failed",
-        `PostgreSQL in "${this.data.path}" ended during its promotion: ${errors}`,
+        `PostgreSQL in "${this.data.path}" exited during promotion: ${errors}`,
       );
     }, PROMOTE_POLL_MS);
     if (!isPrimary) {

@@ -26,7 +26,7 @@ const STOP_TIMEOUT_MS = 60_000;
 /** Nothing listens on this port: it only names the socket. */
 export const SOCKET_NUMBER = 1;
 /** Ends the error messages of a bootstrap, whose staging directory is discarded after a failure. */
-export const RETRY_HINT = "nothing was left behind, and it is tried again";
+export const RETRY_HINT = "no data directory was created, and pgraft will retry";
 
 /** Settings of the temporary server: no TCP, no archiving, and no logging of statements, which may hold passwords. */
 const SETTINGS: Readonly<Record<string, string>> = {
@@ -75,7 +75,7 @@ export class StagingServer {
         throw commandFailed(
           "Starting the new database",
           await this.exited,
-          `Look at [postgresql.parameters]; ${RETRY_HINT}`,
+          `Check [postgresql.parameters]; ${RETRY_HINT}`,
         );
       }
 
@@ -136,12 +136,12 @@ export async function runScript(
   });
   try {
     const result = await settleWithin<unknown>(timeoutMs, sql.unsafe(text).simple());
-    if (result === null) throw new Error(`it took longer than ${timeoutMs / 1000} s`);
+    if (result === null) throw new Error(`timed out after ${timeoutMs / 1000} s`);
     const response = result.value;
     if (Array.isArray(response)) return;
     // For COPY FROM STDIN the library returns a writable stream, which fails when the connection ends.
     if (response instanceof Writable) response.on("error", () => {});
-    throw new Error("COPY FROM STDIN is not possible there, INSERT is");
+    throw new Error("COPY FROM STDIN is not supported; use INSERT");
   } catch (error) {
     throw new InstanceError("query_failed", formatError(`${messageOf(error)}${lineSuffix(error, text)}`));
   } finally {

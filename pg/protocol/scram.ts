@@ -128,7 +128,7 @@ export function clientFinalOf(
 export function scramMismatch(serverFirst: RawText, clientFinal: RawText, binding: RawText): string | null {
   if (scramAttribute(clientFinal, "c") !== btoa(binding)) return "SCRAM channel binding check failed";
   const isSameNonce = scramAttribute(clientFinal, "r") === scramAttribute(serverFirst, "r");
-  if (!isSameNonce) return "the client has changed the SCRAM nonce";
+  if (!isSameNonce) return "SCRAM nonce does not match";
   return null;
 }
 

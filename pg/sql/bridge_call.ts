@@ -52,9 +52,9 @@ export function dblinkSql(create: Create): string {
 BEGIN
 ${statements.join("\n")}
 EXCEPTION WHEN undefined_file THEN
-  RAISE EXCEPTION 'pgraft needs the library dblink, which this server does not have: install PostgreSQL''s contrib modules'
+  RAISE EXCEPTION 'pgraft requires the dblink library, which is not installed'
     USING ERRCODE = 'undefined_file',
-      HINT = 'The package is called postgresql-contrib, or postgresql<version>-contrib.';
+      HINT = 'Install the package postgresql-contrib or postgresql<version>-contrib.';
 END
 $pgraft$;`;
 }
@@ -91,8 +91,8 @@ DECLARE
   error_detail text;
 BEGIN
   IF current_setting('hba_file') <> current_setting('data_directory') || '/pgraft_hba.conf' THEN
-    RAISE EXCEPTION 'This server was not started by pgraft: there is no agent that answers for it'
-      USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Let pgraft serve start it.';
+    RAISE EXCEPTION 'This server was not started by pgraft, so pgraft functions are not available'
+      USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Start the server with pgraft serve.';
   END IF;
 
   -- The bridge listens in the first socket directory, which is quoted and escaped here for libpq.
@@ -133,16 +133,16 @@ EXCEPTION WHEN query_canceled OR OTHERS THEN
     RAISE;
   ELSIF is_connected AND changes THEN
     -- The agent may have applied the change: 40003 is statement_completion_unknown.
-    RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
+    RAISE EXCEPTION 'pgraft on this node did not respond to %', operation
       USING ERRCODE = '40003', DETAIL = error_detail,
-        HINT = 'It may have happened, or may happen yet: look before you repeat it.';
+        HINT = 'The change may have been applied, or may still be. Check before retrying.';
   ELSIF is_connected THEN
-    RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
-      USING ERRCODE = '08006', HINT = 'Look at the agent''s log.';
+    RAISE EXCEPTION 'pgraft on this node did not respond to %', operation
+      USING ERRCODE = '08006', HINT = 'See the pgraft log.';
   END IF;
-  RAISE EXCEPTION 'The pgraft agent of this node does not answer'
+  RAISE EXCEPTION 'Could not connect to pgraft on this node'
     USING ERRCODE = '08001', DETAIL = error_detail,
-      HINT = 'Is pgraft serve running on this machine? Look at its log.';
+      HINT = 'Check that pgraft serve is running on this host, and see its log.';
 END
 $pgraft$;`;
 }

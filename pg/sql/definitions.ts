@@ -38,8 +38,8 @@ export type SqlTopic =
   | "State"
   | "Log"
   | "Key-value store"
-  | "Health and measurements"
-  | "PostgreSQL's failover"
+  | "Health and metrics"
+  | "Failover"
   | "Removed";
 
 /** A function of the extension. */

@@ -31,28 +31,28 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_init",
       returns: "boolean",
       access: "admin",
-      doc: "True once this node is a member that takes part; else an error that says what it waits for. `pgraft " +
-        "serve` is what makes it one.",
+      doc: "Returns true if this node is an active member. Otherwise raises an error that says what the node is " +
+        "waiting for. Initialization itself is done by `pgraft serve`.",
     },
     {
       name: "pgraft_init",
       takes: "node_id integer, address text, port integer",
       returns: "boolean",
       access: "admin",
-      doc: "The same, and an error unless this is that node, by its number and its Raft or PostgreSQL address.",
+      doc: "Like `pgraft_init()`, but raises an error unless the ID and the Raft or " +
+        "PostgreSQL address match this node.",
     },
     {
       name: "pgraft_start",
       returns: "boolean",
       access: "admin",
-      doc: "True when this node takes part; else an error.",
+      doc: "Returns true if this node is an active member, and raises an error otherwise.",
     },
     {
       name: "pgraft_stop",
       returns: "boolean",
       access: "admin",
-      doc: "Stops this node's agent in order, right after the answer, as SIGTERM does. What starts it again is " +
-        "its service, not SQL.",
+      doc: "Shuts down pgraft on this node after returning, like SIGTERM. Use the service manager to start it again.",
     },
     {
       name: "pgraft_add_node",
@@ -60,8 +60,9 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc: "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by " +
-        "itself too. True also for a member at its own Raft or PostgreSQL address.",
+      doc: "Adds the node at the given Raft address. The node must be running with `join` set to a member, in which " +
+        "case it also joins automatically. Also returns true for an existing member with that Raft or PostgreSQL " +
+        "address.",
     },
     {
       name: "pgraft_add_node",
@@ -69,7 +70,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc: "The same with `host:port`.",
+      doc: "Adds a node, with its address given as `host:port`.",
     },
     {
       name: "pgraft_remove_node",
@@ -77,54 +78,58 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc: "Removes a member, after no commit counts on it any more. An unknown one is an error. Call it on a " +
-        "node that stays.",
+      doc: "Removes a node once commits no longer depend on it. Raises an error for an unknown node. Call it on a " +
+        "node that stays in the cluster.",
     },
-    { name: "pgraft_version", returns: "text", doc: "The version of this node's agent, `pgraft 1.2.3`." },
-    { name: "pgraft_get_version", returns: "text", doc: "The same in another form, `pgraft-1.2.3`." },
+    { name: "pgraft_version", returns: "text", doc: "Returns this node's version, as `pgraft 1.2.3`." },
+    { name: "pgraft_get_version", returns: "text", doc: "Returns this node's version, as `pgraft-1.2.3`." },
     {
       name: "pgraft_bootstrap_cluster",
       returns: "boolean",
       access: "admin",
       operation: "pgraft_init",
-      doc: "True once the cluster is bootstrapped and this node takes part. The nodes bootstrap it by themselves.",
+      doc: "Returns true once the cluster is bootstrapped and this node is an active member. Bootstrap is automatic.",
     },
     {
       name: "pgraft_get_nodes",
       returns: { rows: "node_id integer, address text, port integer, is_leader boolean" },
-      doc: "The members, with where Raft reaches them.",
+      doc: "Lists the nodes and their Raft addresses.",
     },
     { name: "pgraft_get_nodes_json", returns: "text", doc: 'JSON: `{"nodes": [{"id", "address", "port"}]}`.' },
     {
       name: "pgraft_get_nodes_v1",
       returns: "text",
       operation: "pgraft_get_nodes_json",
-      doc: "Another name of it.",
+      doc: "Alias for `pgraft_get_nodes_json`.",
     },
     { name: "pgraft_get_nodes_from_raft", returns: "text", doc: 'JSON: `[{"id", "name", "address", "active"}]`.' },
     {
       name: "pgraft_get_node_info",
       returns: { rows: "node_id integer, node_name text, node_ip text, is_primary boolean, cluster_name text" },
-      doc: "This node; `is_primary` is PostgreSQL's.",
+      doc: "Describes this node. `is_primary` refers to its PostgreSQL role.",
     },
   ]),
   ...defineSqlFunctions("State", [
     {
       name: "pgraft_get_state",
       returns: "text",
-      doc:
-        "This node's role in the Raft group: `leader`, `follower`, `candidate`, or `unknown` while it takes no part.",
+      doc: "Returns this node's Raft role: `leader`, `follower`, `candidate`, or `unknown` if " +
+        "it is not an active member.",
     },
     {
       name: "pgraft_get_leader",
       returns: "bigint",
-      doc: "The number of the Raft leader that this node knows, 0 for none.",
+      doc: "Returns the node ID of the Raft leader, or 0 if none is known.",
     },
-    { name: "pgraft_get_term", returns: "bigint", doc: "The Raft term, 0 while this node takes no part." },
+    {
+      name: "pgraft_get_term",
+      returns: "bigint",
+      doc: "Returns the Raft term, or 0 if this node is not an active member.",
+    },
     {
       name: "pgraft_is_leader",
       returns: "boolean",
-      doc: "Whether this node is the Raft leader. That may be another node than PostgreSQL's primary.",
+      doc: "Returns whether this node is the Raft leader, which is not necessarily the primary.",
     },
     { name: "pgraft_get_stats", returns: "text", doc: "JSON: `state`, `term`, `leader_id`, `last_log_index`." },
     {
@@ -134,27 +139,27 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
           "leader_id bigint, is_leader boolean, has_quorum boolean, num_nodes integer, primary_id integer, " +
           "epoch bigint, postgres_role text, postgres_state text, uptime_seconds bigint",
       },
-      doc: "This node in one row.",
+      doc: "Returns the status of this node.",
     },
     {
       name: "pgraft_get_cluster_status",
       returns: { rows: CLUSTER_STATUS_COLUMNS },
-      doc: "The group as this node sees it; the counts are since its start.",
+      doc: "Returns the Raft status as seen by this node. Counters reset when pgraft restarts.",
     },
     {
       name: "pgraft_get_cluster_status_v1",
       returns: { rows: "node_count integer, is_leader boolean, leader_id integer, has_quorum boolean" },
-      doc: "The same in the first form.",
+      doc: "Returns the Raft status in the version 1 format.",
     },
     {
       name: "pgraft_get_worker_state",
       returns: "text",
-      doc: "`INITIALIZING` while the node bootstraps or joins, `RUNNING`, `STOPPING`, or `ERROR` once it was removed.",
+      doc: "Returns `INITIALIZING` (bootstrapping or joining), `RUNNING`, `STOPPING`, or `ERROR` (removed).",
     },
     {
       name: "pgraft_get_applied_index",
       returns: "bigint",
-      doc: "The last entry of the Raft log that this node has applied.",
+      doc: "Returns the index of the last Raft log entry applied on this node.",
     },
     {
       name: "pgraft_get_queue_status",
@@ -163,17 +168,17 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
         rows: "cmd_position integer, command_type integer, node_id integer, address text, port integer, log_data text",
       },
       access: "admin",
-      doc: "Changes that came by SQL to this node and are under way. `command_type`: 1 add, 2 remove a member, 3 " +
-        "log, 4 put, 5 delete a key, 6 other.",
+      doc: "Lists changes in progress that were requested through SQL on this node. `command_type`: 1 add node, 2 " +
+        "remove node, 3 append to log, 4 put key, 5 delete key, 6 other.",
     },
     {
       name: "pgraft_force_election",
       returns: "boolean",
       access: "admin",
-      doc: "Has this node stand for leadership; true once it leads.",
+      doc: "Starts a Raft election. Returns true once this node is the leader.",
     },
-    { name: "pgraft_test", returns: "boolean", doc: "True when the agent answers." },
-    { name: "pgraft_test_v1", returns: "integer", doc: "1 when the agent answers." },
+    { name: "pgraft_test", returns: "boolean", doc: "Returns true if pgraft responds." },
+    { name: "pgraft_test_v1", returns: "integer", doc: "Returns 1 if pgraft responds." },
   ]),
   ...defineSqlFunctions("Log", [
     {
@@ -182,26 +187,26 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "data text",
       returns: "boolean",
       access: "admin",
-      doc: "Appends an entry; true once it is committed.",
+      doc: "Appends a log entry. Returns true once it is committed.",
     },
     {
       name: "pgraft_read_log",
       takes: "index integer",
       returns: "text",
-      doc: "JSON of an entry: `index`, `term`, `data`. Sees everything that was acknowledged before, on any node.",
+      doc: "Returns an entry as JSON: `index`, `term`, `data`. The read is linearizable on any node.",
     },
     {
       name: "pgraft_commit_log",
       takes: "index integer",
       returns: "boolean",
-      doc: "True once that entry is committed and applied here; waits up to 5 s for it.",
+      doc: "Waits up to 5 s for the entry to be committed and applied on this node, and returns true.",
     },
     {
       name: "pgraft_get_log",
       returns: "text",
-      doc: "JSON: `last_log_index`, `last_log_term`, `commit_index` and `entries` of your log, as this node has " +
-        "it. `entries` has the newest 100, or as many as fit into 1 MB, oldest first: `index`, `term`, `data` " +
-        "(null unless it is text).",
+      doc: "Returns this node's copy of the application log as JSON: `last_log_index`, `last_log_term`, " +
+        "`commit_index`, `entries`. `entries` contains the latest 100 entries (at most 1 MB), oldest first: " +
+        "`index`, `term`, `data` (null unless it is text).",
     },
     {
       name: "pgraft_replicate_entry",
@@ -210,54 +215,54 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       access: "admin",
       operation: "pgraft_append_log",
       audit: "data",
-      doc: "The same as `pgraft_append_log`.",
+      doc: "Alias for `pgraft_append_log`.",
     },
     {
       name: "pgraft_log_append",
       takes: "term bigint, data text",
       returns: "boolean",
       access: "admin",
-      doc: "Appends an entry, and refuses when the term is another than the present one.",
+      doc: "Appends a log entry. Raises an error if `term` is not the current term.",
     },
     {
       name: "pgraft_log_commit",
       takes: "index bigint",
       returns: "boolean",
       operation: "pgraft_commit_log",
-      doc: "The same as `pgraft_commit_log`.",
+      doc: "Alias for `pgraft_commit_log`.",
     },
     {
       name: "pgraft_log_apply",
       takes: "index bigint",
       returns: "boolean",
       operation: "pgraft_commit_log",
-      doc: "The same: what is committed here is applied.",
+      doc: "Alias for `pgraft_commit_log`. Committed entries are applied automatically.",
     },
     {
       name: "pgraft_log_get_entry",
       takes: "index bigint",
       returns: "text",
-      doc: "An entry in words: index, term, timestamp (the log keeps none), data, committed, applied.",
+      doc: "Returns an entry as text: index, term, timestamp (not recorded), data, committed, applied.",
     },
     {
       name: "pgraft_log_get_stats",
       returns: { rows: LOG_STATS_COLUMNS },
-      doc: "The log of entries as this node has it. `replicated`, `committed` and `applied` count entries; " +
-        "`errors` counts appends by SQL that failed here.",
+      doc: "Returns this node's application log statistics. `replicated`, `committed` and `applied` count entries; " +
+        "`errors` counts failed SQL appends on this node.",
     },
     {
       name: "pgraft_log_get_replication_status",
       returns: { rows: LOG_STATS_COLUMNS },
       operation: "pgraft_log_get_stats",
-      doc: "The same.",
+      doc: "Alias for `pgraft_log_get_stats`.",
     },
     {
       name: "pgraft_log_sync_with_leader",
       returns: "boolean",
-      doc: "True once this node has applied everything that was committed before the call.",
+      doc: "Returns true once this node has applied everything that was committed before the call.",
     },
   ]),
-  ...defineSqlFunctions("Health and measurements", [
+  ...defineSqlFunctions("Health and metrics", [
     {
       name: "pgraft_get_cluster_health",
       returns: "text",
@@ -267,7 +272,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_is_cluster_healthy",
       returns: "boolean",
-      doc: "Whether no finding is a problem, as in `pgraft ctl health`: the status is `ok` or `warning`.",
+      doc: "Returns whether the health status is `ok` or `warning`, that is, `pgraft ctl health` reports no problem.",
     },
     {
       name: "pgraft_get_performance_metrics",
@@ -292,32 +297,32 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_reset_metrics",
       returns: "boolean",
       access: "admin",
-      doc: "Has the two functions above count from now on. `/metrics` counts on.",
+      doc: "Resets `pgraft_get_performance_metrics` and `pgraft_get_system_stats`. Does not affect `/metrics`.",
     },
     {
       name: "pgraft_is_healthy",
       returns: "boolean",
-      doc: "Whether this node runs, knows a leader and has no trouble.",
+      doc: "Returns whether this node is running, knows the Raft leader, and reports no problem.",
     },
     {
       name: "pgraft_get_metrics",
       returns: { rows: "name text, labels text, value double precision" },
-      doc: "What `/metrics` says; labels as JSON.",
+      doc: "Returns the samples of `/metrics`, with labels as JSON.",
     },
     {
       name: "pgraft_set_debug",
       takes: "enabled boolean",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Has this node's agent log debug events, or go back to its log level; true once it does. Ends with the agent.",
+      doc: "Enables debug logging on this node until pgraft restarts, or restores the configured log level. " +
+        "Returns true once applied.",
     },
     {
       name: "pgraft_get_logs",
       audit: "none",
       returns: { rows: "logged_at timestamptz, level text, source text, message text" },
       access: "admin",
-      doc: "The last 1000 lines that this node's agent has logged.",
+      doc: "Returns the last 1000 lines of this node's pgraft log.",
     },
   ]),
   ...defineSqlFunctions("Key-value store", [
@@ -327,14 +332,13 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "key text, value text",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Sets a key; true once it is committed. False for a key that is NULL or empty, and for a value that is NULL.",
+      doc: "Sets a key. Returns true once committed, or false if the key is NULL or empty or the value is NULL.",
     },
     {
       name: "pgraft_kv_get",
       takes: "key text",
       returns: "text",
-      doc: "The value, NULL when there is none. Sees everything that was acknowledged before, on any node.",
+      doc: "Returns the value, or NULL if the key does not exist. The read is linearizable on any node.",
     },
     {
       name: "pgraft_kv_delete",
@@ -342,30 +346,30 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "key text",
       returns: "boolean",
       access: "admin",
-      doc: "Deletes a key; true when there was one and that is committed.",
+      doc: "Deletes a key. Returns true once committed, if the key existed.",
     },
-    { name: "pgraft_kv_exists", takes: "key text", returns: "boolean", doc: "Whether there is such a key." },
-    { name: "pgraft_kv_list_keys", returns: "text", doc: "JSON: the keys in order, 10 000 at most." },
+    { name: "pgraft_kv_exists", takes: "key text", returns: "boolean", doc: "Returns whether the key exists." },
+    { name: "pgraft_kv_list_keys", returns: "text", doc: "Returns up to 10,000 keys as JSON, in sorted order." },
     {
       name: "pgraft_kv_get_stats",
       returns: {
         rows: "num_entries integer, total_operations bigint, last_applied_index bigint, puts bigint, " +
           "deletes bigint, gets bigint, active_entries integer, deleted_entries integer",
       },
-      doc: "The store as this node has it; operations are those by SQL on this node since its start. No deleted " +
-        "entry is kept.",
+      doc: "Returns this node's key-value store statistics. Operation counters cover SQL calls on this node since " +
+        "startup. Deleted entries are not retained.",
     },
     {
       name: "pgraft_kv_compact",
       returns: "boolean",
       access: "admin",
-      doc: "Takes a snapshot, which lets the log go before it; true once it has begun. Old values are never kept.",
+      doc: "Starts a snapshot so that the Raft log can be truncated, and returns true. Old values are never retained.",
     },
     {
       name: "pgraft_kv_reset",
       returns: "boolean",
       access: "admin",
-      doc: "Deletes all keys; true once that is committed.",
+      doc: "Deletes all keys. Returns true once committed.",
     },
   ]),
   unsupportedFunction({
@@ -384,22 +388,22 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     name: "pgraft_record_applied_index",
     takes: "index bigint",
     returns: "nothing",
-    instead: "pgraft_get_applied_index(), which every node keeps itself",
+    instead: "pgraft_get_applied_index(), which is maintained automatically",
   }),
-  ...defineSqlFunctions("PostgreSQL's failover", [
+  ...defineSqlFunctions("Failover", [
     {
       name: "pgraft_switchover",
       takes: "target integer = NULL",
       returns: { rows: "primary_id integer, epoch bigint" },
       access: "admin",
       waitMs: SWITCHOVER_WAIT_MS,
-      doc: "Changes the primary, to a node or to the best one; answers once it is open. The sessions of both end, " +
-        "the caller's too if it is on either.",
+      doc: "Switches over to the given node, or to the best candidate, and returns once it accepts writes. Sessions " +
+        "on the old and the new primary are terminated, including the caller's if it is on either.",
     },
     {
       name: "pgraft_explain",
       returns: { rows: "member integer, code text, explanation text" },
-      doc: "Why things are as they are; `member` is NULL for what is about the cluster.",
+      doc: "Explains the current failover status. `member` is NULL in rows about the whole cluster.",
     },
     {
       name: "pgraft_failover_history",
@@ -408,7 +412,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
           "start_lsn text, why text, lost_at timestamptz, detected_at timestamptz, granted_at timestamptz, " +
           "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
       },
-      doc: "The last 100 changes of primary, newest first; times by the clock of whoever proposed the step.",
+      doc: "Lists the last 100 primary changes, newest first. Each timestamp comes from the " +
+        "node that proposed the step.",
     },
   ]),
   removedFunction("pgraft_execute", "sql text, kind text = 'custom'"),
@@ -434,12 +439,12 @@ interface UnsupportedFunction {
 
 /** A function of the original extension that would bypass Raft. It raises an error that names the alternative. */
 function unsupportedFunction({ name, takes, returns, instead }: UnsupportedFunction): SqlFunction {
-  const doc = `Refused (0A000): use \`${instead}\`.`;
+  const doc = `Not supported (SQLSTATE 0A000). Use \`${instead}\`.`;
   return {
     ...declareSqlFunction("Key-value store", { name, takes, returns, access: "admin", doc }),
     implementation: {
       kind: "refuse",
-      why: `${name} would change one node without the others, and is not done`,
+      why: `${name} is not supported because the change would not be replicated`,
       instead: `Use ${instead}.`,
     },
   };

@@ -31,7 +31,7 @@ BEGIN
       SELECT 'The schema pgraft' AS what, n.nspowner AS owner
         FROM pg_catalog.pg_namespace AS n WHERE n.nspname = 'pgraft'
       UNION ALL
-      SELECT 'The right to create in the schema pgraft', a.grantee
+      SELECT 'The CREATE privilege on the schema pgraft', a.grantee
         FROM pg_catalog.pg_namespace AS n, pg_catalog.aclexplode(n.nspacl) AS a
         WHERE n.nspname = 'pgraft' AND a.privilege_type = 'CREATE'
       UNION ALL
@@ -47,7 +47,7 @@ BEGIN
     WHERE r.rolsuper IS NOT TRUE
     LIMIT 1;
   IF offender.what IS NOT NULL THEN
-    RAISE EXCEPTION '% belongs to %, who is no superuser, so pgraft installs nothing beside it: drop, rename or revoke it, and install again',
+    RAISE EXCEPTION '% belongs to %, which is not a superuser. Drop, rename or revoke it, then install pgraft again',
       offender.what, offender.who USING ERRCODE = 'insufficient_privilege';
   END IF;
 END

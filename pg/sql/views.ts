@@ -30,14 +30,14 @@ const VIEWS: readonly ViewShorthand[] = [
     columns: "node_id integer, name text, kind text, role text, state text, raft text, is_leader boolean, " +
       "is_primary boolean, host text, port integer, timeline bigint, lsn text, lag_bytes bigint, " +
       "sync boolean, last_contact_ms bigint, trouble text",
-    doc: "One row a member: `/v1/cluster` as SQL.",
+    doc: "One row per node, as in `/v1/cluster`.",
   },
   {
     name: "replication",
     columns:
       "node_id integer, name text, role text, state text, epoch bigint, upstream integer, lsn text, replay_lsn text, " +
       "lag_bytes bigint, sync boolean, streaming boolean",
-    doc: "How far each member with PostgreSQL is, by what its agent last told.",
+    doc: "Last reported replication status of each database node.",
   },
   {
     name: "failover_history",
@@ -51,44 +51,45 @@ const VIEWS: readonly ViewShorthand[] = [
     name: "settings",
     columns: "name text, setting text, unit text, scope text, change text, file_setting text, state text, " +
       "reason text, description text",
-    doc: "Every `pgraft.*` setting with the value in force: what `SHOW` says is only what the server's files say.",
+    doc: "Effective value of each `pgraft.*` setting. `SHOW` reports only the value in " +
+      "PostgreSQL's configuration files.",
   },
   {
     name: "cluster_formation",
     columns: "cluster_name text, cluster_id text, state text, waiting_for text, num_nodes integer, voters integer, " +
       "reachable_nodes integer, has_quorum boolean",
-    doc: "How far this node is as a member (`bootstrapping`, `joining`, `running`, `removed`), what it waits " +
-      "for, and what there is of the group.",
+    doc: "This node's membership state (`bootstrapping`, `joining`, `running`, `removed`), what it is waiting " +
+      "for, and the quorum status.",
   },
   {
     name: "election_activity",
     columns: "node_id integer, state text, leader_id bigint, current_term bigint, elections_triggered bigint, " +
       "heartbeats_sent bigint, heartbeat_interval_ms integer, election_timeout_ms integer",
-    doc: "Elections as this node sees them; counts are since its agent's start.",
+    doc: "Raft election statistics of this node since pgraft started.",
   },
   {
     name: "network_status",
     columns: "node_id integer, name text, address text, is_reached boolean, sending boolean, receiving boolean, " +
       "rtt_ms double precision, messages_received bigint, messages_queued bigint, messages_dropped bigint",
-    doc: "The other members, and this node's traffic with each: whether a stream stands either way, the last " +
-      "measured round trip, and counts since the agent's start.",
+    doc: "Connections to the other nodes: stream status in each direction, last round-trip time, and message " +
+      "counts since pgraft started.",
   },
   {
     name: "health_status",
     columns: "overall_status text, healthy_nodes integer, total_nodes integer, failed_checks bigint, warnings text, " +
       "errors text, last_check timestamptz, last_healthy timestamptz",
-    doc: "`pgraft_get_cluster_health()` as a row, with what is wrong in words.",
+    doc: "`pgraft_get_cluster_health()` as a row, with warning and error messages.",
   },
   {
     name: "cluster_events",
     columns: "id bigint, event_type text, node_id integer, details text, timestamp timestamptz",
-    doc: "The last 100 changes of primary, newest first: `id` is the epoch, `node_id` the new primary.",
+    doc: "The last 100 primary changes, newest first. `id` is the epoch, and `node_id` is the new primary.",
   },
   {
     name: "kv",
     columns: "key text, value text, version bigint, created_at timestamptz, updated_at timestamptz",
-    doc: "The store's keys in order, 10 000 at most, as this node has them. The times are those of the nodes " +
-      "that were asked to set them, NULL for a key from before pgraft kept any.",
+    doc: "Up to 10,000 keys from this node's key-value store, in sorted order. Timestamps come from the node that " +
+      "received the write, and are NULL if not recorded.",
   },
   {
     name: "log_index_mapping",
@@ -110,52 +111,51 @@ const VIEWS: readonly ViewShorthand[] = [
     name: "member_list_legacy",
     columns: '"memberID" text, "peerURLs" text, "clientURLs" text, status text',
     operation: "member_list",
-    doc: "The same.",
+    doc: "Alias for `member_list`.",
   },
   {
     name: "member_details",
     columns: '"ID" text, "Name" text, "PeerURLs" text, "ClientURLs" text, "IsLeader" boolean, "IsLearner" boolean',
-    doc: "The members in etcd's words.",
+    doc: "Raft members, with etcd's column names.",
   },
   {
     name: "cluster_info",
     columns: '"clusterID" text, "memberCount" integer, leader bigint, "raftTerm" bigint, "raftIndex" bigint, ' +
       '"raftAppliedIndex" bigint',
-    doc: "`raftIndex` is what is committed.",
+    doc: "Cluster summary. `raftIndex` is the commit index.",
   },
   {
     name: "cluster_health",
     columns: 'member text, "isLeader" boolean, "isLearner" boolean, health boolean',
-    doc: "Whether each member is reached.",
+    doc: "Whether each node is reachable.",
   },
   {
     name: "endpoint_status",
     columns: 'endpoint text, "isLeader" boolean, "raftTerm" bigint, "raftIndex" bigint, ' +
       '"raftAppliedIndex" bigint, "dbSize" bigint, leader bigint, "leaderIndex" bigint, uptime bigint',
-    doc:
-      "This node; `dbSize` is that of the Raft log in bytes, `uptime` in seconds, `leaderIndex` is what is committed.",
+    doc: "Raft status of this node. `dbSize` is the Raft log size in bytes, `uptime` is in seconds, and " +
+      "`leaderIndex` is the commit index.",
   },
   {
     name: "endpoint_health",
     columns: "endpoint text, health boolean, took text",
-    doc: "Whether this node can commit, tried by a linearizable read.",
+    doc: "Whether this node can commit, tested with a linearizable read.",
   },
   {
     name: "endpoint_hashkv",
     columns: "endpoint text, hash bigint, hash_revision bigint",
-    doc: "A checksum of this node's store; it goes through all of it. Equal revisions must have equal hashes on " +
-      "all nodes.",
+    doc: "Checksum of this node's key-value store, computed by a full scan. Nodes at the same " +
+      "revision must have the same hash.",
   },
   {
     name: "kv_status",
     columns: "key text, value text, version bigint, create_revision bigint, mod_revision bigint",
-    doc: "The store's keys in order, 10 000 at most, as this node has them.",
+    doc: "Up to 10,000 keys from this node's key-value store, in sorted order.",
   },
   {
     name: "watch_status",
     columns: "watcher_id bigint, is_active boolean, watch_count bigint, watch_pending bigint",
-    doc: "Who watches keys on this node, over HTTP: how many revisions each was told of, and how many it has " +
-      "not gone through yet.",
+    doc: "HTTP key watchers on this node, with the number of revisions delivered and pending.",
   },
   {
     name: "auth_status",
@@ -170,7 +170,7 @@ const VIEWS: readonly ViewShorthand[] = [
   {
     name: "snapshot_status",
     columns: "hash bigint, revision bigint, total_key bigint, total_size bigint, version text",
-    doc: "This node's store: its checksum, revision, keys, bytes and the agent's version.",
+    doc: "Checksum, revision, key count and size in bytes of this node's key-value store, and the pgraft version.",
   },
   {
     schema: "public",
@@ -178,41 +178,41 @@ const VIEWS: readonly ViewShorthand[] = [
     columns: "leader_id bigint, current_term bigint, state text, num_nodes integer, messages_processed bigint, " +
       "heartbeats_sent bigint, elections_triggered bigint, node_id integer, address text, port integer, " +
       "worker_status text, initialized boolean, is_leader boolean",
-    doc: "This node in one row.",
+    doc: "Raft status of this node.",
   },
   {
     schema: "public",
     name: "pgraft_cluster_overview",
     columns: "worker_state text, leader_id bigint, current_term bigint, state text, is_leader boolean, " +
       "num_nodes integer, messages_processed bigint",
-    doc: "The same, shorter.",
+    doc: "Short form of `pgraft_cluster_state`.",
   },
   {
     schema: "public",
     name: "pgraft_nodes",
     columns: "node_id integer, address text, port integer, is_leader boolean, current_term bigint, state text",
-    doc: "The members; `state` is `leader`, `follower`, `learner` or `unavailable`.",
+    doc: "One row per node. `state` is `leader`, `follower`, `learner` or `unavailable`.",
   },
   {
     schema: "public",
     name: "pgraft_worker_status",
     columns: "worker_state text, is_running boolean",
-    doc: "This node's agent.",
+    doc: "State of the pgraft process on this node.",
   },
   {
     schema: "public",
     name: "pgraft_log_status",
     columns: "node_id integer, log_size integer, last_index integer, commit_index integer, last_applied integer, " +
       "replicated boolean, committed boolean, applied boolean, errors integer",
-    doc: "The log of entries; `replicated` and `committed` are whether all that this node's Raft log holds is " +
-      "committed, `applied` whether that is applied.",
+    doc: "Application log status. `replicated` and `committed` are true if this node's entire Raft log is committed, " +
+      "and `applied` if it is applied.",
   },
   {
     schema: "public",
     name: "pgraft_kv_status",
     columns: "num_entries integer, active_entries integer, deleted_entries integer, total_operations bigint, " +
       "puts bigint, gets bigint, deletes bigint, last_applied_index bigint, status text",
-    doc: "The store; `status` is `EMPTY` or `HEALTHY`, since nothing is ever left to compact.",
+    doc: "Key-value store statistics. `status` is `EMPTY` or `HEALTHY`; compaction is never required.",
   },
 ];
 

@@ -130,8 +130,8 @@ async function readInventoryRows(connections: Connections, database: string): Pr
   } catch (cause) {
     if (!NOT_UTF8_STATES.includes(sqlStateOf(cause) ?? "")) throw cause;
     throw new Error(
-      `The database ${quoteIdentifier(database)} can't be entered with UTF-8, so it can't be checked: ` +
-        "give it a name in ASCII, or dump and drop it if its encoding is MULE_INTERNAL",
+      `Cannot check database ${quoteIdentifier(database)}, because connecting with UTF-8 encoding failed. ` +
+        "Rename the database to an ASCII name, or dump and drop it if its encoding is MULE_INTERNAL",
       { cause },
     );
   }

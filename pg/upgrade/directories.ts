@@ -231,7 +231,9 @@ export class UpgradeDirectories {
     if (saved.equals(await readFile(control))) return;
 
     await this.discard();
-    throw new Error("The old version was started after its files were linked, so this member will be cloned");
+    throw new Error(
+      "The old PostgreSQL version was started after its files were hard-linked, so this node will be cloned again",
+    );
   }
 
   /** Removes the staging directory. The relation files survive, because the old directory still links to them. */

@@ -54,8 +54,8 @@ export async function noteLostFiles({ data, directories }: UpgradeContext): Prom
 
   const names = lost.sort().slice(0, MAX_SHOWN_LINES).join(", ");
   return [
-    `Of "${data.path}", these do not come along, or only as a copy in place of a link: ${names}. ` +
-    `Take them from "${directories.formerDir}" before you finish the upgrade`,
+    `These files in "${data.path}" will not be migrated, or are symbolic links that will be replaced by copies: ` +
+    `${names}. Retrieve them from "${directories.formerDir}" before you finish the upgrade`,
   ];
 }
 
@@ -70,16 +70,19 @@ export async function noteLostReplication(
     if (names.length > 0) notes.push(`${heading}: ${names.join(", ")}`);
   };
 
-  await noteIfAny(PHYSICAL_SLOTS, "These physical slots do not come along");
+  await noteIfAny(PHYSICAL_SLOTS, "These physical replication slots will not be migrated");
   if (!isPrimary) {
-    await noteIfAny(STANDBY_SLOTS, "These logical slots of a standby do not come along");
+    await noteIfAny(STANDBY_SLOTS, "These logical replication slots on a standby will not be migrated");
     return notes;
   }
 
-  await noteIfAny(ORIGINS, "These replication origins do not come along");
+  await noteIfAny(ORIGINS, "These replication origins will not be migrated");
   // pg_upgrade migrates a primary's logical slots only from PostgreSQL 17 on.
   if (data.options.binaries.major < SLOT_SYNC_MAJOR) {
-    await noteIfAny(LOGICAL_SLOTS, "These logical slots do not come along, and their consumers must begin anew");
+    await noteIfAny(
+      LOGICAL_SLOTS,
+      "These logical replication slots will not be migrated, so their consumers must resynchronize",
+    );
   }
   return notes;
 }
@@ -99,9 +102,13 @@ export async function noteSettingChanges(
 
   const notes: string[] = [];
   const tracksCommits = (await queryNames(connections, COMMIT_TIMESTAMPS)).length > 0;
-  if (tracksCommits) notes.push("The times of commits before the upgrade do not come along (track_commit_timestamp)");
-  if (removed.length > 0) notes.push(`These settings are gone, so no client may set them: ${removed.join(", ")}`);
-  if (changed.length > 0) notes.push(`These settings get another default: ${changed.join(", ")}`);
+  if (tracksCommits) notes.push("Existing commit timestamps will not be migrated (track_commit_timestamp)");
+  if (removed.length > 0) {
+    notes.push(`These parameters do not exist in the new version, so clients must not set them: ${removed.join(", ")}`);
+  }
+  if (changed.length > 0) {
+    notes.push(`These parameters have a different default in the new version: ${changed.join(", ")}`);
+  }
   return notes;
 }
 
@@ -111,7 +118,7 @@ export async function noteUnarchivedWal(formerDir: string): Promise<string[]> {
   const count = statusFiles.filter((name) => name.endsWith(".ready")).length;
   if (count === 0) return [];
   return [
-    `archive_command has not taken the last ${count} WAL files of the old version. ` +
+    `archive_command has not archived the last ${count} WAL files of the old version. ` +
     `If you need them, copy them from "${formerDir}/pg_wal" on the primary before you finish the upgrade`,
   ];
 }
@@ -124,6 +131,6 @@ export async function noteOutdatedExtensions(connections: Connections, database:
   const names = await queryNames(connections, OUTDATED_EXTENSIONS, database);
   return names.map((name) => {
     const update = quoteShellWord(`alter extension ${quoteIdentifier(name)} update`);
-    return `An extension has a newer version: pgraft ctl sql query -d ${quoteShellWord(database)} ${update}`;
+    return `An extension update is available: pgraft ctl sql query -d ${quoteShellWord(database)} ${update}`;
   });
 }

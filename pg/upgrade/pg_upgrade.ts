@@ -25,7 +25,7 @@ const MAX_JOBS = 8;
 const WARNING = / warning\n([^]*?)(?=^Checking|^Creating|^If pg_upgrade)/gm;
 /** The last sentence of a warning, if it points to a report file. */
 const FILE_REFERENCE = /\n[^\n]* file:\s+\S+$/;
-const REPORT_HEADING = "That file says:";
+const REPORT_HEADING = "Excerpt from that file:";
 
 /** Retains the WAL that the old server writes during pg_upgrade, because verify.ts reads it afterwards. */
 const KEEPS_WAL = "wal_keep_size=1TB";
@@ -79,7 +79,7 @@ export async function runPgUpgrade(
   const relation = relationNames.get(changedPath) ?? `The relation in ${changedPath}`;
   throw new Error(
     `${relation} was changed during pg_upgrade, so the standbys would differ from the primary. ` +
-      "Take the library that does so out of shared_preload_libraries for the upgrade",
+      "Remove the library that modifies the relation from shared_preload_libraries during the upgrade",
   );
 }
 
@@ -135,7 +135,8 @@ function serverOptions({ major }: Binaries, settings: readonly string[]): string
 export async function readUpgradeWarnings(output: string, newBinaries: Binaries): Promise<string[]> {
   const warnings: string[] = [];
   for (const [, text = ""] of output.matchAll(WARNING)) {
-    let warning = `pg_upgrade warns, so check or REINDEX these afterwards: ${text.trim()}`;
+    let warning =
+      `pg_upgrade reported a warning. Check or REINDEX the affected objects after the upgrade: ${text.trim()}`;
     const report = await readReport(warning, newBinaries);
     if (report !== null) {
       // The report replaces the sentence that names its file. Without such a sentence, it follows under a heading.
@@ -162,7 +163,7 @@ async function readReport(output: string, { version, major }: Binaries): Promise
   const errors = lines.filter((line) => /ERROR|FATAL|error:/.test(line));
   return [
     ...errors.slice(0, MAX_SHOWN_LINES),
-    `If ${version} is not the newest release of PostgreSQL ${major}, install that: ` +
-    "an older one may not know what a newer old version has stored",
+    `If ${version} is not the latest minor release of PostgreSQL ${major}, install the latest. ` +
+    "An earlier release may not support data written by a recent release of the old major version",
   ];
 }

@@ -62,18 +62,21 @@ union all select 'the failover slot ' || slot_name from pg_catalog.pg_replicatio
 export async function checkPrograms(old: Binaries, { dir, version, major }: Binaries): Promise<void> {
   if (major <= old.major) {
     throw new Error(
-      `"${dir}" is PostgreSQL ${version}, and the cluster runs ${old.version}: name a newer major version`,
+      `"${dir}" contains PostgreSQL ${version}, and the cluster is already running ${old.version}. ` +
+        "Specify a newer major version",
     );
   }
 
   const fixed = syncRaceFixedIn(version);
   if (fixed !== null) {
-    throw new Error(`PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixed} or later`);
+    throw new Error(`PostgreSQL ${version} can lose acknowledged commits during startup. Install ${fixed} or later`);
   }
 
   for (const path of [join(dir, "pg_upgrade"), join(dir, "vacuumdb"), join(old.dir, "pg_controldata")]) {
     if (!await pathExists(path)) {
-      throw new Error(`There is no "${path}": install the full server and client packages of both versions`);
+      throw new Error(
+        `"${path}" does not exist. Install the complete server and client packages of both PostgreSQL versions`,
+      );
     }
   }
 }
@@ -82,7 +85,12 @@ export async function checkPrograms(old: Binaries, { dir, version, major }: Bina
 export async function checkTablespaces({ data, newBinaries }: UpgradeContext): Promise<void> {
   for (const location of await tablespaceLocations(data.path)) {
     const taken = (await listNames(location)).find((name) => name.startsWith(`PG_${newBinaries.major}_`));
-    if (taken) throw new Error(`The new version needs the name "${join(location, taken)}": move that directory away`);
+    if (taken) {
+      throw new Error(
+        `Tablespace directory "${join(location, taken)}" for the new version already exists. ` +
+          "Move that directory elsewhere",
+      );
+    }
   }
 }
 
@@ -95,8 +103,8 @@ export async function checkDiskSpace({ data }: UpgradeContext, inventory: Invent
   const freeBytes = await data.diskFreeBytes() ?? 0;
   if (freeBytes >= neededBytes) return;
   throw new Error(
-    `The upgrade needs ${formatRoundedBytes(neededBytes)} beside "${data.path}", ` +
-      `and ${formatRoundedBytes(freeBytes)} are free: free some space`,
+    `The upgrade requires ${formatRoundedBytes(neededBytes)} on the file system of "${data.path}", but only ` +
+      `${formatRoundedBytes(freeBytes)} are free. Free up disk space`,
   );
 }
 
@@ -109,8 +117,8 @@ export async function checkSubscriptions({ data, connections }: UpgradeContext):
   const names = await queryNames(connections, SUBSCRIPTIONS);
   if (names.length === 0) return;
   throw new Error(
-    "Before PostgreSQL 17, pg_upgrade loses the tables and the position of a subscription: " +
-      `drop ${names.join(", ")}, and subscribe again afterwards`,
+    "pg_upgrade does not preserve the tables and position of subscriptions from versions before PostgreSQL 17. " +
+      `Before upgrading, drop ${names.join(", ")}, and subscribe again afterward`,
   );
 }
 
@@ -122,15 +130,17 @@ export async function checkUpgradeRequest(
   const oldNames = await queryNames(connections, SETTING_NAMES);
   const known = oldNames.find((name) => Object.hasOwn(settings, name));
   if (known) {
-    throw new Error(`The old version knows ${known} too: leave it out of --set, and use pgraft ctl config set`);
+    throw new Error(
+      `Parameter ${known} also exists in the old version. Remove it from --set, and use pgraft ctl config set`,
+    );
   }
 
   if (!keepsOld) return;
   const [blocker] = await queryNames(connections, ROLLBACK_BLOCKERS);
   if (blocker === undefined) return;
   throw new Error(
-    `After a rollback, ${blocker} would skip rows: ` +
-      "leave --keep-old out, or disable subscriptions and drop such slots until you have finished the upgrade",
+    `After a rollback, ${blocker} would skip rows. ` +
+      "Omit --keep-old, or disable subscriptions and drop failover slots until the upgrade is finished",
   );
 }
 
@@ -145,8 +155,8 @@ export async function checkHardLinks({ data, directories }: UpgradeContext): Pro
   } catch (cause) {
     const [osMessage] = messageOf(cause).split(" (os error");
     throw new Error(
-      `The files in "${data.path}" can't be linked beside it (${osMessage}). ` +
-        "If it is a mount point, move the data into a directory below that, and set data_dir in [postgresql]",
+      `Could not hard-link the files in "${data.path}" into a sibling directory (${osMessage}). ` +
+        "If the data directory is a mount point, move the data into a subdirectory, and set data_dir in [postgresql]",
       { cause },
     );
   }
@@ -166,8 +176,8 @@ export async function checkNestedStorage({ data }: UpgradeContext): Promise<void
   const nested = [...mounts, ...targets].find((location) => location.startsWith(`${path}/`));
   if (nested === undefined) return;
   throw new Error(
-    `"${nested}" is a tablespace, a mount point or linked WAL within the data directory, which the upgrade replaces: ` +
-      "move it out of there",
+    `"${nested}" is a tablespace, mount point or linked WAL directory inside the data directory, which the ` +
+      "upgrade replaces. Move it outside the data directory",
   );
 }
 
@@ -181,8 +191,8 @@ export async function checkSlotsAreActive({ data, connections }: UpgradeContext)
   const idle = slots.find(({ active }) => !active);
   if (!idle) return;
   throw new Error(
-    `The slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: ` +
-      "start that, or drop the slot",
+    `Logical replication slot ${idle.name} is inactive, and pg_upgrade migrates a slot only after all its WAL is ` +
+      "consumed. Start the consumer, or drop the slot",
   );
 }
 
@@ -204,7 +214,7 @@ export async function checkConsumersKeepUp({ data, connections, signal }: Upgrad
 
   const waitSeconds = CONFIRM_WAIT.timeoutMs / 1000;
   throw new Error(
-    `The consumer of the slot ${lagging.join(", ")} has not confirmed the present within ${waitSeconds} s, ` +
-      "and the pause can't wait for it: let it catch up, or drop the slot",
+    `The consumer of the slot ${lagging.join(", ")} has not confirmed the current WAL position within ` +
+      `${waitSeconds} s. The upgrade cannot wait for lagging consumers. Let the consumer catch up, or drop the slot`,
   );
 }

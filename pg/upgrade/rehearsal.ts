@@ -78,8 +78,8 @@ export async function tryNewVersion(context: UpgradeContext, inventory: Inventor
     await runInStaging(context, { binaries: newBinaries, dataDir: directories.newDir, settings, statements });
   } catch (cause) {
     throw new Error(
-      `${messageOf(cause)}\nInstall that library or extension for PostgreSQL ${newBinaries.major}, ` +
-        "or remove what it refuses with pgraft ctl config set --unset, ALTER ROLE or DROP EXTENSION",
+      `${messageOf(cause)}\nInstall the missing library or extension for PostgreSQL ${newBinaries.major}, or ` +
+        "remove the rejected setting or extension with pgraft ctl config set --unset, ALTER ROLE or DROP EXTENSION",
       { cause },
     );
   }
@@ -127,9 +127,9 @@ export async function tryHbaRules({ data, directories, newBinaries }: UpgradeCon
 
   const rule = fault.name ?? "a line";
   throw new Error(
-    `PostgreSQL ${newBinaries.major} refuses ${rule} of pgraft_hba.conf (${fault.why}): ` +
-      "change that rule with pgraft ctl config edit, or install a build that has the method. " +
-      "An @file in the data directory comes along only if its name ends in .conf",
+    `PostgreSQL ${newBinaries.major} rejects ${rule} of pgraft_hba.conf (${fault.why}). ` +
+      "Change the rule with pgraft ctl config edit, or install a build that supports the authentication method. " +
+      "An @file in the data directory is migrated only if its name ends in .conf",
   );
 }
 

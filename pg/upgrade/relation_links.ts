@@ -47,7 +47,7 @@ export async function findLinked(oldDir: string, newDir: string, paths: readonly
       if (nlink === 1) return;
       // Standbys link by name, which is correct only if the file has the same name in both directories.
       if ((await Deno.stat(join(oldSubdir, basename(path)))).ino !== ino) {
-        throw new Error(`pg_upgrade has linked another file as ${path}`);
+        throw new Error(`pg_upgrade linked an unexpected file to ${path}`);
       }
       linked.add(path);
     });
@@ -66,7 +66,7 @@ export async function linkRelations(oldDir: string, newDir: string, relations: r
     await forEachInParallel(wanted, MAX_OPEN_FILES, async (relation) => {
       const names = filesByRelation.get(relation) ?? [];
       if (!names.includes(basename(relation))) {
-        throw new Error(`It lacks the file ${join(oldSubdir, basename(relation))}`);
+        throw new Error(`File ${join(oldSubdir, basename(relation))} is missing on the standby`);
       }
       for (const name of names) await Deno.link(join(oldSubdir, name), join(newDir, directory, name));
     });

@@ -45,7 +45,7 @@ const MAX_CHECKPOINT_BYTES = 1024;
 /** Streams a directory that pg_upgrade has created. No server may have started in it since. */
 export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const control = await readControl(newDir);
-  if (!control.ok) throw new Error(`The new pg_control cannot be used, ${control.reason}`);
+  if (!control.ok) throw new Error(`Could not read the new pg_control: ${control.reason}`);
 
   const { files, ...layout } = await listBackup(newDir);
   const linked = await findLinked(oldDir, newDir, files.map(({ path }) => path));
@@ -85,7 +85,9 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
     }
     // The segment after the checkpoint's need not exist, but every listed file must.
     const isMissing = pieces === piecesBefore;
-    if (isMissing && !path.startsWith("pg_wal/")) throw new Error(`${path} is gone: the upgrade has gone on`);
+    if (isMissing && !path.startsWith("pg_wal/")) {
+      throw new Error(`${path} no longer exists, because the upgrade has left this stage`);
+    }
   }
 
   // Check that the directory still exists. It is renamed before its server starts, so this proves that no file was
@@ -121,7 +123,9 @@ export async function receiveUpgrade(
     for await (const { frame, data } of decodeBackup(bytes)) {
       switch (frame.type) {
         case "begin":
-          if (frame.systemId !== systemId) throw new BackupFormatError("The primary sends another database");
+          if (frame.systemId !== systemId) {
+            throw new BackupFormatError("The primary sent data with an unexpected system identifier");
+          }
           // A tablespace may have a different location on each node.
           await makeDirectories(newDir, frame, ({ path }) => Deno.readLink(join(oldDir, path)));
           break;
@@ -138,18 +142,18 @@ export async function receiveUpgrade(
           break;
       }
     }
-    throw new BackupFormatError("The primary's stream ended before its last frame");
+    throw new BackupFormatError("The transfer from the primary ended prematurely");
   }
 
   // The caller syncs the entire file system afterwards.
   await writePieces(newDir, receive(), { isDurable: false });
   const control = await readControl(newDir);
-  if (!control.ok) throw new BackupFormatError(`The received pg_control cannot be used, ${control.reason}`);
+  if (!control.ok) throw new BackupFormatError(`Could not read the received pg_control: ${control.reason}`);
 
   const oldControl = await readControl(oldDir);
   // The standby keeps its own pages, but the primary's pg_control now decides whether their checksums are verified.
   if (!oldControl.ok || oldControl.value.hasChecksums !== control.value.hasChecksums) {
-    throw new Error("Its data checksums are not set as on the primary");
+    throw new Error("The standby's data checksum setting does not match the primary's");
   }
 
   // Pad the segments, which were cut off after the checkpoint, to their full size.

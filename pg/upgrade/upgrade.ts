@@ -151,7 +151,9 @@ export class MajorUpgrade {
   async run(request: UpgradeRequest, signal: AbortSignal): Promise<void> {
     const directories = this.#directories;
     this.data.requireStopped("upgrade");
-    if (!await pathExists(directories.newDir)) throw new Error("Its preparation is gone");
+    if (!await pathExists(directories.newDir)) {
+      throw new Error("The data directory prepared for the new version is missing");
+    }
 
     const context = this.#context(await this.#findPrograms(request.to), signal);
     // The configuration may have changed since `prepare()` copied it.
@@ -178,7 +180,9 @@ export class MajorUpgrade {
     request: UpgradeRequest,
   ): Promise<void> {
     const mismatch = await findCheckpointMismatch(this.data, this.wal, checkpoint);
-    if (mismatch !== null) throw new Error(`It can't prove that it has all of the primary's data: ${mismatch}`);
+    if (mismatch !== null) {
+      throw new Error(`Could not verify that the standby has all of the primary's data: ${mismatch}`);
+    }
 
     const directories = this.#directories;
     await directories.discard();
@@ -201,7 +205,7 @@ export class MajorUpgrade {
   /** Switches the stopped instance to another version's programs. */
   async usePrograms(programs: Programs): Promise<void> {
     const { options, runDir } = this.data;
-    this.data.requireStopped("change of programs");
+    this.data.requireStopped("change of binaries");
     const binaries = await this.#findPrograms(programs);
     await rememberBinaries(runDir, binaries);
     // The options are shared, so this switches every user of the data directory to the new programs.
@@ -229,7 +233,9 @@ export class MajorUpgrade {
   /** Returns why this node cannot roll back to the old database with this system identifier; null if it can. */
   async findRollbackBlocker(systemId: string | null): Promise<string | null> {
     const state = await this.data.inspect();
-    if (state.kind !== "present" || state.systemId !== systemId) return "its old data is gone or damaged";
+    if (state.kind !== "present" || state.systemId !== systemId) {
+      return "its old data directory is missing or corrupted";
+    }
 
     const { dir, major } = this.data.options.binaries;
     try {

@@ -87,7 +87,7 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
   // A successful pg_upgrade --link renames pg_control.
   const name = await pathExists(join(dataDir, CONTROL_FILE)) ? "pg_control" : "pg_control.old";
   const control = await readControl(dataDir, name);
-  if (!control.ok) throw new Error(`The old pg_control cannot be used, ${control.reason}`);
+  if (!control.ok) throw new Error(`Could not read the old pg_control: ${control.reason}`);
 
   // The version only selects how the flags of page images are read. If it is unknown, the oldest format is assumed.
   const major = await dataMajor(dataDir) ?? 0;
@@ -99,7 +99,7 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
 
   // The result is complete only if the reader got past the shutdown checkpoint.
   if (reader.endLsn > control.value.checkpointLsn) return changed;
-  throw new Error(`The old version's WAL can't be read after ${formatLsn(reader.endLsn)}: check the disk`);
+  throw new Error(`Could not read the old version's WAL after ${formatLsn(reader.endLsn)}. Check the disk`);
 }
 
 /** The path, in the old directory, of a linked relation that was changed after a checkpoint; null if none was. */

@@ -19,9 +19,9 @@ export class CorruptLogError extends Error {
     what: string,
   ) {
     super(
-      `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
-        "delete the directory raft/, and the node takes the log from the others again. " +
-        "Never put an older copy of it back: the node could vote twice",
+      `File "${file}" is corrupted at byte ${offset}: ${what}. Nothing was changed; delete the directory raft/ so ` +
+        "that the node fetches the Raft log from the other nodes. Never restore an older copy of that directory: " +
+        "the node could vote twice",
     );
   }
 }
@@ -37,8 +37,8 @@ export class NewerFormatError extends Error {
 
   constructor(file: string, version: number) {
     super(
-      `File "${file}" has format version ${version}, this program knows versions up to ` +
-        `${FORMAT_VERSION}: start a newer pgraft`,
+      `File "${file}" has format version ${version}, but this binary supports versions up to ` +
+        `${FORMAT_VERSION}. Upgrade pgraft`,
     );
   }
 }
@@ -48,7 +48,7 @@ export class StoreLockedError extends Error {
   override readonly name = "StoreLockedError";
 
   constructor(directory: string) {
-    super(`Directory "${directory}" is in use by another process: stop that one, or choose another directory`);
+    super(`Directory "${directory}" is in use by another process. Stop that process, or choose another directory`);
   }
 }
 
@@ -59,7 +59,7 @@ export class StorageFailedError extends Error {
   constructor(directory: string, cause: unknown) {
     const reason = messageOf(cause);
     super(
-      `Storage in "${directory}" failed, and nothing more is written: ${reason}. Check the disk, then restart`,
+      `Raft storage in "${directory}" failed and no longer accepts writes: ${reason}. Check the disk, then restart`,
       { cause },
     );
   }
@@ -70,6 +70,6 @@ export class SnapshotGoneError extends Error {
   override readonly name = "SnapshotGoneError";
 
   constructor(index: number) {
-    super(`Snapshot at index ${index} is not stored: use the newest`);
+    super(`Snapshot at index ${index} does not exist. Use the latest snapshot`);
   }
 }

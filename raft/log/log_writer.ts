@@ -91,7 +91,7 @@ export async function appendBatch(log: LogWriter, batch: LogBatch): Promise<void
   const { entries } = batch;
   const size = batchBytes(batch);
   if (size > MAX_RECORD_BYTES) {
-    throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
+    throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES} bytes. Split the batch`);
   }
 
   // Only records without entries, such as a vote, may use the reserve.
@@ -191,7 +191,7 @@ async function removeOldest(log: LogWriter): Promise<boolean> {
   try {
     await log.files.remove(logSegmentName(oldest.sequence));
   } catch (error) {
-    log.warn(`Segment ${oldest.sequence} of the log in "${log.directory}" cannot be removed: ` + messageOf(error));
+    log.warn(`Could not remove Raft log segment ${oldest.sequence} in "${log.directory}": ` + messageOf(error));
     return false;
   }
   log.older.shift();

@@ -48,7 +48,7 @@ export function createMemoryLogStore(): RaftLogStore {
         if (clusterId !== identity.clusterId || nodeId !== identity.nodeId) {
           throw new RaftError(
             "bad_call",
-            `The store is that of node ${nodeId} of "${clusterId}"; give each node a store of its own`,
+            `The store belongs to node ${nodeId} of "${clusterId}"; give each node its own store`,
           );
         }
         return { identity: owner, hardState, snapshot: snapshots.at(-1)?.meta ?? null, ...base, entries: [...entries] };

@@ -77,7 +77,7 @@ async function removeLeftovers(settings: StoreSettings, scan: StoreScan, allocat
       await allocator.adopt(sequence);
       continue;
     }
-    if (!isBlank) settings.warn(`File "${name}" has an incomplete segment header and is removed`);
+    if (!isBlank) settings.warn(`Removing file "${name}", which has an incomplete segment header`);
     await settings.files.remove(logSegmentName(sequence));
   }
   await removeTemporarySnapshots(settings.files);
@@ -114,8 +114,7 @@ async function resumeLog(
     const meta = scan.snapshots.complete[0]?.meta;
     if (scan.logAction === "reset" && meta !== undefined) {
       settings.warn(
-        `The log in "${settings.directory}" does not reach the snapshot at index ${meta.index}: ` +
-          "its installation was interrupted and is finished now",
+        `Completing the interrupted installation of the snapshot at index ${meta.index} in "${settings.directory}"`,
       );
       await resetLog(log, { index: meta.index, term: meta.term });
     }

@@ -166,7 +166,7 @@ export function encodeBatch(batch: LogBatch, position: RecordPosition): Uint8Arr
   const payload = payloadBytes(batch);
   const size = recordBytes(payload);
   if (size > MAX_RECORD_BYTES) {
-    throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
+    throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES} bytes. Split the batch`);
   }
 
   const bytes = new Uint8Array(size);
@@ -211,7 +211,7 @@ function putEntries(bytes: Uint8Array, view: DataView, start: number, entries: r
     index++;
     if (data.length > MAX_RECORD_ENTRY_BYTES) {
       throw new RangeError(
-        `Entry of ${data.length} bytes exceeds the limit of ${MAX_RECORD_ENTRY_BYTES}: write less at once`,
+        `Entry of ${data.length} bytes exceeds the limit of ${MAX_RECORD_ENTRY_BYTES} bytes. Split the entry`,
       );
     }
     setUint53(view, cursor + ENTRY.term, entry.term);
@@ -259,18 +259,18 @@ export function readRecordHeader(
 /** Returns the header of the record expected at an offset, or why there is none. */
 export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number, sequence: number): RecordInspection {
   const bodyStart = offset + HEADER_BYTES;
-  if (bodyStart > bytes.length) return { state: "blank", what: "the file ends" };
+  if (bodyStart > bytes.length) return { state: "blank", what: "unexpected end of file" };
   const header = readRecordHeader(bytes, view, offset, sequence);
   if (header === null) {
     const raw = bytes.subarray(offset, bodyStart);
-    if (isUnwritten(raw)) return { state: "blank", what: "no record begins here" };
+    if (isUnwritten(raw)) return { state: "blank", what: "missing record header" };
     // A written header starts and ends with a non-zero mark. If both are there, a crash cannot explain the mismatch.
     const torn = raw[0] === 0 || raw[HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged", what: "invalid record header" };
   }
 
   const recordEnd = offset + header.sizeBytes;
-  if (recordEnd > bytes.length) return { state: "damaged", what: "the record exceeds the file" };
+  if (recordEnd > bytes.length) return { state: "damaged", what: "the record extends past the end of the file" };
   const body = bytes.subarray(bodyStart, recordEnd);
   if (crc32(body) === header.bodyCrc) return { state: "record", header };
 
@@ -279,7 +279,7 @@ export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number,
   const lacksEndMark = bytes[recordEnd - 1] === 0;
   const lacksSectors = countZeroSectors(bytes, view, offset, recordEnd, offset) > header.zeroSectors;
   const torn = lacksEndMark || lacksSectors;
-  return { state: torn ? "torn" : "damaged", what: "wrong record checksum" };
+  return { state: torn ? "torn" : "damaged", what: "record checksum mismatch" };
 }
 
 /** Decodes a validated batch record. The entries' data are views into the segment. */

@@ -223,7 +223,7 @@ function contiguousRun(
     const head = present(heads[i], "head");
     if (head.state !== "header") throw new CorruptLogError(segment.name, 0, "invalid segment header");
     if (head.header.sequence !== segment.sequence) {
-      const what = `it is segment ${head.header.sequence} under another name`;
+      const what = `the file name does not match segment number ${head.header.sequence} in the header`;
       throw new CorruptLogError(segment.name, 0, what);
     }
     run.unshift({ segment, header: head.header });
@@ -236,7 +236,7 @@ function requireSameStore(first: SegmentHeader, header: SegmentHeader, segment: 
   const b = header.identity;
   const same = a.clusterId === b.clusterId && a.nodeId === b.nodeId && a.incarnation === b.incarnation;
   if (same) return;
-  throw new CorruptLogError(segment.name, 0, "it belongs to another store");
+  throw new CorruptLogError(segment.name, 0, "the segment belongs to another store");
 }
 
 /** Throws if entries are missing at the start of the log, or committed ones at its end. */
@@ -250,7 +250,7 @@ function requireComplete(replay: Replay, first: SegmentWithHeader, tail: Recover
   throw new CorruptLogError(
     siblingPath(first.segment, tail.sequence),
     tail.end,
-    `entries up to ${commit} were committed, the log ends at ${replay.last.index}`,
+    `entries up to ${commit} were committed, but the log ends at entry ${replay.last.index}`,
   );
 }
 
@@ -258,7 +258,7 @@ function requireComplete(replay: Replay, first: SegmentWithHeader, tail: Recover
 function replayClosedSegment(segment: SegmentBytes, end: number, replay: Replay): void {
   const stop = replayRecords(segment, end, replay);
   if (stop.inspection === null && stop.offset === end) return;
-  const what = stop.inspection?.what ?? "the next segment says it ends elsewhere";
+  const what = stop.inspection?.what ?? "the segment length differs from the length recorded in the next segment";
   throw new CorruptLogError(segment.name, stop.offset, what);
 }
 

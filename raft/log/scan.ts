@@ -84,7 +84,7 @@ function reconcileSnapshot(
     // The log was compacted beyond the newest usable snapshot, so the entries between them are lost.
     if (damaged !== undefined) throw damaged;
     const missing = snapshotName(base.index, base.term);
-    const what = `the log begins after entry ${base.index}, and no snapshot that reaches it is there`;
+    const what = `the log begins after entry ${base.index}, but no snapshot covers that entry`;
     throw new CorruptLogError(`${settings.directory}/${missing}`, 0, what);
   }
 

@@ -78,7 +78,7 @@ export class SegmentAllocator {
     const taken = this.#spare;
     this.#spare = null;
     this.#attempted = false;
-    if (taken === null) throw new DiskFullError("the log's next segment");
+    if (taken === null) throw new DiskFullError("the next Raft log segment");
     return taken;
   }
 
@@ -119,7 +119,7 @@ export class SegmentAllocator {
       await this.#allocate(sequence, this.segmentBytes);
     } catch (error) {
       // take() retries and reports the error.
-      this.warn(`The log's next segment is not ready: ${messageOf(error)}`);
+      this.warn(`Could not preallocate the next Raft log segment: ${messageOf(error)}`);
     } finally {
       this.#pending = null;
     }

@@ -81,7 +81,7 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
   const clusterId = new TextEncoder().encode(identity.clusterId);
   if (clusterId.length > MAX_CLUSTER_ID_BYTES) {
     throw new RangeError(
-      `Cluster id of ${clusterId.length} bytes exceeds ${MAX_CLUSTER_ID_BYTES}: choose a shorter one`,
+      `Cluster ID of ${clusterId.length} bytes exceeds the limit of ${MAX_CLUSTER_ID_BYTES} bytes`,
     );
   }
   const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);

@@ -100,7 +100,7 @@ export interface SnapshotSource {
 async function readExactly({ file, path }: SnapshotSource, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   const count = await file.read(offset, bytes);
-  if (count < length) throw new CorruptLogError(path, offset + count, "the file ends early");
+  if (count < length) throw new CorruptLogError(path, offset + count, "unexpected end of file");
   return bytes;
 }
 
@@ -110,17 +110,17 @@ async function readHeader(source: SnapshotSource): Promise<{ headerBytes: Uint8A
   const prefix = await readExactly(source, 0, PREFIX_BYTES);
   const view = dataViewOf(prefix);
   if (!MAGIC.every((byte, position) => prefix[position] === byte)) {
-    throw new CorruptLogError(path, 0, "it does not begin as a snapshot");
+    throw new CorruptLogError(path, 0, "invalid snapshot magic number");
   }
   const length = view.getUint32(PREFIX.metaBytes, true);
   // The length is not verified yet, so bound it before allocating.
-  if (length > MAX_META_BYTES) throw new CorruptLogError(path, PREFIX.metaBytes, "its header is too long");
+  if (length > MAX_META_BYTES) throw new CorruptLogError(path, PREFIX.metaBytes, "the header is too long");
 
   const bytes = await readExactly(source, 0, PREFIX_BYTES + length);
   const json = bytes.subarray(PREFIX_BYTES);
   const crc = crc32(json, crc32(bytes.subarray(0, PREFIX.crc)));
   if (crc !== view.getUint32(PREFIX.crc, true)) {
-    throw new CorruptLogError(path, PREFIX_BYTES, "wrong checksum of its header");
+    throw new CorruptLogError(path, PREFIX_BYTES, "header checksum mismatch");
   }
   const version = view.getUint32(PREFIX.version, true);
   if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
@@ -135,7 +135,7 @@ async function readSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
   const { headerBytes, header } = await readHeader(source);
 
   const trailerAt = size - TRAILER_BYTES;
-  if (trailerAt < headerBytes.length) throw new CorruptLogError(path, size, "the file ends early");
+  if (trailerAt < headerBytes.length) throw new CorruptLogError(path, size, "unexpected end of file");
   const trailer = await readExactly(source, trailerAt, TRAILER_BYTES);
   const view = dataViewOf(trailer);
   const sizeBytes = getUint53(view, TRAILER.contentBytes);
@@ -145,13 +145,13 @@ async function readSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
   const matchesSize = tableAt + blocks * CRC_BYTES === trailerAt;
   const matchesHeader = view.getUint32(TRAILER.headerCrc, true) === crc32(headerBytes);
   if (!hasMagic || !matchesSize || !matchesHeader) {
-    throw new CorruptLogError(path, trailerAt, "its trailer does not fit");
+    throw new CorruptLogError(path, trailerAt, "invalid trailer");
   }
 
   const table = await readExactly(source, tableAt, blocks * CRC_BYTES);
   const crc = crc32(trailer.subarray(0, TRAILER.crc), crc32(table));
   if (crc !== view.getUint32(TRAILER.crc, true)) {
-    throw new CorruptLogError(path, tableAt, "wrong checksum of its trailer");
+    throw new CorruptLogError(path, tableAt, "trailer checksum mismatch");
   }
   const blockCrcs = new Uint32Array(blocks);
   const tableView = dataViewOf(table);
@@ -188,7 +188,7 @@ export async function readBlocks(
     const blockIndex = firstBlock + position / SNAPSHOT_BLOCK_BYTES;
     if (crc32(block) !== snapshot.blockCrcs[blockIndex]) {
       const where = snapshot.contentAt + from + position;
-      throw new CorruptLogError(source.path, where, "wrong checksum of a block");
+      throw new CorruptLogError(source.path, where, "block checksum mismatch");
     }
   }
   return bytes.subarray(offset - from, end - from);

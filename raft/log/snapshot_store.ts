@@ -68,14 +68,14 @@ export async function findSnapshots(
     } catch (error) {
       if (!(error instanceof CorruptLogError)) throw error;
       damaged.push(error);
-      warn(`Skipping a damaged snapshot. ${error.message}`);
+      warn(`Skipping a corrupted snapshot. ${error.message}`);
     }
   }
   const owner = complete[0]?.clusterId;
   if (owner !== undefined && owner !== clusterId) {
     throw new ForeignStoreError(
-      `Directory "${directory}" holds a snapshot of cluster "${owner}", not of "${clusterId}": ` +
-        "choose another directory",
+      `Directory "${directory}" contains a snapshot of cluster "${owner}", expected ` +
+        `"${clusterId}". Choose another directory`,
     );
   }
   return { directory, files, clusterId, warn, complete, damaged, committing: new Set(), nextTemporary: 1 };
@@ -187,7 +187,7 @@ async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
     await snapshots.files.remove(name);
   } catch (error) {
     // The next start deletes it.
-    snapshots.warn(`Snapshot "${name}" cannot be removed: ${messageOf(error)}`);
+    snapshots.warn(`Could not remove snapshot "${name}": ${messageOf(error)}`);
   }
 }
 
@@ -274,7 +274,7 @@ async function removeUnretained(snapshots: SnapshotStore): Promise<void> {
     try {
       await snapshots.files.remove(name);
     } catch (error) {
-      snapshots.warn(`Snapshot "${name}" cannot be removed: ${messageOf(error)}`);
+      snapshots.warn(`Could not remove snapshot "${name}": ${messageOf(error)}`);
     }
   }
 }

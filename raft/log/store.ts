@@ -69,7 +69,7 @@ export function createFileLogStore(path: string, options: FileLogStoreOptions = 
   const segmentBytes = options.segmentBytes ?? DEFAULT_SEGMENT_BYTES;
   // Negated, so that NaN is rejected too.
   if (!(segmentBytes >= MIN_SEGMENT_BYTES)) {
-    throw new RangeError(`Segments of ${segmentBytes} bytes are too small: choose ${MIN_SEGMENT_BYTES} or more`);
+    throw new RangeError(`Segment size of ${segmentBytes} bytes is below the minimum of ${MIN_SEGMENT_BYTES} bytes`);
   }
   const settings: StoreSettings = {
     directory: path,

@@ -99,7 +99,7 @@ export class Applier {
     return callStateMachine(what, () => {
       const output = machine.applyOperation(operation, index, term);
       const last = machine.getLastAppliedIndex();
-      if (last !== index) throw new Error(`its last applied index is ${last} afterwards`);
+      if (last !== index) throw new Error(`getLastAppliedIndex() returned ${last} after the entry was applied`);
       return output;
     });
   }
@@ -107,7 +107,7 @@ export class Applier {
   /** The frames of a snapshot. The first `next()` captures the state; entries may be applied before the second. */
   *frames(): Generator<Uint8Array, void> {
     this.appliedBytes = 0;
-    const what = `in its snapshot at ${this.applied}`;
+    const what = `to create a snapshot at index ${this.applied}`;
     const sessions = this.sessions.snapshot();
     const pieces = callStateMachine(what, () => this.ports.machine.createSnapshot(this.applied)[Symbol.iterator]());
     const read = (): IteratorResult<Uint8Array> => callStateMachine(what, () => pieces.next());
@@ -131,7 +131,7 @@ export class Applier {
     this.#restores += 1;
     const generation = this.#restores;
     const sessions = new Sessions();
-    const what = `to restore the snapshot at ${index}`;
+    const what = `to restore the snapshot at index ${index}`;
     const restore = callStateMachine(what, () => machine.restoreFromSnapshot(index));
 
     // `partial` is the start of a frame that the previous read ended in.
@@ -149,8 +149,8 @@ export class Applier {
         if (expectsMore && bytes.length > 0) return readFrom(end, rest);
         const endsMidFrame = rest.length > 0;
         if (expectsMore || endsMidFrame) {
-          const message = `The snapshot at ${index} ends at byte ${end} of ${sizeBytes}; ` +
-            "remove this member and add it again with an empty directory";
+          const message = `The snapshot at index ${index} is truncated at byte ${end} of ${sizeBytes}; remove this ` +
+            "member and add it again with an empty directory";
           return fail(new RaftError("storage_failed", message));
         }
 

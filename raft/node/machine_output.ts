@@ -59,12 +59,11 @@ export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
 /** The error for an operation's result that cannot be decoded. */
 export function unreadableResultError(): RangeError {
   return new RangeError(
-    "Cannot decode the result of an operation: another program or version made it; " +
-      "run the same version on every member",
+    "Cannot decode an operation result from another program or version; run the same version on every member",
   );
 }
 
 /** The error for a snapshot that cannot be restored. `what` gives the reason, such as "it ends early". */
 export function badSnapshotError(what: string): RangeError {
-  return new RangeError(`Cannot restore the snapshot: ${what}; take it again from another member`);
+  return new RangeError(`Cannot restore the snapshot: ${what}; fetch it again from another member`);
 }

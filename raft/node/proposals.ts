@@ -94,7 +94,12 @@ export class Proposals {
     isWanted: () => boolean = always,
   ): void {
     if (this.size >= MAX_PENDING_PROPOSALS) {
-      return done(new RaftError("busy", `${MAX_PENDING_PROPOSALS} proposals of this node are under way; try again`));
+      return done(
+        new RaftError(
+          "busy",
+          `Too many Raft proposals are pending on this node (limit ${MAX_PENDING_PROPOSALS}); try again`,
+        ),
+      );
     }
     const nowMs = this.ports.nowMs();
     const sequence = this.#nextSequence++;
@@ -207,7 +212,7 @@ export class Proposals {
    * resending it in a new session could apply it twice. Such proposals must fail before the others are resent.
    */
   #onSessionMissing(): void {
-    const message = "The session expired while this node was away; the proposal may have been applied";
+    const message = "The Raft session expired while this node was disconnected; the change may have been applied";
     for (const [sequence, waiter] of this.#pending) {
       if (mayTakeEffect(waiter)) this.#fail(sequence, "outcome_unknown", message);
     }
@@ -234,11 +239,11 @@ export class Proposals {
       this.#fail(
         sequence,
         reason,
-        `An entry of ${waiter.operation.data.length} bytes exceeds max_entry_size; split it or raise the quota`,
+        `An entry of ${waiter.operation.data.length} bytes exceeds max_entry_size; split it or raise the limit`,
       );
     } else if (reason === "busy" && !mayTakeEffect(waiter)) {
       // "busy" invites the caller to retry, which is safe only if no earlier attempt can still be applied.
-      this.#fail(sequence, reason, "The leader has too many uncommitted entries; try again later");
+      this.#fail(sequence, reason, "The Raft leader has too many uncommitted entries; try again later");
     }
   }
 
@@ -256,10 +261,14 @@ export class Proposals {
       const isLate = nowMs >= waiter.deadlineMs;
       if (!mayTakeEffect(waiter) && (isLate || !waiter.isWanted())) {
         // The proposal is in no log, so the caller can be given a definite failure.
-        this.#fail(sequence, "no_quorum", "No leader took the proposal in time; nothing happened");
+        this.#fail(sequence, "no_quorum", "Timed out waiting for a Raft leader; nothing was changed");
       } else if (isLate) {
         // An attempt may be in a log, and cannot be withdrawn.
-        this.#fail(sequence, "outcome_unknown", "The proposal was not confirmed in time; it may be applied yet");
+        this.#fail(
+          sequence,
+          "outcome_unknown",
+          "Timed out waiting for the change to be committed; it may still be applied",
+        );
       } else if (nowMs - waiter.sentAtMs >= resendAfterMs) {
         // The attempt seems lost. Refused proposals also get here, because `UNSENT` is infinitely long ago.
         waiter.sentAtMs = UNSENT;

@@ -37,7 +37,9 @@ export class Reads {
   /** Calls `done` with null when the state machine may be read. */
   add(timeoutMs: number, done: RequestDone): void {
     if (this.size >= MAX_PENDING_READS) {
-      return done(new RaftError("busy", `${MAX_PENDING_READS} reads are pending on this node; try again`));
+      return done(
+        new RaftError("busy", `Too many reads are pending on this node (limit ${MAX_PENDING_READS}); try again`),
+      );
     }
     const nowMs = this.ports.nowMs();
     this.size += 1;
@@ -120,10 +122,10 @@ export class Reads {
 function behindError(): RaftError {
   return new RaftError(
     "busy",
-    "This node has not caught up with the leader in time; try again, or read from another node",
+    "Timed out waiting for this node to catch up with the Raft leader; try again, or read from another node",
   );
 }
 
 function unconfirmedError(): RaftError {
-  return new RaftError("no_quorum", "No leader with a majority has answered in time; try again");
+  return new RaftError("no_quorum", "Timed out waiting for a Raft leader with a quorum; try again");
 }

@@ -41,25 +41,25 @@ interface PendingTransfer extends Waiter {
 }
 
 const CHANGE_REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
-  not_leader: "this node is not the leader; ask the leader",
-  not_ready: "the leader has not committed an entry of its term yet; try again",
-  change_pending: "another change is under way; try again when it is committed",
-  transferring: "leadership is being handed over; ask the next leader",
-  stale: "another change came first; check the members and try again",
-  duplicate_member: "a member with this id exists; remove it first",
-  too_many_members: `there are ${MAX_MEMBERS} members already; remove one first`,
-  unknown_member: "no member has this id; look at the list of members",
-  not_a_learner: "the member votes already",
+  not_leader: "this node is not the Raft leader; send the request to the leader",
+  not_ready: "the new Raft leader is not ready yet; try again",
+  change_pending: "another change is in progress; try again when it is committed",
+  transferring: "a leadership transfer is in progress; try again on the new Raft leader",
+  stale: "a concurrent change was applied first; check the member list and try again",
+  duplicate_member: "a member with this ID already exists; remove it first",
+  too_many_members: `the limit of ${MAX_MEMBERS} members is reached; remove one first`,
+  unknown_member: "no member has this ID; check the member list",
+  not_a_learner: "the member is already a voter",
   not_caught_up: "the learner is too far behind; wait until it has caught up",
-  is_leader: "it is the leader; transfer the leadership first",
-  last_voter: "it is the only voter; add another one first",
-  would_lose_quorum: "too few of the voters would be alive afterwards; bring one back first",
+  is_leader: "the member is the Raft leader; transfer leadership first",
+  last_voter: "the member is the only voter; add another voter first",
+  would_lose_quorum: "too few voting nodes would be reachable for a quorum; bring an unreachable voter online first",
 };
 
 const TRANSFER_ERRORS: Readonly<Record<Exclude<TransferOutcome, "started">, () => RaftError>> = {
-  not_leader: () => new RaftError("not_leader", "Only the leader can transfer leadership; ask the leader"),
-  no_target: () =>
-    new RaftError("membership", "There is no such voter to transfer leadership to; name one that is alive"),
+  not_leader: () =>
+    new RaftError("not_leader", "Only the Raft leader can transfer leadership; send the request to the leader"),
+  no_target: () => new RaftError("membership", "Invalid target for the leadership transfer; specify a reachable voter"),
   failed: () => new RaftError("busy", "The leadership transfer timed out; check which member is the leader"),
 };
 
@@ -137,13 +137,19 @@ export class AdminRequests {
       const committedTerm = isDecided ? termAt(log, entry.index) : null;
       if (committedTerm === null) {
         // The request timed out, or a snapshot has replaced the entry at its index. The change may have been committed.
-        const message = "The change was not confirmed in time; look at the members before trying again";
+        const message = "Timed out waiting for the membership change to be committed; check the " +
+          "member list before trying again";
         done(new RaftError("outcome_unknown", message));
       } else if (committedTerm === entry?.term) {
         done(null);
       } else {
         // Another leader's entry was committed at that index.
-        done(new RaftError("not_leader", "The change was lost with its leader; nothing happened"));
+        done(
+          new RaftError(
+            "not_leader",
+            "The Raft leader changed before the membership change was committed; nothing was changed",
+          ),
+        );
       }
     }
   }

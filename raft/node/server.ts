@@ -134,7 +134,7 @@ class Server implements RaftServer {
   }
 
   async initialize(): Promise<{ identity: LogIdentity; isEmpty: boolean }> {
-    check(this.#phase.kind === "new", "The node was initialized before");
+    check(this.#phase.kind === "new", "The node is already initialized");
     const opened = openStore(this.#options, this.#random).then((stored) => {
       this.#scope.defer(() => this.#options.store.close());
       return stored;
@@ -148,7 +148,7 @@ class Server implements RaftServer {
       if (this.#phase === opening) this.#phase = { kind: "new" };
       throw error;
     });
-    check(this.#phase === opening, "The node was stopped while it opened its store", "stopped");
+    check(this.#phase === opening, "The node was stopped while opening its store", "stopped");
     this.#phase = { kind: "open", stored, hasBootstrapped: false };
     return { identity: stored.identity, isEmpty: isEmpty(stored) };
   }
@@ -158,7 +158,7 @@ class Server implements RaftServer {
     check(phase.kind === "open", "Call bootstrap after initialize and before start");
     check(
       isEmpty(phase.stored),
-      "The node's store holds a cluster already; start the node, or give it an empty directory",
+      "The node is already bootstrapped; start it, or use an empty directory",
     );
     // Every initial member writes the same first entry, so it is committed without an election.
     const batch = {
@@ -174,12 +174,12 @@ class Server implements RaftServer {
   async start(): Promise<void> {
     if (this.#phase.kind === "new") await this.initialize();
     const phase = this.#phase;
-    check(phase.kind === "open", "The node was started before");
+    check(phase.kind === "open", "The node was already started");
     const applied = this.#options.stateMachine.getLastAppliedIndex();
     check(
       applied === 0,
-      `The state machine has applied ${applied} entries before; ` +
-        "start with a new state machine; the node rebuilds it from snapshot and log",
+      `The state machine has already applied ${applied} entries; start with a new state machine, which the node ` +
+        "rebuilds from the snapshot and the log",
     );
 
     const transportOption = this.#options.transport;
@@ -250,7 +250,7 @@ class Server implements RaftServer {
   #shutDown(error: RaftError | null): void {
     if (this.#phase.kind === "stopped") return;
     const reason = error ??
-      new RaftError("stopped", "The node was stopped; create a new server on its store, or ask another member");
+      new RaftError("stopped", "The node was stopped; create a new server on its store, or use another member");
     const driver = this.#phase.kind === "running" ? this.#phase.driver : null;
     this.#phase = { kind: "stopped", reason, driver };
     driver?.stop(reason);
@@ -354,7 +354,7 @@ class Server implements RaftServer {
   ): Promise<void> {
     return new Promise((resolve, reject) => {
       const driver = this.#runningDriver();
-      check(!driver.requests.isFull, "Too many changes of members or leadership are under way; try again", "busy");
+      check(!driver.requests.isFull, "Too many membership or leadership changes are in progress; try again", "busy");
       driver.enqueue(add(driver.requests, {
         deadlineMs: this.#clock.nowMs() + timeoutMs,
         done: (error) => error ? reject(withLeaderHint(driver.core, error)) : resolve(),
@@ -421,7 +421,7 @@ class Server implements RaftServer {
   #runningDriver(): Driver {
     const phase = this.#phase;
     if (phase.kind === "stopped") throw phase.reason;
-    check(phase.kind === "running", "The node does not run yet; call start first");
+    check(phase.kind === "running", "The node is not running; call start first");
     return phase.driver;
   }
 

@@ -136,7 +136,7 @@ async function keepAsSnapshot(
   await pollUntil(isTaken, { clock: systemClock(), ...SNAPSHOT_WAIT });
   await raft.stop({ transferLeadership: false });
   const { snapshot } = await draft.open(identity);
-  check(snapshot !== null && snapshot.index >= appliedIndex, "The snapshot took too long; try again");
+  check(snapshot !== null && snapshot.index >= appliedIndex, "Timed out waiting for the snapshot; try again");
 
   const index = snapshot.index + RECOVERY_JUMP.entries;
   const term = snapshot.term + RECOVERY_JUMP.terms;
@@ -169,7 +169,7 @@ async function copySnapshot(from: RaftLogStore, { index, sizeBytes }: SnapshotMe
 function newestConfiguration({ entries, snapshot }: StoredLog): Configuration {
   const newest = entries.findLast(({ kind }) => kind === "configuration");
   const configuration = newest === undefined ? snapshot?.configuration : decodeConfiguration(newest.data);
-  check(configuration !== undefined, "The node belongs to no group yet");
+  check(configuration !== undefined, "The node is not a member of a Raft group yet");
   return configuration;
 }
 
@@ -197,7 +197,7 @@ function soleMemberEntry(
   id: number,
 ): Entry {
   const self = former.members.find((member) => member.id === id && member.incarnation === identity.incarnation);
-  check(self !== undefined, `Node ${id} was removed from its group`, "membership");
+  check(self !== undefined, `Node ${id} was removed from its Raft group`, "membership");
   const members = [{ ...self, role: "voter", promoteTo: null } as const];
   return {
     index: Math.max(entries.at(-1)?.index ?? 0, snapshot?.index ?? 0) + 1,

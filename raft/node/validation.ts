@@ -35,7 +35,7 @@ export function check(condition: boolean, message: string, code: RaftErrorCode =
 export function checkId(id: NodeId, code: RaftErrorCode): void {
   check(
     Number.isInteger(id) && id >= 1 && id <= MAX_ID,
-    `Member id ${id} is not a whole number from 1 to ${MAX_ID}`,
+    `Invalid member ID ${id}: must be an integer from 1 to ${MAX_ID}`,
     code,
   );
 }
@@ -55,13 +55,13 @@ export function checkOperation({ kind, data }: RaftOperation, maxBytes: number):
   if (!RAFT_OPERATION_KINDS.includes(kind)) {
     throw new RaftError(
       "bad_call",
-      `Operation kind "${kind}" is unknown; choose one of ${RAFT_OPERATION_KINDS.join(", ")}`,
+      `Unknown operation kind "${kind}"; valid kinds: ${RAFT_OPERATION_KINDS.join(", ")}`,
     );
   }
   if (data.length > maxBytes) {
     throw new RaftError(
       "too_large",
-      `An operation of ${data.length} bytes exceeds the limit of ${maxBytes}; split it, or raise the quota`,
+      `An operation of ${data.length} bytes exceeds the limit of ${maxBytes} bytes; split it, or raise the limit`,
     );
   }
 }
@@ -72,7 +72,7 @@ export function bootstrapEntry(initialMembers: readonly NewMember[], self: NodeI
   const members: Member[] = [];
   for (const { id, incarnation, role = "voter", address, key } of initialMembers) {
     checkMember({ id, incarnation }, "bad_call");
-    check(!ids.has(id), `Member id ${id} is given twice; ids are unique`);
+    check(!ids.has(id), `Duplicate member ID ${id}`);
     ids.add(id);
     const member = { id, incarnation, role, promoteTo: null, address };
     members.push(key === undefined ? member : { ...member, key });
@@ -80,7 +80,7 @@ export function bootstrapEntry(initialMembers: readonly NewMember[], self: NodeI
   // Every member must write the same bytes, in whatever order it was given the list.
   members.sort((a, b) => a.id - b.id);
   check(ids.has(self), `Node ${self} is not among the initial members; add it`);
-  check(members.some(({ role }) => role !== "learner"), "No initial member votes; make one a voter");
+  check(members.some(({ role }) => role !== "learner"), "At least one initial member must be a voter");
   return { index: 1, term: 1, kind: "configuration", data: encodeConfiguration({ members }) };
 }
 
@@ -104,9 +104,9 @@ export function coreOptionsOf({
   );
   check(
     Number.isInteger(snapshotDistance) && snapshotDistance >= 0,
-    `snapshotDistance ${snapshotDistance} must be a whole number, 0 for none`,
+    `snapshotDistance ${snapshotDistance} must be a non-negative integer (0 disables automatic snapshots)`,
   );
-  check(clusterId !== "", "The cluster's id is empty; name it");
+  check(clusterId !== "", "The cluster ID must not be empty");
 
   return {
     ...DEFAULT_CORE_OPTIONS,

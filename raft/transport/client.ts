@@ -73,7 +73,7 @@ export class PeerClient {
     { timeoutMs, signal }: CallTimeout,
   ): Promise<Uint8Array> {
     using watchdog = new Watchdog(this.#context.clock, signal);
-    watchdog.arm(timeoutMs, `${peer.address} did not answer in ${Math.round(timeoutMs)} ms`);
+    watchdog.arm(timeoutMs, `${peer.address} did not respond within ${Math.round(timeoutMs)} ms`);
     const { request, response } = await this.#request(peer, path, body, watchdog.signal);
     const content = await response.bytes();
     await this.#verify(request, response, content);
@@ -144,7 +144,7 @@ export class PeerClient {
 
     const challenge = await send(CHALLENGE_PATH);
     await challenge.body?.cancel();
-    ensureAccepted(challenge, "A request for a challenge");
+    ensureAccepted(challenge, "The authentication challenge request");
 
     const method = isStream ? "GET" : "POST";
     const request = this.#answerChallenge(challenge.headers, peer, { method, path, body });
@@ -196,7 +196,7 @@ export class PeerClient {
     request: SignedRequest,
     { headers, body }: Response,
     content: Uint8Array | null,
-    claim = "who it is",
+    claim = "its identity",
   ): Promise<Responder> {
     const { authenticator } = this.#context;
     const responder = {
@@ -223,5 +223,5 @@ function ensureAccepted({ ok, status, headers }: Response, what: string): void {
   if (ok) return;
   const header = headers.get(REFUSAL_HEADER) ?? "";
   const reason = isHandshakeRefusal(header) ? header : "malformed";
-  throw new HandshakeRefusedError(reason, `${what} was refused with ${status}: ${HANDSHAKE_REFUSALS[reason]}`);
+  throw new HandshakeRefusedError(reason, `${what} was rejected with HTTP ${status}: ${HANDSHAKE_REFUSALS[reason]}`);
 }

@@ -49,11 +49,11 @@ export function isNodeId(value: number): boolean {
 
 const COUNT = checked(
   VARINT,
-  "a whole number from 0 to 2^53 - 1",
+  "an integer from 0 to 2^53 - 1",
   (value) => Number.isSafeInteger(value) && value >= 0,
 );
 const NODE = checked(COUNT, "a node id from 1 to 1000", isNodeId);
-const TEXT_BYTES = checked(BYTES, "a short text", ({ length }) => length <= MAX_TEXT_BYTES);
+const TEXT_BYTES = checked(BYTES, "a short string", ({ length }) => length <= MAX_TEXT_BYTES);
 const TEXT: Format<string> = {
   write: (writer, text) => TEXT_BYTES.write(writer, new TextEncoder().encode(text)),
   read: (reader) => new TextDecoder().decode(TEXT_BYTES.read(reader)),
@@ -68,7 +68,7 @@ const MEMBERS = checked(
     address: TEXT,
     key: optional(TEXT, undefined),
   })),
-  "members in the order of their ids",
+  "members sorted by ID",
   (members) => members.every(({ id }, i) => id > (members[i - 1]?.id ?? 0)),
 );
 
@@ -105,7 +105,7 @@ const FORMATS: { readonly [Kind in Frame["kind"]]: Format<Body<Kind>> } = {
         recordOf<Entry>({ index: COUNT, term: COUNT, kind: oneOf(["noop", "configuration", "command"]), data: BYTES }),
       ),
     }),
-    "entries that follow each other",
+    "consecutive entries",
     ({ prevIndex, entries }) => entries.every(({ index }, i) => index === prevIndex + 1 + i),
   ),
   append_response: recordOf({ ...ENVELOPE, ok: FLAG, index: COUNT, hintIndex: COUNT, hintTerm: COUNT }),
@@ -208,7 +208,7 @@ export class FrameDecoder {
     while (rest.length >= FRAME_HEADER_BYTES) {
       const size = dataViewOf(rest).getUint32(0);
       if (size < 1 || size > this.#maxFrameBytes) {
-        throw new FormatError(`Frame of ${size} bytes is not within 1 to ${this.#maxFrameBytes}`);
+        throw new FormatError(`Frame size of ${size} bytes is out of range (1 to ${this.#maxFrameBytes} bytes)`);
       }
       const end = FRAME_HEADER_BYTES + size;
       if (rest.length < end) break;

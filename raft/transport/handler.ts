@@ -82,7 +82,7 @@ export class PeerHandler {
     const refusal = refuseBrowser(request, names);
     if (refusal) return refusal;
     const inFlight = this.#inFlight.get(host) ?? 0;
-    if (inFlight >= limits.maxServedRequests) return refuse("unavailable", "Too many requests at once; try again");
+    if (inFlight >= limits.maxServedRequests) return refuse("unavailable", "Too many concurrent requests; try again");
 
     if (request.method === "GET" && pathOf(request) === CHALLENGE_PATH) return this.#issueChallenge();
 
@@ -121,7 +121,7 @@ export class PeerHandler {
     if (request === null) return refuse("malformed", "The request does not identify its sender");
     const { from, to, version } = request;
     if (version < versions.min || version > versions.max) {
-      return refuse("other_protocol", `This node does not speak version ${version} of the protocol`);
+      return refuse("other_protocol", `This node does not support protocol version ${version}`);
     }
     if (request.clusterId !== self.clusterId) return refuse("foreign_cluster", "This node belongs to another cluster");
     if (to !== self.nodeId || from === self.nodeId) return refuse("wrong_node", `This is node ${self.nodeId}`);
@@ -139,7 +139,7 @@ export class PeerHandler {
         return refuse(verdict, `Node ${from} was removed`, headers);
       }
       case "busy":
-        return refuse("unavailable", "Too many requests within a short time; try again");
+        return refuse("unavailable", "Request rate limit exceeded; try again");
       default:
         return refuse(verdict, HANDSHAKE_REFUSALS[verdict]);
     }
@@ -149,7 +149,7 @@ export class PeerHandler {
     const { isServing, peerOf, onCall, onDownload } = this.#options;
     const { method, path, body, from, incarnation } = request;
     const isPost = method === "POST";
-    const notFound = `There is no ${method} ${path}`;
+    const notFound = `${method} ${path} was not found`;
     // Checked again, because the node may have stopped while the body was read.
     if (!isServing()) return refuse("unavailable", "The node is stopping");
     if (isPost && path.startsWith(CALL_PATH) && onCall) {
@@ -162,13 +162,13 @@ export class PeerHandler {
     if (!isMember) return refuse("unknown_member", "Only members may use this path");
     if (isPost && path.startsWith(DOWNLOAD_PATH)) {
       const download = await onDownload?.(path.slice(DOWNLOAD_PATH.length));
-      if (!download) return refuse("unavailable", `${notFound}, or no room for another`);
+      if (!download) return refuse("unavailable", `${notFound}, or too many downloads are in progress`);
       return this.#respond(request, this.#whileMember(request, download));
     }
     if (isPost && path === MESSAGE_PATH) return this.#receiveMessage(request);
     if (method === "GET" && path === STREAM_PATH) {
       const stream = peerOf(from)?.acceptStream();
-      if (!stream) return refuse("unavailable", "Too many non-members have a stream; try again");
+      if (!stream) return refuse("unavailable", "Too many streams from non-members; try again");
       return this.#respond(request, stream);
     }
     return refuse("malformed", notFound);
@@ -182,7 +182,7 @@ export class PeerHandler {
     } catch (error) {
       return refuse("malformed", messageOf(error));
     }
-    if (!isMessage(frame)) return refuse("malformed", "This is no message");
+    if (!isMessage(frame)) return refuse("malformed", "Invalid Raft message");
     // Beyond the limit of unlisted peers the message is dropped, which Raft tolerates.
     this.#options.peerOf(request.from)?.receive(frame);
     return this.#respond(request, new Uint8Array());
@@ -208,7 +208,7 @@ export class PeerHandler {
   async #readBody(request: Request): Promise<Uint8Array | null> {
     const { clock, limits } = this.#context;
     using watchdog = new Watchdog(clock, undefined);
-    watchdog.arm(limits.requestTimeoutMs, "The body timed out");
+    watchdog.arm(limits.requestTimeoutMs, "Timed out reading the request body");
     // The caller can break the read in many ways, and the error depends on the listener. All get the same refusal.
     return await readBounded(request.body, limits.maxRequestBytes, watchdog.signal).catch(() => null);
   }
@@ -224,7 +224,7 @@ export class PeerHandler {
     const check = (): void => {
       const isListed = !keys || keys.memberOf(from)?.incarnation === incarnation;
       if (isListed && this.#options.isServing()) return;
-      fail(new Error("The reader was removed, or this node is stopping"));
+      fail(new Error("The receiving node was removed, or this node is stopping"));
     };
     const timer = every(clock, CHECK_INTERVAL_MS, check);
     const { readable, writable } = new TransformStream<Uint8Array, Uint8Array>({

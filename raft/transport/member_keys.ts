@@ -48,7 +48,7 @@ export interface KeyPair {
 export function createKeyPair(): KeyPair {
   const { publicKey, privateKey } = generateKeyPairSync("ed25519");
   const { x } = publicKey.export({ format: "jwk" });
-  if (x === undefined) throw new Error("The public key has no content");
+  if (x === undefined) throw new Error("The public key is empty");
   const pem = privateKey.export({ format: "pem", type: "pkcs8" });
   return { publicKey: x, privateKey: pem.toString() };
 }

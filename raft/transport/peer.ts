@@ -94,7 +94,7 @@ export class Peer {
           events.present(id);
         },
         frame: (frame) => this.#deliver(frame),
-        broken: (why) => events.onProblem?.(id, `The stream from the peer broke: ${why}`),
+        broken: (why) => events.onProblem?.(id, `The stream from the peer failed: ${why}`),
         openFailed: (error) => this.#reportRefusal(error),
         down: () => events.gone(id),
       },
@@ -144,7 +144,7 @@ export class Peer {
     }
     const isWithinSizeLimit = this.outbox.send(message);
     if (isWithinSizeLimit) return;
-    const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
+    const why = `Dropped a message of type ${message.kind} that exceeds ${maxFrameBytes} bytes`;
     this.#events.onProblem?.(this.#id, why);
   }
 

@@ -62,19 +62,19 @@ export interface PeerContext {
 
 /** Why a peer refused this node or failed authentication itself, as messages for this node's log. */
 export const HANDSHAKE_REFUSALS = {
-  foreign_cluster: "it belongs to another cluster",
-  wrong_node: "another node answers there",
-  wrong_name: "it has another name; call it by its raft.advertise or its IP address",
-  wrong_secret: "the secrets of the two differ",
-  stale_challenge: "its challenge had expired",
-  malformed: "it did not understand the request",
+  foreign_cluster: "the peer belongs to another cluster",
+  wrong_node: "a different node is listening on that address",
+  wrong_name: "the peer does not recognize that host name; use its raft.advertise or its IP address",
+  wrong_secret: "the cluster secrets do not match",
+  stale_challenge: "the authentication challenge expired",
+  malformed: "the peer could not parse the request",
   unavailable: "the peer is not accepting requests now",
   unproven: "the peer failed authentication",
-  unknown_member: "it does not know this node as a member yet",
-  wrong_key: "it knows this node by another key",
+  unknown_member: "the peer does not recognize this node as a member yet",
+  wrong_key: "the peer has a different key registered for this node",
   removed: "this node was removed from the cluster",
-  other_protocol: "the two have no version of the protocol in common; run neighbouring versions of pgraft",
-  untrusted: "one of the two does not accept the other's certificate",
+  other_protocol: "the nodes have no protocol version in common; run adjacent versions of pgraft",
+  untrusted: "TLS certificate verification failed on one of the two nodes",
 } as const;
 
 export type HandshakeRefusal = keyof typeof HANDSHAKE_REFUSALS;
@@ -109,8 +109,8 @@ export function chooseVersion(local: VersionRange, challenge: Headers): number {
   const age = min > local.max ? "new" : "old";
   throw new HandshakeRefusedError(
     "other_protocol",
-    `Node ${numberIn(challenge, NODE_HEADER)} runs a version that is too ${age} for this ` +
-      "one: run neighbouring versions of pgraft",
+    `The pgraft version on node ${numberIn(challenge, NODE_HEADER)} is too ${age} for this node; run ` +
+      "adjacent versions of pgraft",
   );
 }
 
@@ -214,7 +214,7 @@ export function randomToken(): string {
 export function parseAddress(address: string): HostPort {
   const parts = splitHostPort(address);
   if (parts !== null) return parts;
-  throw new TypeError(`Address "${address}" is not host:port`);
+  throw new TypeError(`Invalid address "${address}": expected host:port`);
 }
 
 /** Serves a request on the peer port. */

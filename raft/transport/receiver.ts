@@ -121,10 +121,10 @@ export class StreamReceiver {
     const { clock, limits } = this.#context;
     const opening = this.#opening;
     if (opening && clock.nowMs() - opening.sinceMs > limits.openTimeoutMs) {
-      opening.watchdog.abort("The peer has started anew");
+      opening.watchdog.abort("The peer restarted");
     }
     if (this.#incoming && this.#incoming.silentMs > limits.silenceMs) {
-      this.#incoming.watchdog.abort("The peer has started anew");
+      this.#incoming.watchdog.abort("The peer restarted");
     }
     this.#retry.wake();
   }
@@ -213,7 +213,7 @@ export class StreamReceiver {
     watchdog.signal.addEventListener("abort", () => {
       this.#slowness.onStreamAborted(signal.aborted ? "cancelled" : "timeout");
     });
-    watchdog.arm(limits.openTimeoutMs * this.#slowness.timeoutFactor, "The peer did not answer in time");
+    watchdog.arm(limits.openTimeoutMs * this.#slowness.timeoutFactor, "Timed out waiting for the peer to respond");
     this.#opening = { watchdog, sinceMs: clock.nowMs() };
     // Whatever the error, the loop tries again.
     const opened = await this.#client.open({ id, address }, STREAM_PATH, watchdog.signal).catch((error) =>
@@ -255,7 +255,7 @@ export class StreamReceiver {
         for (const frame of frames) this.#events.frame(frame);
         isDelivering = false;
       }
-      return "The peer ended the stream";
+      return "The peer closed the stream";
     } catch (error) {
       // An error of the node itself is a bug, and must not be mistaken for a broken stream.
       if (isDelivering) throw error;

@@ -34,7 +34,7 @@ export function refuse(reason: HandshakeRefusal, detail: string, proof: Record<s
  * Refusing other names prevents DNS rebinding. Returns null if the request may proceed.
  */
 export function refuseBrowser({ headers, url }: Request, names: readonly string[]): Response | null {
-  if (headers.has("origin")) return refuse("malformed", "Only nodes are served here, no web pages");
+  if (headers.has("origin")) return refuse("malformed", "The Raft port does not accept browser requests");
   // On a Unix socket, only the URL of an HTTP/2 request has the host that was asked for.
   const host = headers.get("host");
   const hostname = URL.parse(host ? `http://${host}` : url)?.hostname ?? "";
@@ -42,5 +42,5 @@ export function refuseBrowser({ headers, url }: Request, names: readonly string[
   const isAddress = /^\[|^\d+(\.\d+){3}$/.test(hostname);
   const matchesHost = (name: string): boolean => name.toLowerCase() === hostname;
   if (isAddress || ["localhost", ...names].some(matchesHost)) return null;
-  return refuse("wrong_name", `This node is not called "${hostname}"; use its raft.advertise or IP address`);
+  return refuse("wrong_name", `Unrecognized host name "${hostname}"; use this node's raft.advertise or IP address`);
 }

@@ -95,7 +95,7 @@ export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
  */
 export function createHttpTransport(options: HttpTransportOptions): HttpTransport {
   const { nodeId, secret, clusterId } = options;
-  if (!isNodeId(nodeId)) throw new RangeError(`Node id ${nodeId} is not 1 to 1000`);
+  if (!isNodeId(nodeId)) throw new RangeError(`Node ID ${nodeId} is out of range (1 to 1000)`);
   if (clusterId === "") throw new TypeError("Cluster id is empty");
   if (typeof secret !== "function" && secret.length === 0) throw new TypeError("Secret is empty");
   return new HttpTransport(options);
@@ -237,7 +237,7 @@ export class HttpTransport implements RaftTransport {
     { idleTimeoutMs, signal }: { readonly idleTimeoutMs: number; readonly signal?: AbortSignal },
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     using watchdog = new Watchdog(this.#context.clock, signal);
-    const why = `${peer.address} has sent nothing for ${idleTimeoutMs} ms`;
+    const why = `${peer.address} sent no data for ${idleTimeoutMs} ms`;
     watchdog.arm(idleTimeoutMs, why);
     const path = DOWNLOAD_PATH + name;
     const { chunks } = await this.#client.open(peer, path, watchdog.signal);

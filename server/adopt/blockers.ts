@@ -55,7 +55,9 @@ function listenProblems({ node, host }: InspectedMember, overrides: SettingTexts
   if (staysReachable) return [];
 
   const listen = formatHostPort({ ...current, host: listenHostFor(host) });
-  return [`PostgreSQL would not listen where the members reach it: give --postgresql-listen ${listen}`];
+  return [
+    `PostgreSQL would not listen on the address that the other nodes connect to. Specify --postgresql-listen ${listen}`,
+  ];
 }
 
 /** Checks that a member of a Patroni cluster agrees with the primary. */
@@ -64,14 +66,18 @@ function patroniProblems(member: InspectedMember, primary: InspectedMember, over
   const hasSameDatabase = member.server.systemId === primary.server.systemId;
   const hasSameMemberCount = member.members.length === primary.members.length;
   if (!hasSameDatabase || !hasSameMemberCount) {
-    problems.push(`It has another database or other members than ${primary.name}: see patronictl list`);
+    problems.push(
+      `The system identifier or Patroni member list differs from that of ${primary.name}. Check patronictl list`,
+    );
   }
 
   const actual = carryParameters("patroni", member.server);
   const expected = carryParameters("patroni", primary.server);
   for (const name of Object.keys({ ...actual, ...expected })) {
     if (actual[name] === expected[name] || name in overrides) continue;
-    problems.push(`${name} differs from the primary's, and all members get one value: give --set ${name}=VALUE`);
+    problems.push(
+      `${name} differs from the value on the primary, but must be the same on all nodes. Specify --set ${name}=VALUE`,
+    );
   }
   return problems;
 }
@@ -82,7 +88,9 @@ function capacityProblems({ server }: InspectedMember, replicas: number): string
   const minimums = { max_replication_slots: slots.length + replicas, max_wal_senders: senders + 2 * replicas };
   return Object.entries(minimums)
     .filter(([name, minimum]) => Number(running[name]?.value) < minimum)
-    .map(([name, minimum]) => `The source needs ${name} = ${minimum} to be copied: raise it, and restart the source`);
+    .map(([name, minimum]) =>
+      `Cloning requires ${name} = ${minimum} or higher on the source server. Increase it and restart the source server`
+    );
 }
 
 /** Lists the blockers in the command line and in what the members have reported about the source. */
@@ -96,7 +104,7 @@ export function listBlockers(
   const overrides = request.given;
   const blockers = Object.keys(overrides)
     .filter((name) => isReserved(name, kind))
-    .map((name) => `pgraft adopt sets ${name} itself: leave that flag out`);
+    .map((name) => `${name} is set by pgraft adopt and cannot be overridden. Remove the option`);
 
   if (kind === "patroni") {
     for (const member of members) {
@@ -108,7 +116,7 @@ export function listBlockers(
   }
 
   for (const note of carryRules(server, overrides).notes) {
-    blockers.push(`${note}: change it, or give all rules as --set postgresql.hba.NAME=RULE`);
+    blockers.push(`${note}. Change the rule, or specify all rules with --set postgresql.hba.NAME=RULE`);
   }
 
   if (kind === "remote") {
@@ -118,8 +126,8 @@ export function listBlockers(
     const retainsUnlimitedWal = server.running["max_slot_wal_keep_size"]?.value === "-1";
     if (retainsUnlimitedWal && !request.accepted.includes("max_slot_wal_keep_size")) {
       blockers.push(
-        "If a copy stops, its slot fills the source's disk with WAL: " +
-          "set max_slot_wal_keep_size there, or give --accept max_slot_wal_keep_size",
+        "If a node stops streaming, its replication slot can fill the source server's disk with WAL. " +
+          "Set max_slot_wal_keep_size on the source server, or specify --accept max_slot_wal_keep_size",
       );
     }
   }

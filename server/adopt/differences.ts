@@ -20,7 +20,8 @@ function listContentDifferences({ source, server }: Comparison): Difference[] {
       name: "unlogged_tables",
       before: unlogged.join(", "),
       after: "empty",
-      risk: "unlogged tables and sequences are reset now and at each failover; ALTER TABLE … SET LOGGED keeps one",
+      risk: "unlogged tables and sequences are reset by the adoption and by every failover; " +
+        "use ALTER TABLE … SET LOGGED to keep their data",
     });
   }
 
@@ -30,7 +31,7 @@ function listContentDifferences({ source, server }: Comparison): Difference[] {
       name: "logical_slots",
       before: logical.join(", "),
       after: "",
-      risk: "slots are not copied, so their subscribers must begin anew",
+      risk: "logical replication slots are not copied, so their subscribers must be resynchronized",
     });
   }
   return differences;
@@ -52,8 +53,9 @@ function listCertificateDifferences({ server, config }: Comparison): Difference[
   return [{
     name: "certificate",
     before,
-    after: after === raft.tlsCert ? `pgraft's, which clients verify with ${raft.tlsCa}` : after,
-    risk: isHarmless ? null : "clients that rely on it may fail; --postgresql-tls-cert, -key and -ca keep it",
+    after: after === raft.tlsCert ? `issued by pgraft, with the CA certificate ${raft.tlsCa}` : after,
+    risk: isHarmless ? null : "clients that verify the current certificate may fail to connect; " +
+      "to keep it, specify --postgresql-tls-cert, -key and -ca",
   }];
 }
 

@@ -43,10 +43,10 @@ export async function ejectLocalNode(
 ): Promise<EjectedDatabase | null> {
   const { postgresql } = config;
   const { name } = config.node;
-  if (!postgresql.managed) throw new Error(`${name} has no database: eject a node that has one`);
+  if (!postgresql.managed) throw new Error(`${name} is a witness and has no database. Eject a database node instead`);
   using _lock = await lockLocalNode(config);
   if (await isNodeRunning(config.node.dataDir)) {
-    throw new Error(`${name} runs: disable its service, or run pgraft stop --postgres`);
+    throw new Error(`pgraft is still running on ${name}. Stop and disable its service, or run pgraft stop --postgres`);
   }
 
   const stage = await readEjectionStage(config);
@@ -78,7 +78,7 @@ async function requireCompleteDataDir(dataDir: string): Promise<void> {
   const unfinished = await whyUnfinished(realPath ?? dataDir);
   if (unfinished !== null) throw new Error(unfinished);
   if (!await pathExists(join(dataDir, "PG_VERSION"))) {
-    throw new Error(`${dataDir} holds no database: eject the copy of another node`);
+    throw new Error(`${dataDir} does not contain a database. Eject another node instead`);
   }
 }
 
@@ -101,7 +101,7 @@ async function convertDataDir(
     backupTarget: config.backup.repository,
     note,
   }).catch((cause) => {
-    throw new Error(`${messageOf(cause)}. The ejection did not finish: mend that, and run pgraft eject again`, {
+    throw new Error(`${messageOf(cause)}. The ejection did not finish. Fix the error, then run pgraft eject again`, {
       cause,
     });
   });
@@ -114,7 +114,7 @@ async function requireOthersDown(config: NodeConfig, cluster: KnownCluster): Pro
   if (reachable.length === 0) return;
   const descriptions = reachable.map(({ what, address }) => `${what} at ${formatHostPort(address)}`);
   throw new Error(
-    `Other members still answer: ${descriptions.join(", ")}. ${SPLIT_BRAIN_WARNING}. ` +
-      "On each, disable the service and run pgraft stop --postgres",
+    `Other nodes are still reachable: ${descriptions.join(", ")}. ${SPLIT_BRAIN_WARNING}. ` +
+      "On each of these nodes, disable the service and run pgraft stop --postgres",
   );
 }

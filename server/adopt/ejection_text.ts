@@ -15,8 +15,8 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { KnownCluster } from "./known_cluster.ts";
 
 /** An ejection cannot fence the other nodes, so the operator is told this both before and after it. */
-export const SPLIT_BRAIN_WARNING = "All other nodes must stay off for good, and only one copy may be ejected: " +
-  "otherwise two servers take writes, and nothing can merge them";
+export const SPLIT_BRAIN_WARNING = "Eject only one node, and keep all other nodes shut down permanently. " +
+  "Otherwise two servers accept writes (split brain), and their data cannot be merged";
 
 /** The result of an ejection. */
 export interface EjectedDatabase {
@@ -35,16 +35,19 @@ export async function describeEjection(
   const { name, dataDir } = config.node;
   const isRemoved = await pathExists(join(dataDir, REMOVAL_FILE));
   const lines = [
-    `${name} would leave its cluster for good, and ${postgresql.dataDir} would become a plain PostgreSQL's`,
+    `${name} will leave the cluster permanently, and ${postgresql.dataDir} will become a standalone PostgreSQL data ` +
+    "directory",
     database.needsRecovery
-      ? "It is not a cleanly stopped primary, so it first replays all its WAL, and its unlogged tables are emptied"
-      : "It is a cleanly stopped primary, so it needs no recovery, and keeps its unlogged tables",
+      ? "This node is not a cleanly stopped primary, so all its WAL will be replayed first, and unlogged tables will " +
+        "be emptied"
+      : "This node is a cleanly stopped primary, so no recovery is required, and unlogged tables are preserved",
   ];
-  if (isRemoved) lines.push(`${name} was removed, so it lacks all that the cluster has committed since`);
+  if (isRemoved) lines.push(`${name} was removed from the cluster, and is missing all commits made since then`);
   lines.push(...await describeMissingCommits(config, cluster, database));
   if (config.backup.repository !== null) {
     lines.push(
-      "The backup target is not read, and may have later commits. pgraft makes no more backups of this database",
+      "The backup repository was not checked, and may contain later commits. " +
+        "pgraft will no longer back up this database",
     );
   }
   lines.push(SPLIT_BRAIN_WARNING);
@@ -58,13 +61,15 @@ async function describeMissingCommits(
   database: EjectableDataDir,
 ): Promise<string[]> {
   const { lsn, timeline } = database.end;
-  const walEnd = `Its WAL ends at ${formatLsn(lsn)} on timeline ${timeline}`;
+  const walEnd = `The local WAL ends at LSN ${formatLsn(lsn)} on timeline ${timeline}`;
   if (cluster.kind === "unreadable") {
     return [
       walEnd,
-      `The Raft log of ${node.name} can't be used: ${cluster.why}`,
-      "So it is unknown which commits this copy lacks. It keeps the parameters and pg_hba rules that it last had",
-      "Only the nodes in the configuration file were checked, and no other PostgreSQL: make sure yourself that all are off",
+      `Could not read the Raft log of ${node.name}: ${cluster.why}`,
+      "Cannot determine which commits are missing on this node. " +
+      "The last applied parameters and pg_hba rules will be kept",
+      "Only pgraft on the nodes in the configuration file was checked. " +
+      "Verify manually that pgraft and PostgreSQL are stopped on all other nodes",
     ];
   }
 
@@ -72,7 +77,10 @@ async function describeMissingCommits(
   // A grant records the choice of a primary, and its winner is the data directory that was chosen.
   const lastPrimary = newestGrant(state)?.winner;
   if (lastPrimary === undefined || database.systemId !== state.systemId) {
-    return [walEnd, "This is not the cluster's current database, so it may lack any of that one's commits"];
+    return [
+      walEnd,
+      "This data directory is not the cluster's current database, so any of the cluster's commits may be missing",
+    ];
   }
 
   // LSNs are comparable only within an epoch (one primary's term of office), and the agent's state tells which epoch
@@ -80,20 +88,27 @@ async function describeMissingCommits(
   const [saved] = await Promise.allSettled([loadDurableState(join(node.dataDir, "ha"))]);
   const position = saved.status === "fulfilled" ? positionOf(state, saved.value.epoch, lsn) : null;
   const { flushed } = state;
-  const lines = [position ? `This copy is at ${formatPosition(position)}` : walEnd];
+  const lines = [position ? `The WAL position of this node is ${formatPosition(position)}` : walEnd];
 
   // A known loss comes first: the cluster has recorded that standbys flushed WAL beyond the end of this directory.
   if (position && flushed && comparePositions(position, flushed) < 0) {
-    return [...lines, `It lacks commits: they were acknowledged at least up to ${formatPosition(flushed)}`];
+    return [
+      ...lines,
+      `This node is missing commits: the cluster acknowledged commits at least up to ${formatPosition(flushed)}`,
+    ];
   }
   // A primary has every commit of its own epoch, but its Raft log may have missed a later failover.
   if (isSameDataDir(lastPrimary, dataDirIdOf(state, node.id))) {
     return [
       ...lines,
-      "It is the last primary that it knows of. If another node took over later, it lacks all commits since",
+      "This node was the last known primary. " +
+      "If another node was promoted later, all commits made since then are missing",
     ];
   }
-  return [...lines, `It may lack the last commits that the primary ${nameOf(lastPrimary.id)} has acknowledged`];
+  return [
+    ...lines,
+    `This node may be missing the latest commits acknowledged by the primary ${nameOf(lastPrimary.id)}`,
+  ];
 }
 
 /** Describes an ejected data directory. */
@@ -104,11 +119,11 @@ export async function describeResult(data: DataDir, warnings: readonly string[])
   return {
     lines: [
       ...warnings,
-      `${path} is now the data directory of a plain PostgreSQL`,
-      `Clients connect to port ${listen.port}, because the routers are gone`,
+      `${path} is now a standalone PostgreSQL data directory`,
+      `Clients must connect directly to port ${listen.port}, because the routers are no longer running`,
       ...await describeEjected(data),
       SPLIT_BRAIN_WARNING,
-      "Disable pgraft's service here too, and start the server:",
+      "Disable the pgraft service on this host too, then start PostgreSQL:",
     ],
     startCommand: command.map(quoteShellWord).join(" "),
   };

@@ -13,7 +13,7 @@ import type { AdoptionRequest, InspectedMember } from "./request.ts";
 const PGRAFT_RULES: Difference = {
   name: "hba.pgraft",
   before: "",
-  after: "rules for the roles pgraft_…, which come first",
+  after: "rules for the pgraft_… roles, placed first",
   risk: null,
 };
 /** The authentication methods whose effect for the superuser pgraft's own rule preserves. */
@@ -45,9 +45,13 @@ function superuserDifference({ server, config }: Comparison): Difference {
     name: "hba.superuser",
     before: redactRule(shadowed?.text ?? ""),
     after: shadowed?.method === "trust"
-      ? `every user of the machine logs in as ${postgresql.superuser} on the socket, until you remove the rule trusted`
-      : `on the socket, ${postgresql.osUser} and root log in as ${postgresql.superuser} without a password`,
-    risk: isPreserved ? null : `no other user of the machine can log in as ${postgresql.superuser} on the socket`,
+      ? `every OS user can connect as ${postgresql.superuser} over the Unix socket until you remove the rule named ` +
+        "trusted"
+      : `OS users ${postgresql.osUser} and root can connect as ${postgresql.superuser} over the Unix socket without ` +
+        "a password",
+    risk: isPreserved
+      ? null
+      : `other OS users will not be able to connect as ${postgresql.superuser} over the Unix socket`,
   };
 }
 
@@ -55,9 +59,9 @@ function superuserDifference({ server, config }: Comparison): Difference {
 function movedRuleDifferences(sourceRules: SettingTexts): Difference[] {
   return Object.entries(sourceRules).filter(([, rule]) => dependsOnMachine(rule)).map(([name, rule]) => ({
     name: name.replace("postgresql.", ""),
-    before: `${redactRule(rule)}, on the source`,
-    after: "the same, on each member",
-    risk: "it admits the users or the networks of other machines",
+    before: `${redactRule(rule)}, on the source server`,
+    after: "the same rule, on every node",
+    risk: "the rule will match the local users or networks of the new hosts",
   }));
 }
 
@@ -76,8 +80,8 @@ export function standbyRuleDifferences(
   return differing.map(({ name }) => ({
     name: `hba.${name}`,
     before: `the rules of ${name}`,
-    after: `those of ${primary.name}`,
-    risk: "other clients may log in there",
+    after: `the rules of ${primary.name}`,
+    risk: "different clients may be allowed to connect to that node",
   }));
 }
 

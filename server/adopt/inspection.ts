@@ -30,7 +30,8 @@ export async function inspectMembers(
     const reachedMember = report.name === member.name && report.source.kind === "patroni";
     if (reachedMember) return { ...report, ...member, id: index + 1 };
     throw new Error(
-      `${member.name}: ${member.host} leads to ${report.name}, and each member needs a machine of its own, with Patroni`,
+      `${member.name}: host ${member.host} identifies itself as ${report.name}. ` +
+        "Each node must run Patroni on a separate host",
     );
   }));
 }
@@ -45,7 +46,7 @@ async function inspectRemoteSource(
   const { given, password, attempt = null } = request;
   const hosts = [await request.address(), ...from.standbys];
   if (new Set(hosts).size < hosts.length) {
-    throw new Error("A machine is named twice: --standbys names only the others");
+    throw new Error("A host is listed twice. List each standby once in --standbys, and omit this host");
   }
   const report = await runStep(null, "inspectSource", {
     kind: "remote",
@@ -66,6 +67,6 @@ export function findPrimary(members: readonly InspectedMember[]): InspectedMembe
   const [primary, second] = members.filter(({ source, server, id }) =>
     source.kind === "patroni" ? server.isPrimary : id === 1
   );
-  if (!primary || second) throw new Error("The cluster must have exactly one primary: see patronictl list");
+  if (!primary || second) throw new Error("The Patroni cluster must have exactly one primary. Check patronictl list");
   return primary;
 }

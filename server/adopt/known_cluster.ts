@@ -60,11 +60,11 @@ export function listOtherAddresses(config: NodeConfig, cluster: KnownCluster): O
   const addresses: OtherAddress[] = [];
   for (const member of members.filter(isOther)) {
     const address = parseHostPort(member.address);
-    if (address) addresses.push({ what: `the agent of ${nameOf(member.id)}`, address });
+    if (address) addresses.push({ what: `pgraft on ${nameOf(member.id)}`, address });
   }
   // PostgreSQL can outlive its agent, so it is probed separately.
   for (const { id, host, port } of [...state.members.values()].filter(isOther)) {
-    addresses.push({ what: `the PostgreSQL of ${nameOf(id)}`, address: { host, port } });
+    addresses.push({ what: `PostgreSQL on ${nameOf(id)}`, address: { host, port } });
   }
   return addresses;
 }

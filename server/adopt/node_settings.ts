@@ -71,12 +71,16 @@ function addressesOf({ source, host, server }: InspectedMember): SettingTexts {
 function notesOf({ tags, server }: InspectedMember, members: readonly InspectedMember[]): string[] {
   const notes: string[] = [];
   for (const [tag, value] of Object.entries(tags)) {
-    if (!isSupportedTag(tag, value)) notes.push(`tags.${tag}: pgraft has no equal`);
+    if (!isSupportedTag(tag, value)) notes.push(`tags.${tag}: no equivalent in pgraft`);
   }
   if (server.parameters["archive_command"]) {
-    notes.push("the environment of archive_command: HOME is /, and the command must set its own variables");
+    notes.push(
+      "the environment of archive_command: HOME will be /, and the command must set any variables that it requires",
+    );
   }
-  if (members.length === 2) notes.push("the third vote: two nodes cannot fail over until you add a witness");
+  if (members.length === 2) {
+    notes.push("automatic failover: a two-node cluster cannot fail over until you add a witness");
+  }
   return notes;
 }
 

@@ -76,7 +76,7 @@ function futureValues({ server, config, machine }: Comparison): Map<string, stri
       log_filename: "server.log",
       log_rotation_age: "0",
       log_rotation_size: "0",
-      synchronous_standby_names: "the members that have caught up",
+      synchronous_standby_names: "the standbys that have caught up",
       ...tls,
     }),
   ]);
@@ -90,7 +90,7 @@ function riskOf(comparison: Comparison, name: string, before: string, after: str
   // The adoption restarts the server, which activates a pending value unless pgraft sets that parameter itself.
   const isSetByPgraft = ownedReason(name) !== null;
   if (server.running[name]?.isPending && !isSetByPgraft) {
-    return "the server's files have a value that waits for a restart";
+    return "the restart will apply a pending change from the configuration files";
   }
 
   switch (name) {
@@ -99,25 +99,27 @@ function riskOf(comparison: Comparison, name: string, before: string, after: str
     case "unix_socket_directories":
       return socketRisk(comparison, before, after);
     case "unix_socket_permissions":
-      return "all users of this machine can reach the socket";
+      return "all OS users on this host will have access to the Unix socket";
     case "lc_messages":
       return ENGLISH_LOCALE.test(before) ? null : "error messages will be in English";
     case "ssl": {
       const hasSslRules = parseHba(server.hba).some(({ type }) => type.endsWith("ssl"));
-      return hasSslRules ? "other hostssl and hostnossl rules will match" : null;
+      return hasSslRules ? "connections will match different hostssl and hostnossl rules" : null;
     }
     case "ssl_ca_file":
-      return before === "" || before === config.postgresql.tlsCa ? null : "other client certificates will be trusted";
+      return before === "" || before === config.postgresql.tlsCa
+        ? null
+        : "client certificates will be verified against a different CA";
     case "ssl_crl_file":
     case "ssl_crl_dir":
-      return "revoked client certificates are no longer known";
+      return "client certificates will no longer be checked for revocation";
     case "synchronous_standby_names":
       // Patroni maintains this list, as pgraft will. A list that the operator has written is lost.
       return source === "patroni" || before === "" ? null : "commits will not wait for these standbys";
     case "synchronous_commit":
-      return before === "remote_apply" ? "a standby may not yet show what a client has just committed" : null;
+      return before === "remote_apply" ? "committed changes may not be visible on standbys immediately" : null;
     case "archive_mode":
-      return "the new servers would write into the source's archive, so they do not archive";
+      return "archiving is disabled so that the new nodes do not write to the source server's WAL archive";
     default:
       return null;
   }
@@ -134,7 +136,7 @@ function listenRisk({ source, server, machine }: Comparison, before: string, aft
     if (isLoopback(address) || listensAt(before, address) === willListen) continue;
     // The change matters only if pg_hba admits another machine.
     if (acceptingRules.some((rule) => mayBeRemote(rule.address, address))) {
-      risks.push(`other machines can ${willListen ? "now" : "no longer"} log in at ${address}`);
+      risks.push(`remote clients can ${willListen ? "now" : "no longer"} connect to ${address}`);
     }
   }
   return risks.length === 0 ? null : risks.join(", ");
@@ -162,11 +164,11 @@ function mayBeRemote(rule: HbaAddress, listenAddress: string): boolean {
 function socketRisk({ source, server }: Comparison, before: string, after: string): string | null {
   const hasLocalRules = /^\s*local\s/m.test(server.hba);
   if (server.running["unix_socket_directories"]?.value === "" && hasLocalRules) {
-    return "the server has no socket, and with one its local rules will admit the users of the machine";
+    return "a Unix socket will be created, so the local pg_hba rules will start allowing connections from OS users";
   }
   if (source === "remote" || before === "") return null;
   const keepsDirectory = socketDirectories(before).some((path) => socketDirectories(after).includes(path));
-  return keepsDirectory ? null : "local clients will not find the socket";
+  return keepsDirectory ? null : "local clients will not find the Unix socket in its previous directory";
 }
 
 /** Splits `unix_socket_directories`. Drops trailing slashes, and treats /var/run as /run. */

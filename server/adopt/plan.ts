@@ -74,7 +74,9 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
   const blockers = [
     ...listBlockers(primary, members, request),
     ...machines.flatMap(({ problems }) => problems),
-    ...unaccepted.map(({ name, risk }) => `${name} changes: ${risk}. If that is right, give --accept ${name}`),
+    ...unaccepted.map(({ name, risk }) =>
+      `${name} will change: ${risk}. To accept this change, specify --accept ${name}`
+    ),
   ];
 
   // The connectivity test listens on the Raft port, so it runs only once every machine has passed its checks.

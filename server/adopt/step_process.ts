@@ -60,7 +60,9 @@ export class StepProcess {
     if (ended === null) {
       // The negative PID addresses the whole process group.
       sendSignal(-this.#child.pid, "SIGKILL");
-      throw new Error(`A step did not end within ${STEP_TIMEOUT_MS / 1000} s: check the disk and the machine's load`);
+      throw new Error(
+        `An adoption step timed out after ${STEP_TIMEOUT_MS / 1000} s. Check the disk and the load on the host`,
+      );
     }
 
     const [stdout, stderr, status] = ended.value;
@@ -71,7 +73,8 @@ export class StepProcess {
     if (!hasResponded) {
       const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${status.code}`;
       throw new Error(
-        `It cannot be asked (${why}). It needs pgraft, and root or sudo without a password, or else --dir`,
+        `Could not run pgraft on the host (${why}). ` +
+          "pgraft must be installed there, and requires root or passwordless sudo unless you use --dir",
       );
     }
     const { error, output } = v.parse(STEP_RESPONSE, JSON.parse(last));

@@ -17,7 +17,7 @@ export const WEB_UI_PERMISSIONS = ["read", "operate", "administer"] as const;
 export const WEB_UI_API = {
   "POST /v1/ui/links": {
     access: "administer",
-    summary: "Make a link that signs one browser in to the page, within ten minutes",
+    summary: "Create a single-use sign-in link for the web UI, valid for 10 minutes",
     body: v.strictObject({
       name: v.pipe(v.string(), v.maxLength(MAX_NAME_CHARS)),
       permission: v.picklist(WEB_UI_PERMISSIONS),
@@ -25,20 +25,20 @@ export const WEB_UI_API = {
     status: 201,
     response: responseSchema("The link", {
       url: v.string(),
-      name: described(v.string(), "Of the token that the browser will get"),
+      name: described(v.string(), "The name of the token that the browser will receive"),
     }),
     isIdempotent: true,
     isLocal: true,
   },
   "POST /v1/ui/session": {
     access: "open",
-    summary: "Exchange the secret of a link, sent as Bearer, for a token",
+    summary: "Exchange the secret of a sign-in link, sent as a bearer token, for an API token",
     status: 201,
     response: responseSchema("The browser's token", { token: v.string() }),
   },
   "DELETE /v1/ui/session": {
     access: "read",
-    summary: "Sign out: revoke the caller's token, if it came from a link",
-    response: responseSchema("Whether it was revoked", { revoked: v.boolean() }),
+    summary: "Sign out: revoke the caller's token, if it was created by a sign-in link",
+    response: responseSchema("Whether the token was revoked", { revoked: v.boolean() }),
   },
 } satisfies Contracts;

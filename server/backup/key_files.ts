@@ -53,8 +53,8 @@ export function parseBackupKeys(text: string, path: string): BackupKey[] {
     const looksRandom = new Set(secret).size >= MIN_DIFFERENT_DIGITS;
     if (isWellFormed && looksRandom) return keyOf(secret);
     throw new Error(
-      `Each line of ${path} must be a backup key, which is ${KEY_BYTES} random bytes in hexadecimal: ` +
-        `use a copy of ${BACKUP_KEYS_FILE}, or make a new key with openssl rand -hex ${KEY_BYTES}`,
+      `Each line of ${path} must be a backup key (${KEY_BYTES} random bytes in hexadecimal). ` +
+        `Use a copy of ${BACKUP_KEYS_FILE}, or generate a new key with openssl rand -hex ${KEY_BYTES}`,
     );
   });
 }

@@ -166,7 +166,7 @@ export class BackupMember {
   async walEnd({ epoch, role }: ServingInstance): Promise<Lsn> {
     const [row] = await this.query<{ lsn: string }>(WAL_END_QUERY);
     if (this.roleIn(epoch) === role) return requireLsn(row?.lsn);
-    throw new Error(`This node no longer serves in epoch ${epoch}`);
+    throw new Error("The role of this node changed while its WAL position was being read");
   }
 
   /** This node's repository, if all archiving nodes can use it; else null. */

@@ -30,7 +30,7 @@ async function scratchPrefix(
   }
 
   // An unusable directory must fail only the restore, in requireScratchDirectory(), and not the node's other work.
-  const resolved = await Deno.realPath(scratchDir).catch(logAtDebug("The scratch directory was not resolved"));
+  const resolved = await Deno.realPath(scratchDir).catch(logAtDebug("Could not resolve the scratch directory"));
   // Several nodes may share the directory.
   return join(resolved ?? scratchDir, `${cluster.name}-${node.id}`);
 }
@@ -59,7 +59,8 @@ export async function requireScratchDirectory({ dataDir }: Pick<TemporaryServerO
   const directory = dirname(dataDir);
   await access(directory, constants.W_OK | constants.X_OK).catch((cause) => {
     throw new InsufficientSpace(
-      `${currentUserAndGroup().user} can't write to ${directory}: make that directory and chown it, or choose another with scratch_dir in [backup] or --dir`,
+      `User ${currentUserAndGroup().user} cannot write to ${directory}. ` +
+        "Create the directory with that owner, or choose another with scratch_dir in [backup] or --dir",
       { cause },
     );
   });
@@ -71,5 +72,7 @@ export async function lockRestore(
   stack: DisposableStack,
 ): Promise<void> {
   const lock = stack.use(await Deno.open(join(socketDir, "restore.lock"), { create: true, write: true }));
-  if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
+  if (!await lock.tryLock(true)) {
+    throw new Error("Another restore or temporary instance is running on this node. Stop it first");
+  }
 }

@@ -89,7 +89,10 @@ export async function changeCatalog(
   } catch (error) {
     if (error instanceof Problem) throw error;
     // The connection failed or the standbys did not confirm. The change may be committed, yet be lost in a failover.
-    throw new Problem("outcome_unknown", `The change is not confirmed, and may or may not last: ${messageOf(error)}`);
+    throw new Problem(
+      "outcome_unknown",
+      `Could not confirm the change; it may not have been committed, or may be lost in a failover: ${messageOf(error)}`,
+    );
   } finally {
     await connection.end();
   }

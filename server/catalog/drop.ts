@@ -37,7 +37,7 @@ export async function examineDrop(query: InspectQuery, drop: Drop): Promise<stri
 
 function listSessions(list: ListQuery, column: "datid" | "usesysid"): Promise<string> {
   return list(
-    `select pg_catalog.format('%s of %s in %s', pg_catalog.count(*), usename, datname) as text
+    `select pg_catalog.format('%s for user %s in database %s', pg_catalog.count(*), usename, datname) as text
       from pg_catalog.pg_stat_activity
       where ${column} = $1::pg_catalog.oid and backend_type = 'client backend' and application_name <> 'pgraft'
       group by usename, datname`,
@@ -45,7 +45,7 @@ function listSessions(list: ListQuery, column: "datid" | "usesysid"): Promise<st
 }
 
 function describeTerminated(sessions: string): string[] {
-  return sessions ? [`These sessions on the primary end: ${sessions}.`] : [];
+  return sessions ? [`These sessions on the primary will be terminated: ${sessions}.`] : [];
 }
 
 async function examineDatabaseDrop(list: ListQuery, drop: Drop): Promise<string[]> {
@@ -54,7 +54,8 @@ async function examineDatabaseDrop(list: ListQuery, drop: Drop): Promise<string[
   if (sessions && !drop.terminate_sessions) {
     throw new Problem(
       "conflict",
-      `${quoteShellWord(name)} has open sessions: ${sessions}. Stop their programs, or give --terminate-sessions`,
+      `Database ${quoteShellWord(name)} has open sessions: ${sessions}. ` +
+        "Disconnect the clients, or use --terminate-sessions",
     );
   }
 
@@ -65,7 +66,7 @@ async function examineDatabaseDrop(list: ListQuery, drop: Drop): Promise<string[
       where oid = $1::pg_catalog.oid`,
   );
   return [
-    `The database ${quoteShellWord(name)} (${sizeAndOwner}) is deleted on all members, with all its data.`,
+    `The database ${quoteShellWord(name)} (${sizeAndOwner}) will be dropped on all nodes, with all its data.`,
     ...describeTerminated(sessions),
   ];
 }
@@ -80,14 +81,14 @@ async function examineUserDrop(list: ListQuery, { name }: Drop): Promise<string[
     const role = quoteIdentifier(name);
     throw new Problem(
       "conflict",
-      `${quoteShellWord(name)} still owns or may use: ${dependents}. ` +
-        "Hand that over in each database with: pgraft ctl sql query -d DATABASE " +
+      `User ${quoteShellWord(name)} still owns or has privileges on: ${dependents}. ` +
+        "Reassign the objects and revoke the privileges in each database with: pgraft ctl sql query -d DATABASE " +
         quoteShellWord(`reassign owned by ${role} to NEW_OWNER; drop owned by ${role}`),
     );
   }
 
   const sessions = await listSessions(list, "usesysid");
-  return [`The user ${quoteShellWord(name)} is deleted, and can no longer log in.`, ...describeTerminated(sessions)];
+  return [`The user ${quoteShellWord(name)} will be dropped.`, ...describeTerminated(sessions)];
 }
 
 async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): Promise<string[]> {
@@ -108,7 +109,7 @@ async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): 
   if (dependents) {
     throw new Problem(
       "conflict",
-      `The extension ${quoteShellWord(name)} is used by: ${dependents}. Drop or change these first`,
+      `The extension ${quoteShellWord(name)} is used by: ${dependents}. Drop or change these objects first`,
     );
   }
 
@@ -117,9 +118,9 @@ async function examineExtensionDrop(list: ListQuery, { name, database }: Drop): 
     from pg_catalog.pg_class
     where (tableoid, oid) in (table parts) and relkind in ('r', 'p')`);
   const effects = [
-    `The extension ${quoteShellWord(name)} is removed from the database ${database}, with its functions and types.`,
+    `The extension ${quoteShellWord(name)} will be dropped from database ${database}, with its functions and types.`,
   ];
-  if (tables) effects.push(`These tables go with it, and their rows: ${tables}.`);
+  if (tables) effects.push(`These tables and their data will also be dropped: ${tables}.`);
   return effects;
 }
 

@@ -143,7 +143,7 @@ export function planExtension(
   // This comes after the loop, so that files that are known to be missing are reported first.
   const [unreachable] = inventory.missing;
   if (unreachable) {
-    throw new Problem("conflict", `It is not known whether every member has the files. ${unreachable.reason}`);
+    throw new Problem("conflict", `Could not check the extension files on every node. ${unreachable.reason}`);
   }
 
   const needsPreload = (library: string): boolean => PRELOADED.has(library) || (request.preload && library === name);
@@ -159,15 +159,16 @@ function requireOnAllMembers(inventory: ExtensionInventory, name: string, nameOf
   const extension = offered.find((available) => available.name === name);
   if (!extension) {
     const { message } = unknownName("extension", name, offered.map((available) => available.name));
-    throw new Problem("not_found", `${message}. If the name is right, install its package on every member`);
+    throw new Problem("not_found", `${message}. If the name is correct, install its package on every database node`);
   }
   const lacking = membersWithout(inventory, extension);
   if (lacking.length > 0) {
     const where = lacking.map(nameOf).join(", ");
     throw new Problem(
       "conflict",
-      `The files of ${name} ${extension.version} are missing on ${where}, so it would fail there after a failover: ` +
-        "install the same package on every member",
+      `The files of ${name} ${extension.version} are missing on ${where}, so the extension would fail there ` +
+        "after a failover: " +
+        "install the same package on every database node",
     );
   }
   return extension;

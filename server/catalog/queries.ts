@@ -21,7 +21,7 @@ export type Drop = InputOf<typeof CATALOG_API["POST /v1/drop"]>["body"];
 async function queryAll<T>(query: InspectQuery, text: string): Promise<T[]> {
   const rows = await query<T>(`${text} order by 1 limit ${MAX_ROWS + 1}`);
   if (rows.length <= MAX_ROWS) return rows;
-  throw new Problem("conflict", `There are more than ${MAX_ROWS}; list them with pgraft ctl sql query`);
+  throw new Problem("conflict", `The result exceeds ${MAX_ROWS} rows; use pgraft ctl sql query instead`);
 }
 
 /** Lists the roles that may log in, without those of pgraft. */
@@ -54,7 +54,7 @@ export function unknownName(what: string, name: string, known: readonly string[]
   const suggestion = findNearestWord(name, known);
   return new Problem(
     "not_found",
-    `There is no ${what} ${quoteShellWord(name)}${didYouMean(suggestion && quoteShellWord(suggestion))}`,
+    `Could not find ${what} ${quoteShellWord(name)}${didYouMean(suggestion && quoteShellWord(suggestion))}`,
   );
 }
 

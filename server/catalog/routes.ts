@@ -80,7 +80,10 @@ export function catalogRoutes(ha: Ha): Route[] {
     }),
     "POST /v1/users": ({ body }, call) => {
       if (body.alter && body.name === superuser && !body.superuser) {
-        throw new Problem("conflict", `pgraft connects as ${superuser}, so it stays a superuser`);
+        throw new Problem(
+          "conflict",
+          `User ${superuser} must remain a superuser, because pgraft connects as this user`,
+        );
       }
       return applyOnPrimary(call, { kind: "create_user", ...body });
     },
@@ -112,7 +115,9 @@ export function catalogRoutes(ha: Ha): Route[] {
     "POST /v1/drop": async ({ body, dry_run: isDryRun }, call) => {
       // Users and databases are shared objects, and a database cannot be dropped from a session within it.
       const drop = { ...body, database: body.kind === "extension" ? body.database : "postgres" };
-      if (isProtected(drop)) throw new Problem("conflict", `pgraft needs the ${drop.kind} ${drop.name}, so it stays`);
+      if (isProtected(drop)) {
+        throw new Problem("conflict", `Cannot drop ${drop.kind} ${drop.name}, because pgraft requires it`);
+      }
       // The preview also runs before a real drop, because it throws if something prevents the drop.
       const effects = await dropPreviews.ask(await requirePrimaryId(ha, call), drop);
       if (!isDryRun) await applyOnPrimary(call, { kind: "drop", name: drop.name, database: drop.database, drop });
@@ -131,7 +136,7 @@ function whyInvalid(change: CatalogChange): string | null {
   const names = [change.name];
   if ("owner" in change) names.push(change.owner);
   if (!names.every(isValidName)) {
-    return `A name may have ${MAX_NAME_BYTES} bytes, and no control characters`;
+    return `A name must not exceed ${MAX_NAME_BYTES} bytes or contain control characters`;
   }
 
   // The remaining checks concern the changes that set a role's password.
@@ -141,5 +146,5 @@ function whyInvalid(change: CatalogChange): string | null {
   }
   return SCRAM_VERIFIER.test(change.verifier)
     ? null
-    : "verifier: it must be a SCRAM-SHA-256 verifier, not the password itself";
+    : "verifier: must be a SCRAM-SHA-256 verifier, not a plaintext password";
 }

@@ -8,13 +8,13 @@ import * as v from "valibot";
 import { booleanParameter, type Contracts, type JsonOf, stringParameter } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-const USERS_RESPONSE = responseSchema("The roles that may log in, without those of pgraft", {
+const USERS_RESPONSE = responseSchema("The login roles, excluding pgraft's own", {
   users: v.array(v.object({
     name: v.string(),
     superuser: v.boolean(),
     createdb: v.boolean(),
     has_password: v.boolean(),
-    salt: described(v.nullable(v.string()), "The salt of its SCRAM verifier, which every client is told"),
+    salt: described(v.nullable(v.string()), "The salt of the SCRAM verifier (not secret)"),
     member_of: v.array(v.string()),
   })),
 });
@@ -22,9 +22,9 @@ const USERS_RESPONSE = responseSchema("The roles that may log in, without those 
 export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
 
 const FLAG = v.optional(v.boolean(), false);
-const ALTER = described(FLAG, "Change the one that exists, instead of creating it");
+const ALTER = described(FLAG, "Alter the existing object instead of creating one");
 
-const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
+const DATABASES_RESPONSE = responseSchema("The databases, excluding templates", {
   databases: v.array(
     v.object({ name: v.string(), owner: v.string(), encoding: v.string(), collation: v.string(), sessions: UINT }),
   ),
@@ -40,7 +40,7 @@ const DATABASE = v.optional(NAME, "postgres");
 /** The fields that the routes with a dry run share. */
 const CHANGE_WITH_DRY_RUN = {
   access: "administer",
-  params: { dry_run: booleanParameter("Only check, and say what would happen") },
+  params: { dry_run: booleanParameter("Validate the request and report its effects without applying it") },
   isDryRun: (_body: string, query: URLSearchParams) => query.has("dry_run") && query.get("dry_run") !== "false",
   isLong: true,
 } as const;
@@ -48,18 +48,18 @@ const CHANGE_WITH_DRY_RUN = {
 /** The fields that the routes which create or alter an object share. */
 const CATALOG_CHANGE = {
   access: "administer",
-  response: responseSchema("The change is committed under the sync rule", {
+  response: responseSchema("The change is committed and confirmed by the required synchronous standbys", {
     name: v.string(),
   }),
 } as const;
 
 /** The contracts by method and path. `routes.ts` has a handler for each. */
 export const CATALOG_API = {
-  "GET /v1/users": { access: "administer", summary: "List PostgreSQL's users", response: USERS_RESPONSE },
+  "GET /v1/users": { access: "administer", summary: "List PostgreSQL users", response: USERS_RESPONSE },
   "GET /v1/databases": { access: "administer", summary: "List the databases", response: DATABASES_RESPONSE },
   "POST /v1/users": {
     ...CATALOG_CHANGE,
-    summary: "Create a user, given a SCRAM verifier",
+    summary: "Create a user from a SCRAM verifier",
     body: v.strictObject({
       ...PASSWORD_BODY.entries,
       superuser: FLAG,
@@ -69,7 +69,7 @@ export const CATALOG_API = {
   },
   "POST /v1/users/password": {
     ...CATALOG_CHANGE,
-    summary: "Set a user's password, given a SCRAM verifier",
+    summary: "Set a user's password from a SCRAM verifier",
     body: PASSWORD_BODY,
   },
   "POST /v1/databases": {
@@ -79,15 +79,15 @@ export const CATALOG_API = {
   },
   "GET /v1/extensions": {
     access: "administer",
-    summary: "List PostgreSQL's extensions",
-    params: { database: stringParameter("Where to look for installed ones; postgres if omitted") },
-    response: responseSchema("The extensions that the primary has the files of", {
+    summary: "List PostgreSQL extensions",
+    params: { database: stringParameter("The database to check for installed extensions; postgres if omitted") },
+    response: responseSchema("The extensions available on the primary", {
       extensions: v.array(v.object({
         name: v.string(),
         version: v.string(),
-        installed: described(v.nullable(v.string()), "The version in the database"),
+        installed: described(v.nullable(v.string()), "The version installed in the database"),
         comment: v.nullable(v.string()),
-        missing_on: described(v.array(UINT), "The members without the files of that version"),
+        missing_on: described(v.array(UINT), "The nodes that are missing the files of that version"),
       })),
       missing: MISSING,
     }),
@@ -95,14 +95,14 @@ export const CATALOG_API = {
   },
   "POST /v1/extensions": {
     ...CHANGE_WITH_DRY_RUN,
-    summary: "Create an extension, if every member has its files and has loaded what it needs",
+    summary: "Create an extension whose files and preloaded libraries are on every database node",
     body: v.strictObject({ name: NAME, database: DATABASE, preload: FLAG }),
-    response: responseSchema("What was done, or is to do", {
+    response: responseSchema("The changes made, or planned in a dry run", {
       name: v.string(),
-      created: described(v.array(v.string()), "It and those that it requires, unless the database had them"),
-      preload: described(v.array(v.string()), "The libraries that it needs in shared_preload_libraries"),
-      libraries: described(v.string(), "That parameter on the primary"),
-      restart: described(v.array(UINT), "The members that have not loaded them"),
+      created: described(v.array(v.string()), "The extension and its dependencies, excluding those already installed"),
+      preload: described(v.array(v.string()), "The libraries required in shared_preload_libraries"),
+      libraries: described(v.string(), "The value of shared_preload_libraries on the primary"),
+      restart: described(v.array(UINT), "The nodes that must restart to load the libraries"),
     }),
   },
   "POST /v1/drop": {
@@ -114,6 +114,9 @@ export const CATALOG_API = {
       database: DATABASE,
       terminate_sessions: FLAG,
     }),
-    response: responseSchema("What went, or would go", { name: v.string(), effects: v.array(v.string()) }),
+    response: responseSchema("The effects of the drop, actual or planned", {
+      name: v.string(),
+      effects: v.array(v.string()),
+    }),
   },
 } satisfies Contracts;

@@ -42,10 +42,12 @@ export function formatImported({ settings, notes }: Imported, toDo: readonly str
     const hasInvalidName = /[^\w.$-]/.test(name);
     const hasControlCharacter = /[^\P{Cc}\t]/u.test(text); // Tabs are allowed.
     if (hasInvalidName || hasControlCharacter) {
-      throw new Error(`${JSON.stringify(name)} has a line break or another character that is not allowed: remove it`);
+      throw new Error(
+        `${JSON.stringify(name)} contains a line break or another invalid character: remove the character`,
+      );
     }
   }
-  return formatConfigFile(settings) + commentBlock("Not carried over:", notes) +
+  return formatConfigFile(settings) + commentBlock("Not imported:", notes) +
     commentBlock("To do before the first start:", toDo);
 }
 
@@ -58,8 +60,8 @@ export async function listImportProblems({ settings }: Imported): Promise<string
 /** Returns why a parameter cannot be imported, or null if it can. */
 function whyNotImportable(name: string): string | null {
   // In a node's file these names would set the node's own settings.
-  if (name.startsWith("pgraft.")) return "the node's own settings replace it";
-  if (name === "wal_keep_segments") return "wal_keep_size has replaced it";
+  if (name.startsWith("pgraft.")) return "replaced by pgraft's node settings";
+  if (name === "wal_keep_segments") return "replaced by wal_keep_size";
   if (name === "stats_temp_directory") return "Patroni's service removes that directory";
   return ownedReason(name);
 }

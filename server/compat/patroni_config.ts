@@ -16,7 +16,7 @@ import { PATRONI_CONFIG_RESPONSE, type Writable } from "./patroni_schemas.ts";
 export function patroniConfigRoute(ha: Ha): Route {
   return defineRoute(
     "GET /config",
-    { access: "read", summary: "Patroni: the configuration", response: PATRONI_CONFIG_RESPONSE },
+    { access: "read", summary: "Patroni: get the configuration", response: PATRONI_CONFIG_RESPONSE },
     (_input, call) => patroniConfigOf(ha.joined().state(), call),
   );
 }

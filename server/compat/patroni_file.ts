@@ -29,7 +29,7 @@ function itemText(item: unknown): string {
 
 /** Returns the path and text of each value: `{ a: { b: 1 } }` yields `["a.b", "1"]`. A null value counts as unset. */
 function leaves(value: unknown, path: readonly string[]): [string, string][] {
-  if (path.length > MAX_DEPTH) throw new Error(`${path[0]} is nested too deeply for a setting of Patroni`);
+  if (path.length > MAX_DEPTH) throw new Error(`${path[0]} is nested too deeply for a Patroni setting`);
   if (value === null || value === undefined) return [];
   if (isObject(value)) return Object.entries(value).flatMap(([key, child]) => leaves(child, [...path, key]));
   const text = Array.isArray(value) ? value.map(itemText).join("\n") : String(value).replace(/\n+$/, "");
@@ -53,9 +53,9 @@ export function parsePatroniFile(text: string, path: string): PatroniKeys {
     if (isObject(value)) return flattenPatroniKeys(value);
   } catch (error) {
     if (!(error instanceof YAMLException)) throw error;
-    throw new Error(`${path}:${(error.mark?.line ?? 0) + 1} is not valid YAML: correct it`);
+    throw new Error(`${path}:${(error.mark?.line ?? 0) + 1} is not valid YAML: fix the syntax`);
   }
-  throw new Error(`${path} holds no settings of Patroni: name its patroni.yml`);
+  throw new Error(`${path} contains no Patroni settings: specify the path of patroni.yml`);
 }
 
 /** Whether Patroni takes a value as true. */

@@ -53,31 +53,34 @@ const TRANSLATED_SEPARATELY =
 const UNSUPPORTED: readonly (readonly [keys: RegExp, reason: string])[] = [
   [
     /^(etcd3?|consul|zookeeper|exhibitor|kubernetes|raft|namespace|failsafe_mode)\b/,
-    "the nodes keep the cluster's state themselves, and write no leader key",
+    "pgraft stores the cluster state on its own nodes and writes no leader key",
   ],
-  [/^(ttl|loop_wait|retry_timeout|(primary|master)_st\w+)/, "failure detection follows cluster.failover_timeout"],
-  [/^watchdog/, "a primary that is cut off cannot commit, and closes itself"],
-  [/^(synchronous_node_count|maximum_lag_on_syncnode)/, "a commit waits for a majority of the copies"],
-  [/^(restapi\.(authentication|allowlist\w*)|ctl)\b/, "callers need a token: pgraft ctl token"],
+  [
+    /^(ttl|loop_wait|retry_timeout|(primary|master)_st\w+)/,
+    "failure detection is controlled by cluster.failover_timeout",
+  ],
+  [/^watchdog/, "an isolated primary cannot commit and stops accepting connections"],
+  [/^(synchronous_node_count|maximum_lag_on_syncnode)/, "commits wait for a majority of the database nodes"],
+  [/^(restapi\.(authentication|allowlist\w*)|ctl)\b/, "API clients authenticate with a token: see pgraft ctl token"],
   [
     /^postgresql\.(authentication\.\w+|pgpass|use_unix_socket\w*)/,
     "pgraft uses its own socket and its own replication roles",
   ],
   [
     /^postgresql\.(callbacks\.\w+|pre_promote|before_stop)/,
-    "the one hook is postgresql.on_role_change, with other arguments",
+    "the only hook is postgresql.on_role_change, which takes different arguments",
   ],
   [
     /^(check_timeline|postgresql\.(use_pg_rewind|use_slots|remove_data\w+|create_replica\w+|basebackup|pg_clonecluster))/,
-    "a node follows, rewinds or clones as its data requires",
+    "pgraft chooses between streaming, rewinding and cloning automatically",
   ],
-  [/^postgresql\.(config_dir|custom_conf)/, "PostgreSQL reads its files from the data directory"],
-  [/^postgresql\.recovery_conf\.\w+/, "standbys only stream, without a delay"],
-  [/^(slots|permanent_\w*slots)\.\w+/, "your own slots do not follow a failover"],
+  [/^postgresql\.(config_dir|custom_conf)/, "PostgreSQL reads its configuration files from the data directory"],
+  [/^postgresql\.recovery_conf\.\w+/, "standbys always use streaming replication, with no apply delay"],
+  [/^(slots|permanent_\w*slots)\.\w+/, "user-defined slots are not preserved after a failover"],
   [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl node tags"],
   [/^bootstrap\.\w+/, "for a new database see postgresql.initdb_options, first_user and first_program"],
   [/^log\.\w+/, "pgraft logs to standard error or to log.file"],
-  [/^(standby_cluster|citus)/, "pgraft cannot run such a cluster"],
+  [/^(standby_cluster|citus)/, "this type of cluster is not supported"],
 ];
 
 function noteOn(key: string): string {
@@ -85,7 +88,7 @@ function noteOn(key: string): string {
     const match = pattern.exec(key);
     if (match) return `${match[0]}: ${why}`;
   }
-  return `${key}: pgraft has no equal`;
+  return `${key}: pgraft has no equivalent`;
 }
 
 /** Always enables synchronous replication. If Patroni ran without it, a note tells the operator about the change. */
@@ -95,9 +98,9 @@ function importSynchronousMode(keys: PatroniKeys): Imported {
   const isStrict = isOn && isPatroniTrue(keys.get("synchronous_mode_strict"));
   return {
     settings: { "cluster.synchronous_mode": isStrict ? "strict" : "quorum" },
-    notes: isOn
-      ? []
-      : ["asynchronous commits: a commit waits for a standby here, unless you set cluster.synchronous_mode to off"],
+    notes: isOn ? [] : [
+      "asynchronous commits: with pgraft, commits wait for a standby unless you set cluster.synchronous_mode to off",
+    ],
   };
 }
 
@@ -111,7 +114,9 @@ export function importPatroniNode(keys: PatroniKeys): Imported {
     else if (!TRANSLATED_SEPARATELY.test(key)) notes.add(noteOn(key));
   }
   if (WILDCARD_OR_LIST.test(keys.get("postgresql.listen") ?? "")) {
-    notes.add("several addresses in postgresql.listen: PostgreSQL listens on all IPv4 addresses, unless you name one");
+    notes.add(
+      "several addresses in postgresql.listen: PostgreSQL listens on all IPv4 addresses unless you specify one",
+    );
   }
   return mergeImported(importSynchronousMode(keys), { settings, notes: [...notes] });
 }
@@ -122,7 +127,7 @@ export function importPatroni(file: PatroniKeys): Imported {
   return mergeImported(
     {
       settings: {},
-      notes: ["what patronictl edit-config has changed: it is not in the file, and pgraft adopt reads it"],
+      notes: ["changes made with patronictl edit-config: they are not in this file, but pgraft adopt imports them"],
     },
     importPatroniNode(keys),
     importParameters(keysBelow(keys, "postgresql.parameters")),

@@ -36,29 +36,33 @@ const GAUGES = metricsOfRows<Scrape>("patroni", "gauge", [
     help: "pgraft's version, with two digits for each part",
     read: (node) => versionNumberOf(node.patroni.version),
   },
-  { name: "postgres_running", help: "Whether PostgreSQL runs", read: (node) => node.state === "running" },
+  { name: "postgres_running", help: "Whether PostgreSQL is running", read: (node) => node.state === "running" },
   {
     name: "postgres_state",
-    help: "4 cloning, 5 running, 6 starting, 8 failed, 12 stopped, -1 unknown",
+    help: "PostgreSQL state: 4 cloning, 5 running, 6 starting, 8 failed, 12 stopped, -1 unknown",
     read: (node) => STATE_CODES[node.state] ?? -1,
   },
   {
     name: "postmaster_start_time",
-    help: "When PostgreSQL started",
+    help: "PostgreSQL start time, in seconds since the Unix epoch",
     read: ({ facts }) => facts && facts.startedAtMs / 1000,
   },
   { name: "postgres_server_version", help: "PostgreSQL's version", read: (node) => node.server_version },
   { name: "postgres_timeline", help: "PostgreSQL's timeline", read: (node) => node.timeline },
   {
     name: "postgres_streaming",
-    help: "Whether this standby streams",
+    help: "Whether this standby is streaming",
     read: (node) => node.replication_state === "streaming",
   },
-  { name: "primary", help: "Whether this is the open primary", read: (node) => node.role === "primary" },
+  {
+    name: "primary",
+    help: "Whether this node is the primary and is accepting connections",
+    read: (node) => node.role === "primary",
+  },
   { name: "master", help: "The old name of patroni_primary", read: (node) => node.role === "primary" },
   {
     name: "replica",
-    help: "Whether this is a standby that runs",
+    help: "Whether this node is a running standby",
     read: (node) => node.role === "replica" && node.state === "running",
   },
   {
@@ -68,34 +72,34 @@ const GAUGES = metricsOfRows<Scrape>("patroni", "gauge", [
   },
   {
     name: "quorum_standby",
-    help: "Whether this is one of the standbys that may confirm a commit",
+    help: "Whether this standby takes part in quorum commit",
     read: (node) => node.quorum_standby ?? false,
   },
   {
     name: "xlog_replayed_timestamp",
-    help: "The time of the last replayed commit; 0 for none",
+    help: "Time of the last replayed commit, in seconds since the Unix epoch; 0 if none",
     read: replayedAtSeconds,
   },
   { name: "xlog_paused", help: "Whether replay is paused", read: (node) => node.facts?.isReplayPaused },
   {
     name: "cluster_unlocked",
-    help: "Whether this node knows no open primary or no Raft leader",
+    help: "Whether this node sees no available primary or no Raft leader",
     read: (node) => node.cluster_unlocked ?? false,
   },
   {
     name: "dcs_last_seen",
-    help: "The last scrape at which this node knew a Raft leader",
+    help: "Time of the last scrape at which this node saw a Raft leader, in seconds since the Unix epoch",
     read: (node) => node.dcs_last_seen,
   },
   {
     name: "pending_restart",
-    help: "Whether a parameter waits for a restart",
+    help: "Whether a parameter change requires a restart",
     read: (node) => node.pending_restart ?? false,
   },
   { name: "is_paused", help: "Whether failover is paused", read: (node) => node.pause ?? false },
   {
     name: "failover_priority",
-    help: "The tag of that name; 0 with nofailover",
+    help: "Value of the failover_priority tag; 0 if nofailover is set",
     read: ({ allTags }) => allTags?.nofailover ? 0 : allTags?.failoverPriority,
   },
   // Alert rules join these with other metrics, and would match nothing without them.
@@ -106,15 +110,19 @@ const GAUGES = metricsOfRows<Scrape>("patroni", "gauge", [
 ]);
 
 const COUNTERS = metricsOfRows<Scrape>("patroni", "counter", [
-  { name: "xlog_location", help: "The end of a primary's WAL, else 0", read: (node) => node.xlog?.location ?? 0 },
+  {
+    name: "xlog_location",
+    help: "Current WAL position in bytes; 0 if not a primary",
+    read: (node) => node.xlog?.location ?? 0,
+  },
   {
     name: "xlog_received_location",
-    help: "The end of a standby's WAL, else 0",
+    help: "Received WAL position in bytes; 0 if not a standby",
     read: (node) => node.xlog?.received_location ?? 0,
   },
   {
     name: "xlog_replayed_location",
-    help: "How far a standby has replayed, else 0",
+    help: "Replayed WAL position in bytes; 0 if not a standby",
     read: (node) => node.xlog?.replayed_location ?? 0,
   },
 ]);

@@ -19,7 +19,7 @@ const MEMBER_FIELDS = {
   timeline: v.optional(UINT),
   pending_restart: FLAG,
   scheduled_restart: v.optional(v.object({ schedule: v.string(), role: TEXT, restart_pending: FLAG })),
-  tags: v.optional(described(v.record(v.string(), v.unknown()), "Those that differ from the default")),
+  tags: v.optional(described(v.record(v.string(), v.unknown()), "Tags with non-default values")),
 };
 
 export const PATRONI_NODE_RESPONSE = responseSchema("This node in Patroni's format", {
@@ -36,7 +36,7 @@ export const PATRONI_NODE_RESPONSE = responseSchema("This node in Patroni's form
   })),
   replication: v.optional(v.array(v.object({
     usename: v.nullable(v.string()),
-    application_name: described(v.string(), "The name of the member, if it is one"),
+    application_name: described(v.string(), "The node name, if the client is a cluster node"),
     client_addr: v.nullable(v.string()),
     state: v.string(),
     sync_state: v.string(),
@@ -45,14 +45,16 @@ export const PATRONI_NODE_RESPONSE = responseSchema("This node in Patroni's form
   replication_state: TEXT,
   sync_standby: FLAG,
   quorum_standby: FLAG,
-  cluster_unlocked: described(FLAG, "This node knows no open primary or no Raft leader"),
+  cluster_unlocked: described(FLAG, "This node sees no available primary or no Raft leader"),
   pause: FLAG,
-  dcs_last_seen: v.optional(described(UINT, "Now, in seconds since 1970; absent without a Raft leader")),
+  dcs_last_seen: v.optional(
+    described(UINT, "The current time, in seconds since the Unix epoch; absent without a Raft leader"),
+  ),
   database_system_identifier: TEXT,
   patroni: v.object({ version: described(v.string(), "pgraft's version"), scope: v.string(), name: v.string() }),
 });
 
-export const PATRONI_CLUSTER_RESPONSE = responseSchema("The members with PostgreSQL in Patroni's format", {
+export const PATRONI_CLUSTER_RESPONSE = responseSchema("The database nodes in Patroni's format", {
   members: v.array(v.object({
     name: v.string(),
     role: v.picklist(["leader", "sync_standby", "quorum_standby", "replica"]),

@@ -59,17 +59,17 @@ export function patroniStatusRoutes({ ha, meter }: Health): Route[] {
   return [
     defineRoute(
       "GET /patroni",
-      { access, summary: "Patroni: this node", response: PATRONI_NODE_RESPONSE },
+      { access, summary: "Patroni: get this node's status", response: PATRONI_NODE_RESPONSE },
       async () => patroniNodeOf(ha, await meter.serverFacts()),
     ),
     defineRoute(
       "GET /cluster",
-      { access, summary: "Patroni: the members", response: PATRONI_CLUSTER_RESPONSE },
+      { access, summary: "Patroni: list the database nodes", response: PATRONI_CLUSTER_RESPONSE },
       () => clusterOf(ha),
     ),
     defineRoute(
       "GET /history",
-      { access, summary: "Patroni: the timelines", response: PATRONI_HISTORY_RESPONSE },
+      { access, summary: "Patroni: get the timeline history", response: PATRONI_HISTORY_RESPONSE },
       () => historyOf(ha),
     ),
   ];

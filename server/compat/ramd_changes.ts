@@ -49,7 +49,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
   return [
     defineRoute("POST /api/v1/promote/:id", {
       access: "operate",
-      summary: "ramd: switch over to a member",
+      summary: "ramd: switch over to a node",
       body: EMPTY_BODY,
       response: RAMD_SWITCHOVER_RESPONSE,
       params: MEMBER_ID,
@@ -59,7 +59,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
     }),
     defineRoute("POST /api/v1/demote/:id", {
       access: "operate",
-      summary: "ramd: switch over from a member",
+      summary: "ramd: switch over from a node",
       body: EMPTY_BODY,
       response: RAMD_SWITCHOVER_RESPONSE,
       params: MEMBER_ID,
@@ -70,13 +70,13 @@ export function ramdChangeRoutes(members: Members): Route[] {
     }),
     defineRoute("POST /api/v1/failover", {
       access: "administer",
-      summary: "ramd: fail over if the primary is lost or a target is named",
+      summary: "ramd: fail over if the primary has failed or a target is specified",
       body: v.strictObject({ target_node: v.optional(MEMBER_ID_FIELD) }),
       response: RAMD_FAILOVER_RESPONSE,
     }, ({ body }, call) => failOverIfNeeded(members, body.target_node ?? null, call)),
     defineRoute("POST /api/v1/maintenance/:id", {
       access: "operate",
-      summary: "ramd: start or end maintenance of a member",
+      summary: "ramd: enable or disable maintenance mode on a node",
       body: v.strictObject({ enabled: v.boolean() }),
       response: RAMD_MAINTENANCE_RESPONSE,
       params: MEMBER_ID,
@@ -86,25 +86,25 @@ export function ramdChangeRoutes(members: Members): Route[] {
     }),
     defineRoute("POST /api/v1/replication/sync", {
       access: "administer",
-      summary: "ramd: turn synchronous replication on or off",
+      summary: "ramd: enable or disable synchronous replication",
       body: SYNC_BODY,
       response: RAMD_SYNC_RESPONSE,
     }, ({ body }, call) => setSync(members, body, call)),
     defineRoute("POST /api/v1/config/reload", {
       access: "operate",
-      summary: "ramd: read this node's file again",
+      summary: "ramd: reload this node's configuration file",
       body: EMPTY_BODY,
       response: RAMD_RELOAD_RESPONSE,
     }, () => reload(members.node)),
     defineRoute("POST /api/v1/cluster/add-node", {
       access: "administer",
-      summary: "ramd: add a running node by the address of its peer port",
+      summary: "ramd: add a running node by its Raft address",
       body: ADD_BODY,
       response: RAMD_MEMBERSHIP_RESPONSE,
     }, ({ body }, call) => addNode(members, body, call)),
     defineRoute("POST /api/v1/cluster/remove-node", {
       access: "administer",
-      summary: "ramd: remove a member",
+      summary: "ramd: remove a node",
       body: v.strictObject({ node_id: MEMBER_ID_FIELD }),
       response: RAMD_MEMBERSHIP_RESPONSE,
     }, async ({ body }, { deadline }) => {
@@ -118,14 +118,14 @@ export function ramdChangeRoutes(members: Members): Route[] {
       method: "POST",
       path: "/api/v1/bootstrap/primary",
       access: "administer",
-      summary: "ramd: refused, because a cluster creates its database by itself",
-      answers: { 409: { summary: "A problem that says whether the database exists", schema: {} } },
+      summary: "ramd: bootstrap the primary (always rejected, because bootstrap is automatic)",
+      answers: { 409: { summary: "An error that states whether the database exists", schema: {} } },
       handle: () => {
         throw new Problem(
           "conflict",
           members.node.state(CLUSTER).systemId === null
-            ? "The cluster creates its database by itself; /v1/explain says what it waits for"
-            : "The cluster has a database already; nothing was changed",
+            ? "The cluster bootstraps automatically; see /v1/explain for what it is waiting for"
+            : "The cluster is already bootstrapped; nothing was changed",
         );
       },
     },
@@ -155,7 +155,7 @@ async function failOverIfNeeded(
   const current = currentPrimary(ha.state())?.id;
   const requestAllowsCurrent = current !== undefined && (target === null || target === current);
   if (requestAllowsCurrent && assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost") {
-    return { status: "no_action", message: `Node ${current} stays the primary` };
+    return { status: "no_action", message: `Node ${current} remains the primary` };
   }
   const { primary } = await failOver(ha, { target, allowDataLoss: false });
   return {
@@ -179,7 +179,7 @@ async function setSync(
   const enabledMode = state.mode === "off" ? "quorum" : state.mode;
   const required = requiredStandbyCount({ ...state, mode: enabledMode });
   if (!isOff && count !== undefined && count !== required) {
-    throw new Problem("bad_request", `num_sync_standbys: the number of members makes it ${required}; leave it out`);
+    throw new Problem("bad_request", `num_sync_standbys: must be ${required} for this number of nodes; omit the field`);
   }
   await setSynchronousMode(ha, isOff ? "off" : enabledMode, { author: call.identity.caller, comment: "" });
   return ramdSyncOf(members.ha);
@@ -209,7 +209,7 @@ async function addNode(
   if (parseHostPort(address) === null) throw new Problem("bad_request", "address, port: expected a host and a port");
   members.node.requireMember();
   const existing = members.node.status().members.find((member) => member.id === id || member.address === address);
-  if (existing) throw new Problem("conflict", `Node ${existing.id} at ${existing.address} is a member already`);
+  if (existing) throw new Problem("conflict", `Node ${existing.id} at ${existing.address} is already in the cluster`);
   await members.add({ id, address }, deadline);
   return { success: true, message: `Node ${id} was added`, node_id: id };
 }

@@ -8,7 +8,7 @@
 import * as v from "valibot";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-const SECONDS = described(UINT, "Seconds since 1970");
+const SECONDS = described(UINT, "Seconds since the Unix epoch");
 const PRIMARY_ID = described(v.number(), "-1 for none");
 /** The status field of the responses that can only report success. */
 const SUCCESS = v.picklist(["success"]);
@@ -20,15 +20,18 @@ const NODE = v.object({
   postgresql_port: described(UINT, "0 without PostgreSQL"),
   role: v.picklist(["primary", "standby", "witness"]),
   state: v.picklist(["healthy", "failed", "unknown"]),
-  is_healthy: described(v.boolean(), "It is the open primary, a streaming standby or a witness that answers"),
+  is_healthy: described(
+    v.boolean(),
+    "Whether the node is a primary accepting connections, a streaming standby or a reachable witness",
+  ),
   is_primary: v.boolean(),
 });
 
-export const RAMD_NODE_RESPONSE = responseSchema("The member", { status: SUCCESS, data: NODE });
+export const RAMD_NODE_RESPONSE = responseSchema("The node", { status: SUCCESS, data: NODE });
 
 const CONDITION = described(
   v.picklist(["operational", "degraded"]),
-  "Operational with a primary, and no finding that is a problem",
+  "Operational if there is a primary and no health finding has the severity problem",
 );
 
 export const RAMD_HEALTH_RESPONSE = responseSchema("The result of `/health`", {
@@ -54,12 +57,12 @@ export const RAMD_CLUSTER_HEALTH_RESPONSE = responseSchema("The cluster's health
   data: v.object({ cluster_status: CONDITION, healthy_nodes: UINT, total_nodes: UINT, primary_node_id: PRIMARY_ID }),
 });
 
-export const RAMD_NODES_RESPONSE = responseSchema("The members", {
+export const RAMD_NODES_RESPONSE = responseSchema("The nodes", {
   status: SUCCESS,
   data: v.object({ nodes: v.array(NODE), total_count: UINT }),
 });
 
-export const RAMD_MAINTENANCE_RESPONSE = responseSchema("Whether the member is in maintenance", {
+export const RAMD_MAINTENANCE_RESPONSE = responseSchema("Whether the node is in maintenance mode", {
   status: SUCCESS,
   data: v.object({ maintenance_mode: v.boolean(), message: v.string() }),
 });
@@ -75,34 +78,34 @@ export const RAMD_SYNC_RESPONSE = responseSchema("The state of synchronous repli
   }),
 });
 
-export const RAMD_SWITCHOVER_RESPONSE = responseSchema("The new primary is open", {
+export const RAMD_SWITCHOVER_RESPONSE = responseSchema("The new primary is accepting connections", {
   status: SUCCESS,
   message: v.string(),
   promoted_node_id: UINT,
   demoted_node_id: v.optional(UINT),
 });
 
-export const RAMD_FAILOVER_RESPONSE = responseSchema("A new primary is open, or none was needed", {
+export const RAMD_FAILOVER_RESPONSE = responseSchema("A new primary is accepting connections, or none was needed", {
   status: v.picklist(["success", "no_action"]),
   message: v.string(),
   new_primary_id: v.optional(UINT),
   failover_time: v.optional(SECONDS),
 });
 
-export const RAMD_RELOAD_RESPONSE = responseSchema("The file was read; the node's log names the changes", {
+export const RAMD_RELOAD_RESPONSE = responseSchema("The configuration was reloaded; the node's log lists the changes", {
   status: v.picklist(["success", "partial", "no_changes"]),
   reload_time: SECONDS,
   changes_detected: UINT,
   changes_applied: UINT,
 });
 
-export const RAMD_MEMBERSHIP_RESPONSE = responseSchema("The members have changed", {
+export const RAMD_MEMBERSHIP_RESPONSE = responseSchema("The cluster membership was changed", {
   success: v.boolean(),
   message: v.string(),
   node_id: UINT,
 });
 
-export const RAMD_SECURITY_RESPONSE = responseSchema("The protection of this node's API", {
+export const RAMD_SECURITY_RESPONSE = responseSchema("The security settings of this node's API", {
   auth_enabled: described(v.boolean(), "Always true"),
   ssl_enabled: v.boolean(),
   audit_enabled: v.boolean(),
@@ -119,5 +122,5 @@ export const RAMD_AUDIT_RESPONSE = described(
     result: described(v.string(), "`done`, or the error's code"),
     details: v.string(),
   })),
-  "The last audited calls since this node started, newest first, without writes of keys and entries",
+  "Recent audited requests since this node started, newest first, excluding key-value and log writes",
 );

@@ -33,12 +33,12 @@ export function ramdStatusRoutes(health: Health): Route[] {
   return [
     defineRoute("GET /api/v1/cluster/status", {
       access: "read",
-      summary: "ramd: the cluster",
+      summary: "ramd: get the cluster status",
       response: RAMD_CLUSTER_RESPONSE,
     }, () => ramdStatusOf(health)),
     defineRoute("GET /api/v1/cluster/health", {
       access: "read",
-      summary: "ramd: the cluster's health",
+      summary: "ramd: get the cluster health",
       response: RAMD_CLUSTER_HEALTH_RESPONSE,
     }, async () => {
       const cluster = await ramdStatusOf(health);
@@ -51,7 +51,7 @@ export function ramdStatusRoutes(health: Health): Route[] {
     }),
     defineRoute(
       "GET /api/v1/nodes",
-      { access: "read", summary: "ramd: the members", response: RAMD_NODES_RESPONSE },
+      { access: "read", summary: "ramd: list the nodes", response: RAMD_NODES_RESPONSE },
       () => {
         const nodes = ramdNodesOf(ha);
         return success({ nodes, total_count: nodes.length });
@@ -59,24 +59,24 @@ export function ramdStatusRoutes(health: Health): Route[] {
     ),
     defineRoute("GET /api/v1/nodes/:id", {
       access: "read",
-      summary: "ramd: one member",
+      summary: "ramd: get a node",
       response: RAMD_NODE_RESPONSE,
       params: MEMBER_ID,
     }, ({ id }) => success(requireRamdNode(ha, id))),
     defineRoute("GET /api/v1/maintenance/:id", {
       access: "read",
-      summary: "ramd: whether a member is in maintenance",
+      summary: "ramd: get a node's maintenance mode",
       response: RAMD_MAINTENANCE_RESPONSE,
       params: MEMBER_ID,
     }, ({ id }) => ramdMaintenanceOf(ha, id)),
     defineRoute("GET /api/v1/replication/sync", {
       access: "read",
-      summary: "ramd: synchronous replication",
+      summary: "ramd: get the synchronous replication status",
       response: RAMD_SYNC_RESPONSE,
     }, () => ramdSyncOf(ha)),
     defineRoute("GET /api/v1/health", {
       access: "open",
-      summary: "ramd: whether this node is healthy",
+      summary: "ramd: check this node's health",
       response: RAMD_HEALTH_RESPONSE,
     }, () => {
       const error = unhealthyReason(ha);
@@ -84,7 +84,7 @@ export function ramdStatusRoutes(health: Health): Route[] {
     }, isHealthy),
     defineRoute("GET /api/v1/security/status", {
       access: "read",
-      summary: "ramd: how this node's API is protected",
+      summary: "ramd: get this node's API security settings",
       response: RAMD_SECURITY_RESPONSE,
     }, () => {
       const { log } = ha.node.config;
@@ -97,9 +97,12 @@ export function ramdStatusRoutes(health: Health): Route[] {
     }),
     defineRoute("GET /api/v1/security/audit", {
       access: "administer",
-      summary: "ramd: the end of this node's audit log",
+      summary: "ramd: list this node's recent audit log entries",
       params: {
-        limit: optionalIntegerParameter(DEFAULT_AUDIT_ENTRIES, "How many calls", { min: 1, max: MAX_AUDIT_ENTRIES }),
+        limit: optionalIntegerParameter(DEFAULT_AUDIT_ENTRIES, "Maximum number of entries", {
+          min: 1,
+          max: MAX_AUDIT_ENTRIES,
+        }),
       },
       response: RAMD_AUDIT_RESPONSE,
     }, ({ limit }) => ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson)),

@@ -51,7 +51,8 @@ export function defineLevelRaise(node: LocalNode, routers: () => readonly Router
     const blockers = missing.map(({ reason }) => reason);
     if (outdated.size > 0) blockers.unshift(`Upgrade ${[...outdated].join(", ")} to pgraft ${next.since} or later`);
     if (blockers.length > 0) {
-      const rule = `The feature level stays at ${current.level} until every member answers and can go higher`;
+      const rule = `The feature level stays at ${current.level} until every node is reachable and supports a ` +
+        "higher level";
       throw new Problem("conflict", [rule, ...blockers].join(". "));
     }
     if (!isDryRun) await node.internal.proposeStep(LEVEL, next, deadline);

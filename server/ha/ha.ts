@@ -113,7 +113,7 @@ export class Ha {
       case "deadline":
         return await internal.proposeStep(CLUSTER, command, limit.deadline);
       case "term":
-        if (raft.leadership().term !== limit.term) throw new RaftError("not_leader", "The leader has changed");
+        if (raft.leadership().term !== limit.term) throw new RaftError("not_leader", "The Raft leader has changed");
         return await internal.propose(CLUSTER, command, { forward: false });
     }
   }
@@ -139,7 +139,7 @@ export class Ha {
   /** Returns {@linkcode local}. Throws on a witness. */
   requireLocal(): LocalPostgres {
     if (this.local) return this.local;
-    throw new Problem("conflict", "It is a witness, which has no PostgreSQL");
+    throw new Problem("conflict", "The node is a witness and does not run PostgreSQL");
   }
 
   /** Returns the instance for an operator's query. Throws during a failover, which queries must not disturb. */
@@ -148,7 +148,7 @@ export class Ha {
     if (this.reports.isStarted && this.state().phase.kind === "open") return instance;
     throw new Problem(
       "conflict",
-      "Its PostgreSQL is not asked while the cluster has no primary; see pgraft ctl failover status",
+      "PostgreSQL on this node cannot be queried while the cluster has no primary; see pgraft ctl failover status",
     );
   }
 

@@ -74,7 +74,9 @@ export class LocalSettings {
     const instance = this.#instance();
     const sql = `select pg_catalog.to_json(one)::pg_catalog.text as json from (${CATALOG}) as one`;
     // The catalog only serves to find typos, and rules must be changeable while PostgreSQL is down.
-    const rows = await instance.query<{ json: string }>(sql, [], QUERY).catch(logAtDebug("The catalog was not read"));
+    const rows = await instance.query<{ json: string }>(sql, [], QUERY).catch(
+      logAtDebug("Could not list databases and roles"),
+    );
     const catalogRow = rows?.[0];
     const fault = await instance.files.checkRules(rules);
     return { fault, catalog: catalogRow ? JSON.parse(catalogRow.json) : null };
@@ -122,7 +124,7 @@ export class LocalSettings {
     const { id, clock, signal } = this.node;
     const report = await pollUntil(() => {
       const latest = this.reports.report(id);
-      if (!latest || latest.role === "none") throw new Error("PostgreSQL does not run there");
+      if (!latest || latest.role === "none") throw new Error("PostgreSQL is not running on the node");
 
       const hasProcessedParameters = latest.config.version >= version && !latest.config.isStale;
       // Refused rules end the wait too, since they will never be applied.
@@ -130,7 +132,9 @@ export class LocalSettings {
       return hasProcessedParameters && hasProcessedRules ? latest : null;
     }, { clock, signal, everyMs: POLL_MS, timeoutMs: APPLY_TIMEOUT_MS });
     if (report !== null) return report;
-    throw new Error(`It has not applied it in ${APPLY_TIMEOUT_MS / 1000} s; see pgraft ctl status`);
+    throw new Error(
+      `The node did not apply the configuration within ${APPLY_TIMEOUT_MS / 1000} s; see pgraft ctl status`,
+    );
   }
 
   /** Has PostgreSQL's binary parse the parameters, and returns its error. This needs no running server. */
@@ -144,7 +148,7 @@ export class LocalSettings {
     if (error === currentError) return null;
 
     // A failure to find a suggestion must not replace the actual error.
-    const suggestion = await this.#suggestName(error).catch(logAtDebug("No name could be suggested"));
+    const suggestion = await this.#suggestName(error).catch(logAtDebug("Could not look up similar names"));
     return error + didYouMean(suggestion ?? null);
   }
 
@@ -154,7 +158,7 @@ export class LocalSettings {
     const postgresql = { ...config.postgresql, memory: null, nodesPerMachine: 1 };
     const machine = await measureMachine({ ...config, postgresql });
     const conflict = findResourceConflict({ ...machine, hasStatements: null }, next);
-    return conflict?.isFatal ? `${conflict.text}; ${conflict.setting} would fit` : null;
+    return conflict?.isFatal ? `${conflict.text}; try ${conflict.setting}` : null;
   }
 
   /**

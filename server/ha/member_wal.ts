@@ -61,5 +61,5 @@ export async function readMemberWal(
     read(historyFileName(timeline)),
   ]);
   if (file.bytes.length === segmentBytes) return { segments: [file], endLsn, timeline, history };
-  throw new Error(`The WAL file ${file.name} of ${node.nameOf(source.id)} is not whole: check that node's disk`);
+  throw new Error(`WAL segment ${file.name} from ${node.nameOf(source.id)} is incomplete: check that node's disk`);
 }

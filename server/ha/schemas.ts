@@ -70,11 +70,11 @@ const CONFIG_CHANGE = {
 /** The routes, keyed by method and path. contract.ts documents the fields of an entry; the handlers are in api/. */
 export const HA_API = {
   // The primary and failover.
-  "GET /v1/explain": { access: "read", summary: "Explain the cluster's state", response: EXPLAIN_RESPONSE },
-  "GET /v1/failover/history": { access: "read", summary: "The changes of primary", response: HISTORY_RESPONSE },
+  "GET /v1/explain": { access: "read", summary: "Show the failover status", response: EXPLAIN_RESPONSE },
+  "GET /v1/failover/history": { access: "read", summary: "List primary changes", response: HISTORY_RESPONSE },
   "POST /v1/switchover": {
     access: "operate",
-    summary: "Switch over to another primary",
+    summary: "Switch over to a standby",
     body: v.strictObject({ target: v.optional(MEMBER_ID_FIELD), from: v.optional(MEMBER_ID_FIELD) }),
     response: NEW_PRIMARY_RESPONSE,
     isLong: true,
@@ -91,11 +91,11 @@ export const HA_API = {
     response: NEW_PRIMARY_RESPONSE,
     isLong: true,
   },
-  "POST /v1/pause": { ...PAUSE, summary: "Suspend failover" },
-  "POST /v1/resume": { ...PAUSE, summary: "Resume failover" },
+  "POST /v1/pause": { ...PAUSE, summary: "Pause automatic failover" },
+  "POST /v1/resume": { ...PAUSE, summary: "Resume automatic failover" },
   "PUT /v1/synchronous-mode": {
     access: "administer",
-    summary: "Set the synchronous mode",
+    summary: "Set the synchronous replication mode",
     body: v.strictObject({ mode: SYNC_MODE_SCHEMA, ...AUTHOR_FIELDS }),
     response: responseSchema("The new value", { mode: SYNC_MODE_SCHEMA }),
     isIdempotent: true,
@@ -104,7 +104,7 @@ export const HA_API = {
   // Operations on nodes, immediate or scheduled.
   "PUT /v1/nodes/:id/tags": {
     access: "operate",
-    summary: "Set tags of a member",
+    summary: "Set a node's tags",
     params: MEMBER_ID,
     body: v.strictObject({
       nofailover: v.optional(v.boolean()),
@@ -115,12 +115,12 @@ export const HA_API = {
       cascade_from: v.optional(v.nullable(MEMBER_ID_FIELD)),
       allow_downtime: ALLOW_DOWNTIME,
     }),
-    response: responseSchema("All tags of the member", { id: UINT, tags: TAGS }),
+    response: responseSchema("All tags of the node", { id: UINT, tags: TAGS }),
     isIdempotent: true,
   },
   "PUT /v1/nodes/:id/maintenance": {
     access: "operate",
-    summary: "Start or end maintenance of a member",
+    summary: "Enable or disable maintenance mode on a node",
     params: MEMBER_ID,
     body: v.strictObject({ maintenance: v.boolean() }),
     response: MAINTENANCE_RESPONSE,
@@ -130,23 +130,29 @@ export const HA_API = {
   "POST /v1/nodes/:id/restart": {
     ...MEMBER_TASK,
     access: "operate",
-    summary: "Restart a member's PostgreSQL",
+    summary: "Restart PostgreSQL on a node",
     body: v.strictObject({ in_place: v.optional(v.boolean()), allow_downtime: ALLOW_DOWNTIME }),
   },
-  "POST /v1/nodes/:id/reload": { ...MEMBER_TASK, access: "operate", summary: "Reload a member's PostgreSQL" },
+  "POST /v1/nodes/:id/reload": {
+    ...MEMBER_TASK,
+    access: "operate",
+    summary: "Reload the PostgreSQL configuration on a node",
+  },
   "POST /v1/nodes/:id/reinit": {
     ...MEMBER_TASK,
     access: "administer",
-    summary: "Reinitialize a member's PostgreSQL",
+    summary: "Reinitialize a standby's data directory",
     body: v.strictObject({
       allow_downtime: ALLOW_DOWNTIME,
-      discard: v.optional(described(v.boolean(), "Delete the old copy first, if the open primary has all its WAL")),
+      discard: v.optional(
+        described(v.boolean(), "Delete the old data directory first, if the running primary has all of its WAL"),
+      ),
     }),
   },
   "POST /v1/nodes/:id/password": {
     ...MEMBER_TASK,
     access: "administer",
-    summary: "Give a member another password for replication",
+    summary: "Rotate a node's replication password",
   },
   "GET /v1/schedule": {
     access: "read",
@@ -157,7 +163,7 @@ export const HA_API = {
   },
   "POST /v1/schedule": {
     access: "operate",
-    summary: "Start a switchover, switch of site or rolling restart, now or later",
+    summary: "Start or schedule a switchover, site switchover or rolling restart",
     body: JOB_BODY,
     status: 201,
     response: JOB_RESPONSE,
@@ -172,16 +178,16 @@ export const HA_API = {
   "POST /v1/dry-run": {
     isDryRun: () => true,
     access: "operate",
-    summary: "Check a switchover, restart, failover, stop, removal or task, and change nothing",
+    summary: "Check a switchover, restart, failover, stop, removal or task without running it",
     body: DRY_RUN_BODY,
     response: responseSchema("The action would be accepted now", {
-      nodes: described(v.array(UINT), "The members whose sessions would end, in order"),
-      archive: v.optional(described(v.string(), "What a forced failover finds in the archive")),
+      nodes: described(v.array(UINT), "The nodes whose sessions would be terminated, in order"),
+      archive: v.optional(described(v.string(), "For a forced failover, how the WAL archive compares with the nodes")),
     }),
   },
   "POST /v1/nodes/:id/stop": {
     access: "operate",
-    summary: "Stop a member's PostgreSQL until its maintenance is ended",
+    summary: "Stop PostgreSQL on a node until maintenance mode is disabled",
     params: MEMBER_ID,
     body: EMPTY_BODY,
     response: MAINTENANCE_RESPONSE,
@@ -190,18 +196,18 @@ export const HA_API = {
   // The versioned configuration that all nodes share.
   "GET /v1/config": {
     access: "read",
-    summary: "PostgreSQL's parameters and the cluster's settings, for all members",
-    params: { version: optionalIntegerParameter(null, "An earlier version of them", { min: 1 }) },
+    summary: "Get the PostgreSQL parameters and cluster settings",
+    params: { version: optionalIntegerParameter(null, "An earlier configuration version", { min: 1 }) },
     response: CONFIG_RESPONSE,
   },
   "GET /v1/config/history": {
     access: "read",
-    summary: "Their versions, newest first",
+    summary: "List configuration versions, newest first",
     response: CONFIG_VERSIONS_RESPONSE,
   },
   "POST /v1/config": {
     ...CONFIG_CHANGE,
-    summary: "Change PostgreSQL's parameters and the cluster's settings",
+    summary: "Change PostgreSQL parameters and cluster settings",
     body: v.strictObject({
       parameters: v.optional(PARAMETER_VALUES, {}),
       cluster: v.optional(PARAMETER_VALUES, {}),
@@ -213,12 +219,16 @@ export const HA_API = {
   },
   "POST /v1/config/adopt": {
     ...CONFIG_CHANGE,
-    summary: "Take what ALTER SYSTEM has set on any member over for all, or discard it",
+    summary: "Adopt ALTER SYSTEM values from any node into the cluster configuration, or discard them",
     body: v.strictObject({ discard: FLAG, ...CHANGE_FIELDS }),
     response: responseSchema("The new configuration, and what changed", {
       ...CONFIG_CHANGED_RESPONSE.entries,
-      altered: described(v.record(v.string(), v.string()), "What ALTER SYSTEM had set"),
+      altered: described(v.record(v.string(), v.string()), "The values that were set with ALTER SYSTEM"),
     }),
   },
-  "POST /v1/config/rollback": { ...CONFIG_CHANGE, summary: "Go back to a version of them", body: ROLLBACK_BODY },
+  "POST /v1/config/rollback": {
+    ...CONFIG_CHANGE,
+    summary: "Roll back to an earlier configuration version",
+    body: ROLLBACK_BODY,
+  },
 } satisfies Contracts;

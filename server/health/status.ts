@@ -150,7 +150,7 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
 function requireNode(node: LocalNode, id: number): NodeJson {
   const member = nodesToJson(node).nodes.find((candidate) => candidate.id === id);
   if (member) return member;
-  throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+  throw new Problem("not_found", `Node ${id} is not a member of the cluster`);
 }
 
 /** How far a streaming standby's replay is behind the primary; null for other members. */

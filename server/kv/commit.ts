@@ -65,5 +65,5 @@ export function refusalProblem({ reason, message }: Extract<KvResult, { type: "r
  */
 export function requireKeyAccess({ prefix, caller }: CallerIdentity, key: ByteString): void {
   if (!prefix || key.startsWith(textToByteString(prefix))) return;
-  throw new Problem("forbidden", `The ${caller} may use only keys that begin with ${JSON.stringify(prefix)}`);
+  throw new Problem("forbidden", `The ${caller} can access only keys that begin with ${JSON.stringify(prefix)}`);
 }

@@ -24,9 +24,9 @@ import { KV_API } from "./schemas.ts";
 import { KV } from "./state.ts";
 
 const NO_KEY = "a key must not be empty";
-const UNSUPPORTED = "this option is not supported; leave it out";
-const BASE64 = v.string("send base64 text");
-const FLAG = v.optional(v.boolean("send true or false"));
+const UNSUPPORTED = "this option is not supported; omit it";
+const BASE64 = v.string("expected a base64 string");
+const FLAG = v.optional(v.boolean("expected true or false"));
 const UNSUPPORTED_FLAG = v.optional(v.literal(false, UNSUPPORTED));
 
 /** As in etcd, unknown fields are ignored, and a name may be written in camel case. */
@@ -53,7 +53,7 @@ export function etcdRoutes(node: LocalNode): Route[] {
 function memberListRoute(node: LocalNode): Route {
   return defineRoute("POST /v3/cluster/member/list", {
     ...ETCD_INFO,
-    summary: "The members, as etcd lists them",
+    summary: "List the Raft members (etcd-compatible)",
     response: ETCD_MEMBERS_RESPONSE,
   }, () => {
     const { members } = node.status();
@@ -69,7 +69,7 @@ function putRoute(node: LocalNode): Route {
     access: "operate",
     isForKeys: true,
     isData: true,
-    summary: "Set a key, as etcd does",
+    summary: "Set a key (etcd-compatible)",
     body: PUT_BODY,
     response: ETCD_PUT_RESPONSE,
   }, async ({ body }, call) => {
@@ -97,7 +97,7 @@ function compactionRoute(node: LocalNode): Route {
 function statusRoute(node: LocalNode): Route {
   return defineRoute("POST /v3/maintenance/status", {
     ...ETCD_INFO,
-    summary: "The member's state",
+    summary: "Get this node's status (etcd-compatible)",
     response: ETCD_STATUS_RESPONSE,
   }, () => {
     const raft = node.status();

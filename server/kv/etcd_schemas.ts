@@ -10,7 +10,7 @@ import { responseSchema } from "../platform/http/schemas.ts";
 /** Etcd's JSON sends numbers as strings, and omits zero, empty and false fields. */
 const OPTIONAL_TEXT = v.optional(v.string());
 const OPTIONAL_FLAG = v.optional(v.boolean());
-const BAD_NUMBER = "send a whole number that is not negative";
+const BAD_NUMBER = "expected a non-negative integer";
 
 /** A non-negative integer in a request, as a string or a number. Any 15 digits fit in a JavaScript number exactly. */
 export const ETCD_NUMBER = v.union([
@@ -55,7 +55,7 @@ export const ETCD_PUT_RESPONSE = responseSchema("The key is set", {
   prev_kv: v.optional(ETCD_RECORD),
 });
 
-export const ETCD_STATUS_RESPONSE = responseSchema("The member's state", {
+export const ETCD_STATUS_RESPONSE = responseSchema("This node's status", {
   header: ETCD_HEADER,
   version: v.string(),
   dbSize: v.string(),
@@ -67,4 +67,7 @@ export const ETCD_STATUS_RESPONSE = responseSchema("The member's state", {
   isLearner: OPTIONAL_FLAG,
 });
 
-export const ETCD_MEMBERS_RESPONSE = responseSchema("The members", { header: ETCD_HEADER, members: v.array(MEMBER) });
+export const ETCD_MEMBERS_RESPONSE = responseSchema("The Raft members", {
+  header: ETCD_HEADER,
+  members: v.array(MEMBER),
+});

@@ -35,7 +35,7 @@ export function parseBytesField(
   base64: string | undefined,
 ): string | undefined {
   if (text !== undefined && base64 !== undefined) {
-    throw new Problem("bad_request", `${name} and ${name}_base64 exclude each other; send one of them`);
+    throw new Problem("bad_request", `${name} and ${name}_base64 are mutually exclusive`);
   }
   if (text !== undefined) return textToByteString(text);
   return base64 === undefined ? undefined : fromBase64(name, base64);
@@ -47,6 +47,6 @@ export function fromBase64(name: string, base64: string): string {
     return atob(base64);
   } catch (error) {
     if (!(error instanceof DOMException)) throw error;
-    throw new Problem("bad_request", `${name}: this is not base64`);
+    throw new Problem("bad_request", `${name}: invalid base64`);
   }
 }

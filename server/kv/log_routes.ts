@@ -16,7 +16,7 @@ export function logRoutes(node: LocalNode): Route[] {
   return bindRoutes(KV_API, {
     "POST /v1/log": async ({ body }, call) => {
       const bytes = parseBytesField("data", body.data, body.data_base64);
-      if (bytes === undefined) throw new Problem("bad_request", "data: send data or data_base64");
+      if (bytes === undefined) throw new Problem("bad_request", "data: either data or data_base64 is required");
       return await appendToLog(node, () => node.proposer.proposeOnce(REPLICATED_LOG, bytes, call));
     },
     "GET /v1/log": ({ from, limit, stale }) => {
@@ -33,7 +33,7 @@ export function logRoutes(node: LocalNode): Route[] {
       if (arrived) return { index, last_index: log.lastPosition() };
       throw new Problem(
         "outcome_unknown",
-        `Entry ${index} was not committed here in time; the newest is ${log.lastPosition()}`,
+        `Timed out waiting for entry ${index} to be committed on this node; the latest entry is ${log.lastPosition()}`,
         { extra: { last_index: log.lastPosition() } },
       );
     },
@@ -45,8 +45,8 @@ export function logRoutes(node: LocalNode): Route[] {
       );
       if (entry) return entryToJson(entry);
       const detail = index < first
-        ? `Entry ${index} is no longer kept; the oldest is ${first}`
-        : `Entry ${index} does not exist yet; the newest is ${last}`;
+        ? `Entry ${index} is no longer retained; the oldest entry is ${first}`
+        : `Entry ${index} does not exist yet; the latest entry is ${last}`;
       throw new Problem("not_found", detail, { extra: { first_index: first, last_index: last } });
     },
   });

@@ -177,7 +177,7 @@ export class KvMachine implements RaftStateMachine {
   applyOperation({ data }: RaftOperation, index: Index): Uint8Array {
     invariant(index > this.#applied, "an operation is applied out of order");
     const operation = decodeIfValid(KV_OPERATION, data);
-    const result = operation ? this.#apply(operation) : refusal("malformed", "These bytes are no key-value operation");
+    const result = operation ? this.#apply(operation) : refusal("malformed", "Malformed key-value operation");
     this.#applied = index;
     return encodeKvResult(result);
   }
@@ -215,7 +215,7 @@ export class KvMachine implements RaftStateMachine {
     const limit = this.maxSizeBytes();
     // A write that does not grow the store is allowed even above the limit, which may have been lowered.
     if (added <= 0 || this.sizeBytes() + added <= limit) return null;
-    return refusal("full", `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`);
+    return refusal("full", `The key-value store is full (quota: ${limit} bytes); delete keys or raise the quota`);
   }
 
   #put({ key, value, returnPrevious, atMs = 0 }: KvOperationOf<"put">, nextRevision: number): KvResult {

@@ -47,7 +47,7 @@ export function kvRoutes(node: LocalNode): Route[] {
       "PUT /v1/kv/:key*": async (params, call) => {
         const { body } = params;
         const value = parseBytesField("value", body.value, body.value_base64);
-        if (value === undefined) throw new Problem("bad_request", "value: send value or value_base64");
+        if (value === undefined) throw new Problem("bad_request", "value: either value or value_base64 is required");
         const ifValue = parseBytesField("if_value", body.if_value, body.if_value_base64);
         const expected = expectationOf(body.if_revision, ifValue);
         const key = textToByteString(requestedKey(params));
@@ -87,7 +87,7 @@ function requestedKey(params: { readonly key: string; readonly exact_key: string
 /** Returns the condition of a write; null if it is unconditional. */
 function expectationOf(modRevision: number | undefined, value: string | undefined): KvExpectation | null {
   if (modRevision !== undefined && value !== undefined) {
-    throw new Problem("bad_request", "if_revision and if_value exclude each other; send one of them");
+    throw new Problem("bad_request", "if_revision and if_value are mutually exclusive");
   }
   if (modRevision !== undefined) return { type: "mod_revision", modRevision };
   return value === undefined ? null : { type: "value", value };

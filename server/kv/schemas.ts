@@ -71,9 +71,9 @@ const MAX_WAIT_MS = 60_000;
 const DEFAULT_WAIT_MS = 5000;
 const KEY = {
   key: requiredStringParameter("The key; slashes need no escaping"),
-  exact_key: stringParameter("Replaces the key of the path, which can't be `.` or `..`"),
+  exact_key: stringParameter("Overrides the key in the path, which cannot be `.` or `..`"),
 };
-const STALE = { stale: booleanParameter("Reads this node's own copy") };
+const STALE = { stale: booleanParameter("Read this node's local state, which may be stale") };
 
 /**
  * The routes. `isData` marks high-volume calls, `isForKeys` admits tokens that are limited to a key prefix, and
@@ -94,8 +94,8 @@ export const KV_API = {
     isData: true,
     summary: "Read a range of entries",
     params: {
-      from: optionalIntegerParameter(1, "The first position", { min: 1 }),
-      limit: optionalIntegerParameter(DEFAULT_RANGE, "How many at most", { min: 1, max: MAX_RANGE }),
+      from: optionalIntegerParameter(1, "The index of the first entry", { min: 1 }),
+      limit: optionalIntegerParameter(DEFAULT_RANGE, "Maximum number of entries", { min: 1, max: MAX_RANGE }),
       ...STALE,
     },
     response: responseSchema("The entries, and the retained range", {
@@ -112,7 +112,9 @@ export const KV_API = {
     summary: "Wait until an entry is committed",
     params: {
       index: integerParameter("The entry's index", { min: 1 }),
-      timeout_ms: optionalIntegerParameter(DEFAULT_WAIT_MS, "How long at most", { max: MAX_WAIT_MS }),
+      timeout_ms: optionalIntegerParameter(DEFAULT_WAIT_MS, "Maximum time to wait, in milliseconds", {
+        max: MAX_WAIT_MS,
+      }),
     },
     response: responseSchema("The entry is committed and applied on this node", {
       index: UINT,
@@ -134,13 +136,15 @@ export const KV_API = {
     summary: "List keys by prefix",
     params: {
       prefix: stringParameter("The key prefix"),
-      limit: optionalIntegerParameter(DEFAULT_LIST, "How many at most; 0 only counts", { max: MAX_LIST }),
+      limit: optionalIntegerParameter(DEFAULT_LIST, "Maximum number of keys; 0 returns only the count", {
+        max: MAX_LIST,
+      }),
       ...STALE,
     },
     response: responseSchema("The keys, in order", {
       kvs: v.array(RECORD),
-      count: described(UINT, "All keys with the prefix"),
-      more: described(v.boolean(), "Whether the limit cut the list"),
+      count: described(UINT, "Total number of keys with the prefix"),
+      more: described(v.boolean(), "Whether the list was truncated"),
       revision: UINT,
     }),
   },
@@ -155,7 +159,7 @@ export const KV_API = {
     access: "operate",
     isForKeys: true,
     isData: true,
-    summary: "Set a key, always or under a condition",
+    summary: "Set a key, optionally with a condition",
     params: KEY,
     body: v.strictObject({
       value: v.optional(v.string()),
@@ -171,10 +175,10 @@ export const KV_API = {
     access: "operate",
     isForKeys: true,
     isData: true,
-    summary: "Delete a key, always or under a condition",
+    summary: "Delete a key, optionally with a condition",
     params: {
       ...KEY,
-      if_revision: optionalIntegerParameter(null, "Only if this is the key's mod_revision", { min: 1 }),
+      if_revision: optionalIntegerParameter(null, "Delete only if the key's mod_revision has this value", { min: 1 }),
     },
     response: responseSchema("The store's revision, and how many keys were deleted", {
       revision: UINT,
@@ -185,13 +189,13 @@ export const KV_API = {
   "GET /v1/watch": {
     access: "read",
     isForKeys: true,
-    summary: "Watch keys by server-sent events, from a revision",
+    summary: "Stream key changes as server-sent events",
     params: {
       prefix: stringParameter("The key prefix"),
       key: stringParameter("A single key to watch"),
       from: optionalIntegerParameter(
         null,
-        "The first revision; the next one if omitted. The Last-Event-ID header names the revision before it and takes precedence",
+        "The first revision; the next one if omitted. The Last-Event-ID header specifies the last revision received and takes precedence",
         { min: 1 },
       ),
       previous: booleanParameter("Include the previous value of each changed key"),
@@ -201,7 +205,7 @@ export const KV_API = {
   // The only route of etcd that `ctl` calls. Compaction takes effect at once, so `physical` is ignored.
   "POST /v3/kv/compaction": {
     access: "operate",
-    summary: "Compact the history up to a revision, as etcd does",
+    summary: "Compact the history up to a revision (etcd-compatible)",
     body: v.object({ revision: v.optional(ETCD_NUMBER, 0) }),
     response: responseSchema("The change is committed", { header: ETCD_HEADER }),
     isIdempotent: true,

@@ -19,7 +19,7 @@ export function defineKvMetrics({ metrics, machine }: LocalNode): void {
     read: () => machine.get(KV).sizeBytes(),
   }, {
     name: "pgraft_kv_quota_bytes",
-    help: "The size beyond which writes of keys are refused",
+    help: "Size above which key-value writes are rejected",
     type: "gauge",
     read: kvQuotaOf,
   }]);

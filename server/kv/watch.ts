@@ -16,14 +16,14 @@ import { KV } from "./state.ts";
 import { compactedText } from "./watch_events.ts";
 import type { WatchHub } from "./watch_hub.ts";
 
-const LAST_EVENT_ID = integerParameter("The last revision that the watcher has");
+const LAST_EVENT_ID = integerParameter("The last revision that the client received");
 
 /** The route that watches keys. */
 export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return bindRoutes(KV_API, {
     "GET /v1/watch": async ({ prefix, key, from, previous }, { request, identity, open }) => {
       if (prefix !== "" && key !== "") {
-        throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
+        throw new Problem("bad_request", "prefix and key are mutually exclusive");
       }
       // An omitted parameter is empty. If both are, the empty prefix matches every key.
       const wanted = textToByteString(key || prefix);

@@ -39,7 +39,7 @@ function changeToJson({ after, before }: KvChange, withPrevious: boolean): KvCha
 
 /** Ends a stream at shutdown. It has no ID, so a reconnecting client sends the last revision that it received. */
 export function stoppingEvent(): ServerSentEventMessage {
-  const data = JSON.stringify({ code: "stopping", detail: "The node is stopping; watch another one" });
+  const data = JSON.stringify({ code: "stopping", detail: "The node is stopping; reconnect to another node" });
   return { event: "end", data };
 }
 

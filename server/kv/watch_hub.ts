@@ -65,7 +65,7 @@ export class WatchHub {
   /** Opens a watcher's stream. Throws if the node already serves too many. */
   watch({ isWatched, after, withPrevious, signal, load }: KeyWatchOptions): ReadableStream<ServerSentEventMessage> {
     if (this.#watchers.size >= MAX_WATCHERS) {
-      throw new Problem("busy", `${MAX_WATCHERS} watchers are served; end some, or watch another node`, {
+      throw new Problem("busy", `Too many watchers (limit: ${MAX_WATCHERS}); close some, or use another node`, {
         headers: { "retry-after": "1" },
       });
     }

@@ -26,7 +26,7 @@ import { type LocalCa, readLocalCa } from "./credentials/node_certificate.ts";
 import type { Members } from "./members.ts";
 import { checkReplaceable } from "./replacement.ts";
 
-const NEW_TOKEN_HINT = "run pgraft ctl token join on a member";
+const NEW_TOKEN_HINT = "To create a new token, run pgraft ctl token join on a node in the cluster";
 const LOG = logger("audit");
 
 /** Returns the CA that new nodes receive. Throws unless this node can issue and redeem join tokens. */
@@ -35,12 +35,16 @@ export async function requireLocalCa(node: LocalNode): Promise<LocalCa> {
   if (ca && node.schemes.api === "https") return ca;
   throw new Problem(
     "conflict",
-    "Join tokens need tls_ca_key in [raft] and tls_cert in [api], as pgraft init writes them: join with pgraft ctl token secret show instead",
+    "Join tokens require the settings raft.tls_ca_key and api.tls_cert, which pgraft init configures. " +
+      "Join with the cluster secret instead; pgraft ctl token secret show prints it",
   );
 }
 
 function invalidToken(): Problem {
-  return new Problem("forbidden", `The join token is wrong, or a new cluster secret has revoked it: ${NEW_TOKEN_HINT}`);
+  return new Problem(
+    "forbidden",
+    `The join token is invalid, or was revoked by a change of the cluster secret. ${NEW_TOKEN_HINT}`,
+  );
 }
 
 /** Admits a node. Returns its {@linkcode Admission}, encrypted with the token. */
@@ -58,7 +62,7 @@ export async function admit(
   const request = decryptJoinMessage(key, message);
   if (!v.is(ADMISSION_REQUEST, request)) throw invalidToken();
   if (joinTokenExpiryMs(tokenId) <= Date.now()) {
-    throw new Problem("forbidden", `The join token has expired: ${NEW_TOKEN_HINT}`);
+    throw new Problem("forbidden", `The join token has expired. ${NEW_TOKEN_HINT}`);
   }
 
   node.requireMember();
@@ -123,7 +127,10 @@ async function findReplaced(
   if (!replaced) {
     const names = node.members().map((candidate) => candidate.name);
     const suggestion = didYouMean(findNearestWord(name, known.map((candidate) => candidate.name)));
-    throw new Problem("not_found", `There is no ${name} to replace among ${names.join(", ")}${suggestion}`);
+    throw new Problem(
+      "not_found",
+      `Cannot replace ${name}: no such node. The nodes are ${names.join(", ")}${suggestion}`,
+    );
   }
 
   const { id, kind } = replaced;
@@ -134,7 +141,7 @@ async function findReplaced(
   if (node.isReachable(member)) {
     throw new Problem(
       "conflict",
-      `${node.nameOf(id)} is running at ${member.address}: stop it first, or leave --replace out`,
+      `${node.nameOf(id)} is running at ${member.address}. Stop it first, or omit --replace`,
     );
   }
   // A member that has never registered has no known kind.
@@ -142,7 +149,8 @@ async function findReplaced(
   if (isKindKnown && kind !== replacesAs) {
     throw new Problem(
       "conflict",
-      `${node.nameOf(id)} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`,
+      `${node.nameOf(id)} is a ${kind === "data" ? "database node" : "witness"}, so its replacement requires ` +
+        `--postgresql-managed ${kind === "data"}`,
     );
   }
   return { id, incarnation: member.incarnation };
@@ -161,8 +169,8 @@ function checkNewNode(
   if (addressOwner) {
     throw new Problem(
       "conflict",
-      `${namesIn(machine)(addressOwner.id)} has the address ${addressOwner.address} already: ` +
-        "give another --address, or --replace with its name",
+      `Address ${addressOwner.address} is already used by ${namesIn(machine)(addressOwner.id)}. ` +
+        "Specify a different --address, or replace that node with --replace",
     );
   }
 
@@ -176,18 +184,22 @@ function checkNewNode(
 function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | undefined {
   const shortfall = machine && findResourceConflict(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
   if (!shortfall) return undefined;
-  const text = `This machine has less than the cluster is set up for: ${shortfall.text}`;
-  if (!shortfall.isFatal) return `${text}. Once the node runs, pgraft ctl config tune sizes the cluster to it`;
+  const text = `This host has fewer resources than the cluster is configured for: ${shortfall.text}`;
+  if (!shortfall.isFatal) {
+    return `${text}. After starting the node, run pgraft ctl config tune to adjust the ` +
+      "parameters";
+  }
   throw new Problem(
     "conflict",
-    `${text}. Mend that, or first run on a member: pgraft ctl config set ${shortfall.setting}. The token stays valid`,
+    `${text}. Add resources, or first run pgraft ctl config set ${shortfall.setting} on a node in the cluster. ` +
+      "The join token remains valid",
   );
 }
 
 function requireReadyCluster({ kind, machine }: LocalNode): void {
   // A new node lacks the first user's password, so it must not be the one that creates the database.
   if (kind === "data" && machine.get(CLUSTER).systemId === null) {
-    throw new Problem("busy", "The cluster has no database yet");
+    throw new Problem("busy", "The cluster's database has not been initialized yet");
   }
 }
 
@@ -211,12 +223,12 @@ async function useToken(
     case "used":
       throw new Problem(
         "forbidden",
-        `The join token was already used, for ${node.nameOf(result.nodeId)}: ${NEW_TOKEN_HINT}`,
+        `The join token was already used by ${node.nameOf(result.nodeId)}. ${NEW_TOKEN_HINT}`,
       );
     case "full":
       throw new Problem(
         "conflict",
-        "Every node ID has been used: give --replace with the name of a removed node",
+        "No unused node ID is available. Specify --replace with the name of a removed node",
       );
   }
 }

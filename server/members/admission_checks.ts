@@ -56,7 +56,8 @@ export function checkClockSkew(offsetMs: number, peer: number): string | null {
   if (distanceMs <= MAX_CLOCK_OFFSET_MS) return null;
   const distance = formatDuration(Math.round(distanceMs / MINUTE_MS) * MINUTE_MS);
   const direction = offsetMs > 0 ? "ahead of" : "behind";
-  return `This machine's clock is ${distance} ${direction} that of node ${peer}: run "timedatectl set-ntp true" where it is wrong`;
+  return `This host's clock is ${distance} ${direction} that of node ${peer}. ` +
+    'Run "timedatectl set-ntp true" on the host with the wrong time';
 }
 
 /** Describes a name that one of the other nodes has; null if it is free. */
@@ -66,14 +67,17 @@ export function checkNameConflict(
 ): string | null {
   const owner = others.find((other) => other.name === name);
   if (name === undefined || !owner) return null;
-  return `Another node (ID ${owner.id}) has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name or --replace`;
+  return `Node name ${name} is already used by node ${owner.id}. ` +
+    "Set a different name in [node] or with --node-name, or use --replace";
 }
 
 /** Describes an address at which no member could be called; null if it is valid. */
 export function checkRaftAddress(address: string): string | null {
   const parsed = parseHostPort(address);
   if (parsed !== null && !isBlockedPort(parsed.port)) return null;
-  const why = parsed === null ? "is no host:port" : "has a port that clients of HTTP refuse; give the node another";
+  const why = parsed === null
+    ? "is not in host:port format"
+    : "uses a port that HTTP clients block; choose a different port";
   return `raft_address: "${address}" ${why}`;
 }
 

@@ -146,8 +146,9 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
     (await listNames(join(node.dataDir, RAFT_DIRECTORY))).length > 0;
   if (hasBootstrapped) return;
   throw new Error(
-    `${node.dataDir} holds no cluster, and this node would found a second one: mount its disk, ` +
-      `or run pgraft init --join TOKEN --replace ${node.name}, or create ${bootstrapFile} to begin anew`,
+    `${node.dataDir} contains no cluster state, so starting this node could bootstrap a second cluster. Mount the ` +
+      `node's disk, or run pgraft init --join TOKEN --replace ${node.name}. ` +
+      `To bootstrap a new cluster, create the file ${bootstrapFile}`,
   );
 }
 

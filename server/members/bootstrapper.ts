@@ -127,7 +127,10 @@ function whyIncompatible(
   ownName: string,
 ): string | null {
   if (bootstrapped !== null || nowMs === undefined) return null;
-  if (levels?.max !== LEVELS.max) return `Node ${id} runs another version of pgraft: begin with the same on all nodes`;
+  if (levels?.max !== LEVELS.max) {
+    return `Node ${id} is running a different pgraft version. ` +
+      "Bootstrap requires the same version on all nodes";
+  }
   return checkNameConflict(ownName, [{ id, name }]) ?? checkClockSkew(Date.now() - nowMs, id);
 }
 
@@ -141,6 +144,6 @@ function describeWait(
     return `Waiting for node ${ids} to bootstrap the cluster${reasons.join("")}`;
   }
   const ids = disagreeing.join(", ");
-  return `Waiting for node ${ids} to agree on the bootstrap: it has not heard ` +
-    "from all yet, or cluster.members or cluster.adopt differs there";
+  return `Waiting for node ${ids} to confirm the bootstrap: ` +
+    "either not all nodes are reachable from there yet, or cluster.members or cluster.adopt differs between nodes";
 }

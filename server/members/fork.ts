@@ -45,7 +45,8 @@ export async function readFork({ node }: NodeConfig): Promise<Fork | null> {
 export async function requireFork({ node }: NodeConfig): Promise<void> {
   if (await pathExists(join(node.dataDir, FORK_FILE))) return;
   throw new Error(
-    "No recovered site has told this node where its history forks. Let it run until pgraft ctl status counts its commits, or leave --rewind out",
+    "Cannot rewind yet: the recovered site has not told this node where their WAL diverged. " +
+      "Keep the node running until pgraft ctl status reports its diverged commits, or omit --rewind",
   );
 }
 
@@ -61,7 +62,7 @@ export async function prepareRewind(
   const fork = present(await readFork(config), "the fork");
   const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, AGENT_DIRECTORY));
   if (await countCommitsAfterFork(config, wal, fork) === null) {
-    return { ok: false, reason: "its WAL does not reach back to the fork" };
+    return { ok: false, reason: "its WAL does not include the point of divergence" };
   }
 
   const end = await readWalEnd(config);

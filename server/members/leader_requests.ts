@@ -91,13 +91,13 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
       if (invalidAddress !== null) throw new Problem("bad_request", invalidAddress);
       // A member without a key would count for the quorum, and could never authenticate.
       if (isPublicKey(request.key)) return;
-      throw new Problem("bad_request", `Node ${request.id} gave no valid public key: check its member_keys.json`);
+      throw new Problem("bad_request", `Node ${request.id} sent an invalid public key. Check its member_keys.json`);
     }
     case "remove":
     case "promote":
       // A follower may not know the member yet.
       if (role !== "leader" || members.some(({ id }) => id === request.id)) return;
-      throw new Problem("not_found", `Node ${request.id} is no member of the cluster`);
+      throw new Problem("not_found", `Node ${request.id} is not a member of the cluster`);
     case "transfer":
       return;
   }
@@ -125,12 +125,12 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
     if (isFormerAlive) {
       throw new Problem(
         "conflict",
-        `Node ${request.id} at ${existing.address} is alive with another data directory; ` +
-          `stop it, or give the node at ${request.address} another id`,
+        `Node ${request.id} is already running at ${existing.address} with a different data directory. ` +
+          `Stop it, or assign a different ID to the node at ${request.address}`,
       );
     }
     await destroy(
-      `Removing the former node ${existing.id}`,
+      `Removing replaced node ${existing.id}`,
       { kind: "replaced" },
       () => raft.removeMember(existing.id, { timeoutMs }),
     );
@@ -142,6 +142,6 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
 export function authorizeRequest(request: MembershipRequest, caller: CallingNode): void {
   const isOwnJoin = request.kind === "join" && request.id === caller.id && request.incarnation === caller.incarnation;
   if (caller.isMember || isOwnJoin) return;
-  const detail = `Node ${caller.id} may not ask for that: ${request.kind}`;
+  const detail = `Node ${caller.id} is not permitted to request the membership operation "${request.kind}"`;
   throw new Problem("forbidden", detail);
 }

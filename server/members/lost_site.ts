@@ -82,7 +82,7 @@ export class ForkNotice {
     const { signal } = node;
     if (node.stage === "removed") {
       // The fork only adds to the status, so no failure to read it may stop the node.
-      const saved = await readFork(node.config).catch(logAtDebug("Could not read the saved fork"));
+      const saved = await readFork(node.config).catch(logAtDebug("Could not read the saved point of WAL divergence"));
       if (saved) await this.#reportDivergence(saved);
     }
     while (!signal.aborted) {
@@ -99,7 +99,7 @@ export class ForkNotice {
   async #notifyLostMembers(fork: Fork): Promise<void> {
     const limits = { timeoutMs: REACH_TIMEOUT_MS, signal: this.#ha.node.signal };
     // Even a delivered call fails, because the response of a former member cannot be authenticated.
-    const ignoreFailure = logAtDebug("A former member was told of the fork");
+    const ignoreFailure = logAtDebug("Sent the point of WAL divergence to a removed node, without confirmation");
     await Promise.all(this.#lostMembers().map((member) => this.#sendNotice(member, fork, limits).catch(ignoreFailure)));
   }
 
@@ -119,12 +119,12 @@ export class ForkNotice {
     const { node, local } = this.#ha;
     const commits = local &&
       await countCommitsAfterFork(node.config, local.instance.wal, fork).catch(
-        logAtDebug("Could not count the commits after the fork"),
+        logAtDebug("Could not count the diverged commits"),
       );
     const count = commits ?? "an unknown number of";
     const noun = commits === 1 ? "commit" : "commits";
-    const description = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
-      `This node holds ${count} ${noun} that the cluster lacks`;
+    const description = `Another site was promoted at LSN ${formatLsn(fork.lsn)} on timeline ${fork.timeline}. ` +
+      `This node has ${count} ${noun} missing from the cluster`;
     node.provide({ divergence: () => description });
   }
 }

@@ -166,8 +166,8 @@ export class Members {
     const blocker = checkRaftAddress(address);
     if (blocker !== null) throw refusal?.(blocker) ?? new Problem("bad_request", blocker);
     const { incarnation, key, place, levels } = await this.queryBootstrap({ id, address }).catch((error) => {
-      const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
-      throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
+      const why = `Could not connect to node ${id} at ${address}: ${messageOf(error)}`;
+      throw refusal?.(why) ?? new Problem("conflict", `${why}. Start pgraft serve on that node first`);
     });
     refuseIf(checkNodeLevel(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
     // Only nodes in the primary's site vote, so a node elsewhere becomes a learner.
@@ -179,7 +179,11 @@ export class Members {
   async remove(id: number, deadline: CallDeadline, { force = false } = {}): Promise<void> {
     const ha = this.ha.forCall({ deadline });
     await ha.confirm().catch((cause) => {
-      throw new Problem("no_quorum", "No leader has confirmed the members in time; nothing happened", { cause });
+      throw new Problem(
+        "no_quorum",
+        "Timed out waiting for a Raft leader to confirm the membership; nothing was changed",
+        { cause },
+      );
     });
     checkRemoval(ha, id, { force });
     try {
@@ -215,7 +219,7 @@ export class Members {
     if (leaderId === ownId) return await executeMembershipRequest(raft, request, deadline);
 
     const leader = raft.status().members.find(({ id }) => id === leaderId);
-    if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
+    if (!leader) throw new Problem("no_quorum", "The Raft leader is not in this node's member list yet");
     const call = { request, mayForward: false, ...encodeDeadline(deadline) };
 
     // The client must learn by its deadline that the outcome is unknown.
@@ -224,8 +228,8 @@ export class Members {
       if (error instanceof Problem) throw error;
       throw new Problem(
         "outcome_unknown",
-        `${this.node.nameOf(leaderId)}, the leader, did not answer: ${messageOf(error)}; ` +
-          "look at /v1/nodes whether it happened",
+        `The Raft leader ${this.node.nameOf(leaderId)} did not respond: ${messageOf(error)}. ` +
+          "Check /v1/nodes to see whether the change was applied",
         { cause: error },
       );
     });
@@ -239,14 +243,14 @@ export class Members {
       ? { ...call.request, role: joiningRole(this.ha, call.request.place) }
       : call.request;
     authorizeRequest(request, caller);
-    if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined yet");
+    if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined the cluster yet");
 
     // A non-member has authenticated with the secret that this node knew, which may have been rotated since.
     const acceptedSecret = this.secret.accepted();
     if (!caller.isMember) {
       const currentSecret = await node.verifyCredential(() => this.secret.accepted());
       if (currentSecret !== acceptedSecret) {
-        throw new Problem("no_quorum", "The cluster's secret has changed; try again");
+        throw new Problem("no_quorum", "The cluster secret has changed. Try again");
       }
     }
 
@@ -288,7 +292,7 @@ export class Members {
     await node.waitFor(isKnown, Math.min(LEADER_WAIT_MS, deadline.remainingMs()));
     requireTimeLeft(deadline);
     if (isKnown()) return node.raft.leadership().leaderId;
-    throw new Problem("no_quorum", "No leader is known; try again when there is");
+    throw new Problem("no_quorum", "No Raft leader is known. Try again after a leader is elected");
   }
 }
 

@@ -43,8 +43,8 @@ interface Removal {
 }
 
 /** The status message of a removed node. */
-const NODE_REMOVED_MESSAGE =
-  "The node was removed: on its machine, pgraft rejoin makes it a new member and pgraft wipe deletes its data";
+const NODE_REMOVED_MESSAGE = "The node was removed from the cluster. " +
+  "On its host, run pgraft rejoin to add it back, or pgraft wipe to delete its data";
 
 /** How many progress messages are remembered, to avoid logging them twice. */
 const MAX_LOGGED_MESSAGES = 64;
@@ -176,7 +176,7 @@ export class LocalMembership {
       if (!address) return;
       try {
         node.peers.learnMembers(await this.#members.requestJoin(address, introduce(node.name)));
-        this.#reportProgress(`Join accepted by ${address}; waiting for the leader`);
+        this.#reportProgress(`Join accepted by ${address}; waiting for the Raft leader`);
       } catch (error) {
         if (!signal.aborted) this.#reportProgress(`Requesting to join through ${address}: ${messageOf(error)}`);
       }

@@ -110,7 +110,7 @@ async function findMovedMembers(members: Members): Promise<void> {
         peers.learnMove(member, address);
         LOG.info("peer_address_changed", "Found a peer at a new address", { peer: id, address });
       } catch (error) {
-        LOG.debug("A member is not at its address in cluster.members", { peer: id, reason: messageOf(error) });
+        LOG.debug("A node is unreachable at its address in cluster.members", { peer: id, reason: messageOf(error) });
       }
     }),
   );

@@ -61,8 +61,8 @@ export async function beginReplacement(
   if (isAlreadyReplaced && newAddress !== address) {
     throw new Problem(
       "conflict",
-      `${node.nameOf(id)} has been replaced by the one at ${address}: ` +
-        "stop this one, or run pgraft init --replace with a new token",
+      `${node.nameOf(id)} has already been replaced by the node at ${address}. ` +
+        "Stop this node, or run pgraft init --replace with a new join token",
     );
   }
 
@@ -70,7 +70,7 @@ export async function beginReplacement(
   if (blocker !== null) {
     throw new Problem(
       "conflict",
-      "This node has an empty directory. " +
+      "This node's data directory is empty. " +
         `If the disk of ${node.nameOf(id)} still exists, mount it and restart pgraft. ${blocker}`,
     );
   }

@@ -88,8 +88,8 @@ export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig
   if (restored === null) return null;
   if (!await pathExists(join(postgresql.dataDir, "PG_VERSION"))) {
     throw new Error(
-      "The restore has not finished: " +
-        `run pgraft restore again, or delete ${join(node.dataDir, RESTORED_FILE)} to begin with an empty database`,
+      "The restore is incomplete. " +
+        `Run pgraft restore again, or delete ${join(node.dataDir, RESTORED_FILE)} to start with an empty database`,
     );
   }
 
@@ -115,7 +115,7 @@ export async function commitRestored(
   const isCommitted = !await pathExists(path);
   if (isCommitted) return;
 
-  node.lifecycle.setWaitingFor("The node is loading the restored tokens and keys");
+  node.lifecycle.setWaitingFor("The node is loading the restored API tokens and key-value store");
   // A timeout needs no handling here: without a leader, the proposals below fail.
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };

@@ -113,5 +113,5 @@ export async function waitForNewLeader(
   await node.waitFor(hasExpectedLeader, ELECTION_WAIT_MS);
   const { leaderId, term } = raft.leadership();
   if (hasExpectedLeader()) return { leader_id: leaderId, term };
-  throw new Problem("outcome_unknown", "The requested leader was not seen in time; check /v1/cluster");
+  throw new Problem("outcome_unknown", "Timed out waiting for the new Raft leader. Check /v1/cluster");
 }

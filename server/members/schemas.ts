@@ -18,8 +18,8 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
 const MAX_JOIN_TOKEN_LIFETIME_MS = 7 * 86_400_000;
 
-export const NEW_LEADER_RESPONSE = responseSchema("The new leader", { leader_id: UINT, term: UINT });
-export const SECRET_RESPONSE = responseSchema("The secret", { secret: v.string() });
+export const NEW_LEADER_RESPONSE = responseSchema("The new Raft leader", { leader_id: UINT, term: UINT });
+export const SECRET_RESPONSE = responseSchema("The cluster secret", { secret: v.string() });
 export const JOIN_RESPONSE = responseSchema("The new node's ID and secrets, encrypted with the join token", {
   message: v.string(),
 });
@@ -28,7 +28,7 @@ export const JOIN_RESPONSE = responseSchema("The new node's ID and secrets, encr
 export const MEMBERS_API = {
   "POST /v1/nodes": {
     access: "administer",
-    summary: "Add a member",
+    summary: "Add a node",
     body: v.strictObject({
       id: MEMBER_ID_FIELD,
       raft_address: v.pipe(v.string(), v.nonEmpty()),
@@ -36,29 +36,32 @@ export const MEMBERS_API = {
       expected_configuration_index: v.optional(UINT),
     }),
     status: 201,
-    response: responseSchema("The member was added", { id: UINT, added: v.boolean() }),
+    response: responseSchema("The node was added", { id: UINT, added: v.boolean() }),
   },
   "DELETE /v1/nodes/:id": {
     access: "administer",
-    summary: "Remove a member",
+    summary: "Remove a node",
     params: {
       ...MEMBER_ID,
-      force: booleanParameter("Remove the member even if too few live members would remain"),
+      force: booleanParameter("Remove the node even if too few reachable nodes would remain"),
     },
-    response: responseSchema("The member was removed", {
+    response: responseSchema("The node was removed", {
       id: UINT,
       removed: v.boolean(),
-      api: described(v.nullable(v.string()), "Its API address, which standalone routers must no longer use"),
+      api: described(
+        v.nullable(v.string()),
+        "API address of the removed node, which standalone routers must no longer use",
+      ),
       secret_invalidated: described(
         v.boolean(),
-        "False if the operator supplies the cluster secret, and must rotate it",
+        "Whether the cluster secret was invalidated. A secret that you supplied must be rotated manually",
       ),
     }),
   },
   "GET /v1/secret": {
     isSecret: true,
     access: "administer",
-    summary: "The secret that lets new nodes into the cluster",
+    summary: "Get the cluster secret, which authenticates new nodes",
     response: SECRET_RESPONSE,
   },
   "POST /v1/secret": {
@@ -69,26 +72,26 @@ export const MEMBERS_API = {
   },
   "POST /v1/nodes/:id/promote": {
     access: "administer",
-    summary: "Make a learner a voter",
+    summary: "Promote a Raft learner to voter",
     params: MEMBER_ID,
     response: responseSchema("The learner is now a voter", { id: UINT, promoted: v.boolean() }),
   },
   "POST /v1/transfer": {
     access: "operate",
-    summary: "Hand leadership over",
+    summary: "Transfer Raft leadership",
     body: v.strictObject({ target: v.optional(MEMBER_ID_FIELD) }),
     response: NEW_LEADER_RESPONSE,
   },
   "POST /v1/election": {
     access: "operate",
-    summary: "Start an election on this node",
+    summary: "Start a Raft election on this node",
     body: EMPTY_BODY,
     response: NEW_LEADER_RESPONSE,
     isLocal: true,
   },
   "POST /v1/snapshot": {
     access: "operate",
-    summary: "Take a snapshot now",
+    summary: "Take a Raft snapshot",
     body: EMPTY_BODY,
     status: 202,
     response: responseSchema("The snapshot was started", { started: v.boolean() }),
@@ -96,7 +99,7 @@ export const MEMBERS_API = {
   },
   "POST /v1/join-tokens": {
     access: "administer",
-    summary: "Create a token that admits one new node",
+    summary: "Create a single-use join token",
     body: v.strictObject({
       expires_in_ms: v.optional(
         v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_JOIN_TOKEN_LIFETIME_MS)),
@@ -104,7 +107,7 @@ export const MEMBERS_API = {
       ),
     }),
     status: 201,
-    response: responseSchema("A token for pgraft init --join, which admits one node", {
+    response: responseSchema("A single-use token for pgraft init --join", {
       token: v.string(),
       expires_at_ms: UINT,
     }),
@@ -113,7 +116,7 @@ export const MEMBERS_API = {
   "POST /v1/join": {
     // A new node has no API token. It authenticates by encrypting its message with the join token.
     access: "open",
-    summary: "Use a join token up; the request must be encrypted with that token",
+    summary: "Redeem a join token; the request must be encrypted with that token",
     params: {
       token_id: requiredStringParameter("The public part of the token"),
       message: requiredStringParameter("The request, encrypted with the token"),

@@ -54,9 +54,12 @@ export interface SurvivorView {
 export function whyNotRecoverSite(view: SurvivorView, site: SiteFacts): string | null {
   const { id, members, state, nameOf } = view;
   const { name, siteMembers, survivorIds, reports } = site;
-  if (!survivorIds.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
+  if (!survivorIds.includes(id)) {
+    return `${nameOf(id)} is not a surviving node of site ${name}. ` +
+      "Run the command on a surviving node of that site";
+  }
   if (siteMembers.length === members.length) {
-    return `All members are in site ${name} already: start them, or leave --site out`;
+    return `All nodes are already in site ${name}. Start them, or omit --site`;
   }
 
   // Check this before the survivors: the advice below is safe only if the rest of the cluster is down.
@@ -64,17 +67,21 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteFacts): string |
   if (signOfLife !== null) return signOfLife;
   const unreachable = survivorIds.filter((memberId) => !reports.has(memberId));
   if (unreachable.length > 0) {
-    return `No answer from ${unreachable.map(nameOf).join(", ")} of site ${name}, which may have the best copy. ` +
-      "Start pgraft there. If a node is off for good, add it to --lost";
+    return `No response from ${unreachable.map(nameOf).join(", ")} in site ${name}, which may have the most recent ` +
+      "data. Start pgraft there, or add permanently lost nodes to --lost";
   }
   // Two disjoint minorities of the site could otherwise both recover it.
   if (survivorIds.length <= siteMembers.length / 2) {
-    return `No majority of site ${name} is left: recover one node, with pgraft recover and without --site`;
+    return `Recovering site ${name} requires more than half of its nodes. ` +
+      "To recover a single node, run pgraft recover without --site";
   }
 
   const chosen = recoveringMemberOf(site);
-  if (chosen !== id) return `Run the command on ${nameOf(chosen ?? 0)}: no member of site ${name} has a newer Raft log`;
-  return survivorPositions(state, site).length === 0 ? `No member of site ${name} has a copy of the database` : null;
+  if (chosen !== id) {
+    return `Run the command on ${nameOf(chosen ?? 0)}, which has the most recent Raft log in site ` +
+      `${name}`;
+  }
+  return survivorPositions(state, site).length === 0 ? `No node in site ${name} has a usable data directory` : null;
 }
 
 /**
@@ -104,13 +111,16 @@ function findSignOfLife(view: SurvivorView, site: SiteFacts): string | null {
 function findActiveMember({ members, nameOf }: SurvivorView, site: SiteFacts): string | null {
   const { siteMembers, survivorIds, reports } = site;
   for (const [id, { isLeader, isOpenPrimary }] of reports) {
-    if (isLeader) return `The cluster has a majority: ${nameOf(id)} is its leader`;
+    if (isLeader) return `The cluster still has a quorum: ${nameOf(id)} is the Raft leader`;
     // Survivors are expected to run. The remaining cases concern members that would be declared lost.
     if (survivorIds.includes(id)) continue;
-    if (isOpenPrimary) return `${nameOf(id)} may be an open primary: run pgraft stop --postgres there first`;
-    if (siteMembers.includes(id)) return `${nameOf(id)} answers, so it is not lost: take it out of --lost`;
+    if (isOpenPrimary) {
+      return `${nameOf(id)} may still be accepting writes as the primary. ` +
+        "Run pgraft stop --postgres on that node first";
+    }
+    if (siteMembers.includes(id)) return `${nameOf(id)} is still reachable. Remove it from --lost`;
     if (members.some((member) => member.id === id && member.role === "learner")) {
-      return `${nameOf(id)} could recover its own site at the same time: stop it first`;
+      return `${nameOf(id)} is still running and could recover its own site at the same time. Stop it first`;
     }
   }
 
@@ -129,7 +139,8 @@ function findReachableMajority(view: SurvivorView, { siteMembers, reports }: Sit
   for (const group of [voters, outsideVoters]) {
     const reached = group.filter(mayVote);
     if (reached.length <= group.length / 2) continue;
-    return `A majority of the voters answers (${reached.map(nameOf).join(", ")}): let them go on, and nothing is lost`;
+    return `A quorum of voting nodes is reachable (${reached.map(nameOf).join(", ")}). ` +
+      "Let them continue instead of forcing a recovery, so that no data is lost";
   }
 
   return null;
@@ -141,6 +152,6 @@ function findSilentListener({ peerPortOpen, nameOf }: SurvivorView, site: SiteFa
   const listening = new Set([...peerPortOpen, ...postgresPortOpen]);
   const unclear = [...listening].filter((id) => !survivorIds.includes(id) && !reports.has(id));
   if (unclear.length === 0) return null;
-  return `Something listens for ${unclear.map(nameOf).join(", ")}, and may be an open primary: ` +
-    "run pgraft stop --postgres there first";
+  return `The pgraft or PostgreSQL port is still open on ${unclear.map(nameOf).join(", ")}, so a primary may be ` +
+    "accepting writes. Run pgraft stop --postgres there first";
 }

@@ -92,7 +92,7 @@ export function withClusterCheck(node: LocalNode, route: Route): Route {
       }
       throw new Problem(
         "conflict",
-        "This node belongs to another cluster than the one that was named; nothing was done. Check the address",
+        "This node belongs to another cluster; nothing was changed. Check the address",
       );
     },
   };

@@ -249,8 +249,8 @@ export class LocalNode {
     await this.raft.read(() => {}, timeoutMs === undefined ? {} : { timeoutMs }).catch((cause) => {
       throw new Problem(
         "no_quorum",
-        "No majority has confirmed that the credential is still valid, so nothing was done; " +
-          "try again, or use this node's socket",
+        "Could not verify the credential without a quorum, so nothing was changed; " +
+          "try again, or use this node's Unix socket",
         { cause },
       );
     });
@@ -347,7 +347,7 @@ export class LocalNode {
   download(from: NodeId, name: string, signal?: AbortSignal): AsyncIterable<Uint8Array> {
     const member = this.raft.status().members.find(({ id }) => id === from);
     if (member) return this.peers.download(member, name, signal);
-    throw new Error(`Node ${from} is no member`);
+    throw new Error(`Node ${from} is not a member of the cluster`);
   }
 
   #msSinceLastData({ id }: MemberStatus): number | null {

@@ -51,7 +51,7 @@ export class MemberCall<I, O> {
     if (id === node.id) return await this.#callLocally(input);
 
     const peer = node.otherMembers().find((member) => member.id === id);
-    if (!peer) throw new Problem("not_found", `Node ${id} is not a member`);
+    if (!peer) throw new Problem("not_found", `Node ${id} is not a member of the cluster`);
     try {
       return await this.#call(peer, input, { timeoutMs: this.#timeoutMs });
     } catch (error) {
@@ -59,8 +59,8 @@ export class MemberCall<I, O> {
       if (error instanceof Problem) throw memberProblem(node.nameOf(id), error);
       throw new Problem(
         this.#noResponseCode,
-        `${node.nameOf(id)} does not answer at ${peer.address}: ` +
-          `start pgraft there, or check the network (${messageOf(error)})`,
+        `${node.nameOf(id)} is unreachable at ${peer.address}: ` +
+          `start pgraft on that node, or check the network (${messageOf(error)})`,
       );
     }
   }
@@ -71,7 +71,7 @@ export class MemberCall<I, O> {
     try {
       const response = await withTimeout(Promise.resolve(this.serve(input)), { clock, timeoutMs: this.#timeoutMs });
       if (response !== null) return response.value;
-      throw new Problem(this.#noResponseCode, "It took too long; its disk may be stuck");
+      throw new Problem(this.#noResponseCode, "The request timed out; the node's disk may be unresponsive");
     } catch (error) {
       throw memberProblem(nameOf(id), error);
     }
@@ -85,7 +85,7 @@ export class MemberCall<I, O> {
   ): Promise<MemberResponses<O>> {
     const results = await Promise.all(members.map(async ({ id, name }) => {
       const member = { node_id: id, node: name };
-      if (isDown(id)) return { ...member, reason: `${this.node.nameOf(id)} does not answer` };
+      if (isDown(id)) return { ...member, reason: `${this.node.nameOf(id)} is unreachable` };
       try {
         return { ...member, answer: await this.ask(id, input) };
       } catch (error) {
@@ -134,7 +134,7 @@ function memberProblem(name: string, error: unknown): Problem {
   if (code === "forbidden") {
     return new Problem(
       "conflict",
-      `${name} does not know this node as a member, and may be starting: try again`,
+      `${name} does not recognize this node as a cluster member and may still be starting: try again`,
     );
   }
   return new Problem(code === "internal" ? "conflict" : code, `${name}: ${messageOf(error)}`);

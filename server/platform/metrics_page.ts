@@ -42,7 +42,7 @@ export class MetricsPage {
     const count = this.#countByAddress.get(from) ?? 0;
     const limit = this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1;
     if (count >= limit) {
-      throw busyProblem("Too many requests for /metrics came from this address within a second; send a token");
+      throw busyProblem("Rate limit for /metrics exceeded for this address; authenticate with a token");
     }
 
     this.#countByAddress.set(from, count + 1);

@@ -56,7 +56,7 @@ export function defineListenerMetrics(collectors: MetricRegistry, servers: () =>
   collectors.read(servers, [
     gaugeOf(
       "pgraft_server_connections",
-      "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
+      "Open connections on listeners with connection limits (those reachable from other hosts or using TLS)",
       (listeners) => listeners.flatMap(({ name, stats }) => labelledSample("server", name, stats && stats.connections)),
     ),
     counterOf(
@@ -101,7 +101,7 @@ export class NodeMetrics {
     this.collectors = collectors;
     collectors.gauges({
       name: "pgraft_node_info",
-      help: "Always 1; the labels say which node this is",
+      help: "Always 1; the labels identify this node",
       labels: ["id", "name", "cluster", "version"],
     }).with({ ...node, id: `${node.id}` }).set(1);
     collectors.read(status, RAFT_METRICS);
@@ -120,11 +120,11 @@ export class NodeMetrics {
     });
     this.requestsInFlight = collectors.gauge({
       name: "pgraft_http_requests_in_flight",
-      help: "HTTP requests that are being answered",
+      help: "HTTP requests in progress",
     });
     const proposals = collectors.counters({
       name: "pgraft_proposals_total",
-      help: "Proposals of this node by outcome",
+      help: "Raft proposals from this node by outcome",
       labels: ["outcome"],
     });
 
@@ -137,11 +137,11 @@ export class NodeMetrics {
 
     this.#elections = collectors.counter({
       name: "pgraft_leader_changes_total",
-      help: "Elected leaders that this node has seen",
+      help: "Raft leader changes seen by this node",
     });
     this.#delays = collectors.histogram({
       name: "pgraft_event_loop_delay_seconds",
-      help: "How late timers ran: how long something held the event loop",
+      help: "Event loop delay, measured as timer lateness",
       bounds: DELAY_BUCKETS_SECONDS,
     });
   }

@@ -20,7 +20,7 @@ export function processRoutes(node: LocalNode, renderMetrics: () => Promise<stri
     method: "GET",
     path,
     access: node.config.api.metricsNeedToken ? "read" : "open",
-    summary: "Metrics for Prometheus",
+    summary: "Get Prometheus metrics",
     answers: {
       200: { summary: "Metrics in Prometheus's text format", contentType: METRICS_CONTENT_TYPE, schema: null },
     },
@@ -34,7 +34,7 @@ export function processRoutes(node: LocalNode, renderMetrics: () => Promise<stri
       node.logLevel.override(body.level);
       const after = node.logLevel.current();
       if (after !== before) {
-        const text = `This node logs at level ${after}`;
+        const text = `Log level changed to ${after}`;
         node.journal.record({ kind: "log_level", text, fields: { level: after } });
       }
       return levelsOf(node);
@@ -60,6 +60,6 @@ export async function reloadConfigFile(node: LocalNode): Promise<Extract<ReloadO
   if (outcome.kind === "read") return outcome;
   throw new Problem(
     "conflict",
-    "The configuration file can't be used, so nothing was changed; the node's log says why",
+    "Could not reload the configuration file, so nothing was changed; see the node's log for details",
   );
 }

@@ -55,9 +55,9 @@ export function accessRules(node: LocalNode): AccessRules {
         identifyNamedToken(node, presented.toString("hex"));
     },
     mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
-    authenticationHint: "send Authorization: Bearer and a token. " +
-      'On a node "pgraft ctl token create NAME --permission read" makes one: ' +
-      `its socket needs none, also with curl --unix-socket ${socket}`,
+    authenticationHint: "send Authorization: Bearer TOKEN. " +
+      'To create a token, run "pgraft ctl token create NAME --permission read" on a node. ' +
+      `The Unix socket requires no token: curl --unix-socket ${socket}`,
   };
 }
 

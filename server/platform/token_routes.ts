@@ -17,11 +17,11 @@ export function tokenRoutes(node: LocalNode): Route[] {
       if (!isTokenName(name)) {
         throw new Problem(
           "bad_request",
-          "name: it must be 1 to 63 letters, digits, dots and hyphens, and begin with a letter or digit",
+          "name: must be 1 to 63 letters, digits, dots and hyphens, and begin with a letter or digit",
         );
       }
       if (prefix !== "" && permission !== "keys") {
-        throw new Problem("bad_request", "prefix: only a token with the right keys can have one");
+        throw new Problem("bad_request", "prefix: requires the keys permission");
       }
 
       const { secret, token } = generateApiToken({ name, right: permission, prefix }, body.expires_in_ms);
@@ -36,7 +36,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
     "DELETE /v1/tokens/:name": async ({ name }, call) => {
       const result = await node.proposer.proposeOnce(TOKENS, { type: "revoke", name }, call);
       if (result.kind === "done") return { name, revoked: true };
-      throw new Problem("not_found", `There is no token "${name}"`);
+      throw new Problem("not_found", `Token "${name}" does not exist`);
     },
   });
 }

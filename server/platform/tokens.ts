@@ -87,7 +87,7 @@ function create(table: TokenTable, token: NamedToken): Applied {
   const { name, hash, createdAtMs } = token;
   const tokens = [...table.values()];
   if (tokens.some((existing) => existing.name === name)) {
-    const why = `There is a token "${name}" already; revoke it first`;
+    const why = `Token "${name}" already exists; revoke it first`;
     return { state: table, result: { kind: "refused", why } };
   }
 
@@ -99,7 +99,7 @@ function create(table: TokenTable, token: NamedToken): Applied {
   if (next.size >= MAX_TOKENS) {
     const expired = tokens.find((existing) => hasExpired(existing, createdAtMs));
     if (!expired) {
-      const why = `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
+      const why = `The limit of ${MAX_TOKENS} tokens has been reached; revoke one first`;
       return { state: table, result: { kind: "refused", why } };
     }
     next.delete(expired.hash);

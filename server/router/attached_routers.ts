@@ -137,7 +137,7 @@ export class AttachedRouters {
   /** Delivers a query in the response to a poll. The router sends the answer with its next request. */
   async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer> {
     if (this.#pendingQueries.size >= MAX_QUERIES) {
-      throw new Problem("busy", "Too many questions to routers are under way");
+      throw new Problem("busy", "Too many requests to routers are in progress");
     }
     const { promise, resolve } = Promise.withResolvers<SessionAnswer>();
     const id = this.#nextId++;
@@ -148,7 +148,7 @@ export class AttachedRouters {
     const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs });
     this.#pendingQueries.delete(id);
     if (answer) return answer.value;
-    throw new Problem("conflict", "A router that runs alone does not answer");
+    throw new Problem("conflict", "A standalone router did not respond");
   }
 
   /** Returns the routers that have polled within `withinMs`, and forgets those that stopped long ago. */
@@ -188,7 +188,7 @@ export class AttachedRouters {
   #requireCapacityFor(caller: string): void {
     const count = this.#seenWithin(FORGOTTEN_MS).filter((router) => router.caller === caller).length;
     if (count >= MAX_ROUTERS) {
-      throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers with this token already`);
+      throw new Problem("busy", `Too many routers are using this token on this node (limit ${MAX_ROUTERS})`);
     }
   }
 

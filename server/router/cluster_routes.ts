@@ -51,7 +51,7 @@ type QuestionOf<K> = Extract<LoopQuestion, { kind: K }>;
 
 /** Logs a failure and turns it into "no answer", because the router waits for a reply to each question. */
 function asUnanswered(error: unknown): null {
-  logAtDebug("A router's question failed")(error);
+  logAtDebug("A router request failed")(error);
   return null;
 }
 

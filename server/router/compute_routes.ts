@@ -146,13 +146,13 @@ function whyNoPrimary({ phase }: ClusterState): string {
   switch (phase.kind) {
     case "unformed":
     case "bootstrapping":
-      return "The database is being made";
+      return "The cluster is bootstrapping";
     case "sealing":
-      return `The primary is lost or being changed; epoch ${phase.epoch} begins`;
+      return "A primary change is in progress";
     case "granted":
-      return `Epoch ${phase.epoch} is about to open`;
+      return "The new primary is being promoted";
     case "open":
-      return "The primary is no member any more";
+      return "The primary was removed from the cluster";
   }
 }
 
@@ -164,8 +164,8 @@ function whyNotAccepting(
   hbaVersions: MemberHbaVersions,
 ): string {
   const isOpen = report?.primary?.epoch === epoch && report.primary.open;
-  if (!isOpen) return `Node ${id} has not opened yet`;
-  return id in hbaVersions ? "" : `The pg_hba rules of node ${id} are not known here`;
+  if (!isOpen) return `Node ${id} is not accepting connections yet`;
+  return id in hbaVersions ? "" : `The router has not received the pg_hba rules of node ${id}`;
 }
 
 function targetOf({ id, host, port }: DatabaseNode, epoch: Epoch): RoutingTarget {

@@ -36,7 +36,7 @@ export class HostResolver {
     return {
       ...table,
       primary,
-      why: table.primary && !primary ? `The address of ${table.primary.host} is not known` : table.why,
+      why: table.primary && !primary ? `Could not resolve host name ${table.primary.host}` : table.why,
       standbys: this.#resolveAll(table.standbys),
       servers: this.#resolveAll(table.servers),
       fallback: this.#resolve(table.fallback),

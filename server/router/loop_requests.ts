@@ -54,7 +54,7 @@ export class LoopRequests {
       signal: this.signal,
     });
     this.#replyHandlers.delete(id);
-    if (replies.length < expected) throw new RouterUnavailableError("The router does not answer");
+    if (replies.length < expected) throw new RouterUnavailableError("The router is not responding");
     return replies;
   }
 

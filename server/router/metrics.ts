@@ -31,7 +31,7 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
         value: count,
       })),
   ),
-  gaugeOf("pgraft_router_waiting", "Clients that wait for a node that takes them", field("waiting")),
+  gaugeOf("pgraft_router_waiting", "Clients waiting for an available node", field("waiting")),
   gaugeOf("pgraft_router_opening", "Clients that have not sent their startup message yet", field("opening")),
   gaugeOf(
     "pgraft_router_clients",
@@ -45,31 +45,31 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
   ),
   gaugeOf(
     "pgraft_router_has_quorum",
-    "Whether this node routes writers: it had contact with a majority within the election timeout",
+    "Whether this node reached a quorum within the election timeout, which read-write routing requires",
     field("in_contact"),
   ),
-  gaugeOf("pgraft_router_drained", "Whether the router takes no new sessions", field("drained")),
+  gaugeOf("pgraft_router_drained", "Whether the router is drained and rejects new connections", field("drained")),
   counterOf("pgraft_router_accepted_total", "Accepted client connections", field("accepted")),
-  counterOf("pgraft_router_refused_total", "Clients that were turned away", ({ refused }) => byReason(refused)),
-  counterOf("pgraft_router_terminated_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
+  counterOf("pgraft_router_refused_total", "Rejected client connections", ({ refused }) => byReason(refused)),
+  counterOf("pgraft_router_terminated_total", "Sessions terminated by the router", ({ ended }) => byReason(ended)),
   counterOf(
     "pgraft_router_moved_total",
-    "Sessions that went on with another server after a switchover or restart",
+    "Sessions moved to another server after a switchover or restart",
     field("moved"),
   ),
   counterOf(
     "pgraft_router_held_cancels_total",
-    "Cancel requests that were held because a commit waited for standbys",
+    "Cancel requests delayed because a commit was waiting for standbys",
     field("held_cancels"),
   ),
   counterOf(
     "pgraft_router_dropped_cancels_total",
-    "Cancel requests that were dropped: their key was never given out, or there were too many",
+    "Cancel requests dropped because of an unknown key or too many requests",
     field("dropped_cancels"),
   ),
   counterOf(
     "pgraft_router_bytes_total",
-    "Bytes that came from clients and from servers",
+    "Bytes received from clients and servers",
     ({ bytes_from_clients, bytes_from_servers }) => [
       { labels: { from: "client" }, value: bytes_from_clients },
       { labels: { from: "server" }, value: bytes_from_servers },

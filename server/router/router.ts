@@ -48,7 +48,7 @@ const DRAIN_POLL_MS = 100;
 /** The index of the loop that accepts connections. */
 const LISTENING_LOOP = 0;
 
-const HUNG = "A thread of the router hangs, and its sessions with it; restart pgraft here";
+const HUNG = "A router thread is not responding, and its sessions are blocked. Restart pgraft on this node";
 
 const LOG = logger("router");
 
@@ -216,7 +216,7 @@ export class Router {
     const { clock } = this.options;
     const deadlineMs = clock.nowMs() + timeoutMs;
     const graceEndMs = clock.nowMs() + graceMs;
-    await this.setDrained(true).catch(logAtDebug("The drained router gave no statistics"));
+    await this.setDrained(true).catch(logAtDebug("Could not read the statistics of the drained router"));
     while (this.#pool && !signal.aborted && clock.nowMs() < deadlineMs) {
       if (clock.nowMs() >= graceEndMs) this.#pool.send({ kind: "end_idle" });
       const stats = await this.#collectStats().catch(nullIf(RouterUnavailableError));

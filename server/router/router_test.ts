@@ -52,7 +52,7 @@ Deno.test("a router turns a writer away that has waited long enough, and says wh
   await untilLeased(scene);
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "57P03");
-  assertStringIncludes(text, ROUTER.waitingForEpoch2);
+  assertStringIncludes(text, ROUTER.waitingForPrimaryChange);
   const { refused } = await scene.router.stats();
   assertEquals(refused.wait_timeout, 1);
 });

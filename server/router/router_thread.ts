@@ -56,7 +56,10 @@ export class RouterThread {
   /** Asks the thread to close its sessions and exit. */
   stop(): void {
     if (this.#hasEnded) return;
-    this.#stopTimer = systemClock().after(STOP_TIMEOUT_MS, () => this.#terminate("It hangs"));
+    this.#stopTimer = systemClock().after(
+      STOP_TIMEOUT_MS,
+      () => this.#terminate("The router thread is not responding"),
+    );
     this.send({ kind: "stop" });
   }
 
@@ -80,7 +83,7 @@ export class RouterThread {
 
     const why = failure ?? "The router has stopped";
     // This has no effect on a thread that has already started.
-    this.#ready.reject(new Error(`The router can't start: ${why}; see read_write and read_only in [router]`));
+    this.#ready.reject(new Error(`Could not start the router: ${why}. Check read_write and read_only in [router]`));
     this.#ended.resolve(failure);
   }
 }

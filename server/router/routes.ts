@@ -24,7 +24,7 @@ import type { Routing } from "./service.ts";
 
 const AUDIT = logger("audit");
 const INTERNAL_RESPONSE = {
-  200: { summary: "Only pgraft router reads it, and it may change", schema: { type: "object" } },
+  200: { summary: "Internal to pgraft router; subject to change", schema: { type: "object" } },
 };
 
 /** The routes of this node's router, and those for standalone routers. */
@@ -47,7 +47,7 @@ export function routerRoutes(routing: Routing): Route[] {
     }),
     defineRoute("GET /readyz/router", {
       access: "open",
-      summary: "Whether this node's router takes sessions, and has contact with a majority",
+      summary: "Check that this node's router accepts connections and can reach a quorum",
       response: READY_RESPONSE,
     }, async () => {
       const isReady = await routing.router?.isReady();
@@ -63,7 +63,7 @@ function standaloneRouterRoutes(routing: Routing): Route[] {
     defineRoute("POST /v1/routers/poll", {
       access: "route",
       responseBytes: 0,
-      summary: "For a router that runs alone: report, and wait for new routes",
+      summary: "Report a standalone router's status and wait for new routes",
       body: POLL_BODY,
       answers: INTERNAL_RESPONSE,
     }, async ({ body }, { identity }) => {
@@ -75,7 +75,7 @@ function standaloneRouterRoutes(routing: Routing): Route[] {
     defineRoute("POST /v1/routers/ask", {
       access: "route",
       responseBytes: 0,
-      summary: "For a router that runs alone: ask on behalf of a session",
+      summary: "Look up session information for a standalone router",
       body: QUESTION_BODY,
       answers: INTERNAL_RESPONSE,
     }, async ({ body }, { identity, from }) => {
@@ -97,7 +97,7 @@ function standaloneRouterRoutes(routing: Routing): Route[] {
 function requireAttached(routing: Routing): AttachedRouters {
   const attached = routing.attached;
   if (attached && routing.ha.node.stage === "running") return attached;
-  throw new Problem("conflict", "This node is a witness, or no member of the cluster");
+  throw new Problem("conflict", "This node is a witness, or is not a member of the cluster");
 }
 
 /** Runs an action on this node's router, and reports its failure as `busy`. */

@@ -76,11 +76,11 @@ export const QUESTION_BODY = v.variant("kind", [
 ]);
 
 const ROUTER_RESPONSE = responseSchema("The router of this node", {
-  threads: described(v.array(UINT), "The number of clients of each thread"),
+  threads: described(v.array(UINT), "Number of clients per thread"),
   drained: v.boolean(),
-  in_contact: described(v.boolean(), "Whether a majority confirmed this node's state within the election timeout"),
+  in_contact: described(v.boolean(), "Whether a quorum confirmed this node's state within the election timeout"),
   epoch: described(UINT, "The epoch of the read-write sessions; 0 for none"),
-  waiting_reason: described(v.nullable(v.string()), "Why read-write clients wait"),
+  waiting_reason: described(v.nullable(v.string()), "Why read-write clients are waiting"),
   sessions: v.array(v.object({
     port: v.picklist(["read_write", "read_only"]),
     node: UINT,
@@ -92,11 +92,11 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
   waiting: UINT,
   longest_wait_ms: UINT,
   accepted: UINT,
-  refused: described(v.record(v.string(), UINT), "Refused clients by reason"),
-  ended: described(v.record(v.string(), UINT), "Sessions that the router ended, by reason"),
-  moved: described(UINT, "Sessions that went on with another server after a planned stop"),
-  cancels: described(UINT, "Cancel requests that are held or in progress"),
-  held_cancels: described(UINT, "Cancel requests that were held because a commit waited for standbys"),
+  refused: described(v.record(v.string(), UINT), "Rejected connections, by reason"),
+  ended: described(v.record(v.string(), UINT), "Sessions terminated by the router, by reason"),
+  moved: described(UINT, "Sessions moved to another server after a switchover or restart"),
+  cancels: described(UINT, "Cancel requests that are delayed or in progress"),
+  held_cancels: described(UINT, "Cancel requests delayed because a commit was waiting for standbys"),
   dropped_cancels: described(UINT, "Cancel requests with an unknown key, or over the limit"),
   bytes_from_clients: UINT,
   bytes_from_servers: UINT,
@@ -117,32 +117,35 @@ const DRAIN = {
 export const ROUTER_API = {
   "GET /v1/router": {
     access: "read",
-    summary: "The state and statistics of this node's router",
+    summary: "Get the status and statistics of this node's router",
     response: ROUTER_RESPONSE,
   },
   "GET /v1/routers": {
     access: "read",
-    summary: "Where applications connect",
-    response: responseSchema("The routers of all members, also of those that are down", {
+    summary: "List router addresses for applications",
+    response: responseSchema("The routers of all nodes, including nodes that are down", {
       routers: v.array(v.object({ host: v.string(), read_write: v.nullable(UINT), read_only: v.nullable(UINT) })),
-      ca_file: described(v.nullable(v.string()), "The CA of their certificates on this node; null without TLS"),
+      ca_file: described(
+        v.nullable(v.string()),
+        "Path on this node of the CA file for the routers' certificates; null without TLS",
+      ),
       failover_timeout_ms: described(
         UINT,
-        "The cluster's `failover_timeout`, which clients' TCP timeouts should outlast",
+        "The cluster's `failover_timeout`; client TCP timeouts should be longer",
       ),
     }),
   },
   "POST /v1/router/preflight": {
     isDryRun: () => true,
     access: "operate",
-    summary: "Ask the sessions of all routers whether they would outlive a switchover",
+    summary: "Check which sessions on all routers would survive a switchover",
     body: EMPTY_BODY,
-    response: responseSchema("What a switchover would do to the primary's sessions", {
-      movable: described(UINT, "Sessions that would go on with the new primary"),
+    response: responseSchema("Expected effect of a switchover on the primary's sessions", {
+      movable: described(UINT, "Sessions that would move to the new primary"),
       ending: v.array(
         v.object({
           reason: v.string(),
-          text: described(v.string(), 'It continues the words "a session that"'),
+          text: described(v.string(), 'Description that completes the phrase "a session that"'),
           count: UINT,
         }),
       ),
@@ -151,10 +154,10 @@ export const ROUTER_API = {
   },
   "GET /v1/router/risks": {
     access: "operate",
-    summary: "The unlogged relations that a change of primary would empty, and what keeps sessions from moving",
+    summary: "List session migration blockers, and unlogged relations that a primary change would empty",
     params: { from: stringParameter("The first database to examine") },
     response: MOVE_RISKS_RESPONSE,
   },
-  "POST /v1/router/drain": { ...DRAIN, summary: "Take no new sessions on this node" },
-  "POST /v1/router/resume": { ...DRAIN, summary: "Take sessions on this node again" },
+  "POST /v1/router/drain": { ...DRAIN, summary: "Stop accepting new connections on this node's router" },
+  "POST /v1/router/resume": { ...DRAIN, summary: "Resume accepting connections on this node's router" },
 } satisfies Contracts;

@@ -41,7 +41,7 @@ export async function startBridge(
   scope.onAbort(() => listener.close());
   scope.spawn(async (signal) => {
     await acceptClients(listener, options, signal);
-    await Deno.remove(path).catch(logAtDebug("The bridge's socket was not removed"));
+    await Deno.remove(path).catch(logAtDebug("Could not remove the SQL listener's socket"));
   });
 }
 
@@ -57,7 +57,7 @@ async function acceptClients(
   while (!signal.aborted) {
     // accept() fails when the listener is closed, and while the process is out of file descriptors. Only the
     // signal ends this loop.
-    const conn = await listener.accept().catch(logAtDebug("The bridge accepted no client"));
+    const conn = await listener.accept().catch(logAtDebug("The SQL listener could not accept a connection"));
     if (!conn) {
       await pause(systemClock(), ACCEPT_RETRY_MS, signal);
       continue;
@@ -100,9 +100,9 @@ function refuse(connection: ClientConnection): Promise<void> {
     errorResponse({
       severity: "FATAL",
       sqlState: "53300",
-      message: `The bridge serves ${MAX_CONNECTIONS} clients already`,
-      hint: "Nothing happened: try again.",
+      message: `Too many concurrent pgraft function calls (limit ${MAX_CONNECTIONS})`,
+      hint: "Nothing was changed. Try again.",
     }),
     REFUSE_TIMEOUT_MS,
-  ).catch(logAtDebug("A client of the bridge did not learn why it was refused"));
+  ).catch(logAtDebug("Could not send an error to a rejected SQL client"));
 }

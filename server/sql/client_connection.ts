@@ -32,7 +32,7 @@ export class ClientConnection {
   next(maxBytes: number, timeoutMs: number, { isStartup = false } = {}): Promise<RawMessage | null> {
     const checkLength = (length: number): void => {
       if (length >= MIN_MESSAGE_BYTES && length <= maxBytes) return;
-      throw new ClientProtocolError(`A message of ${length >>> 0} bytes came, and ${maxBytes} are allowed`);
+      throw new ClientProtocolError(`Invalid message length of ${length >>> 0} bytes (limit ${maxBytes} bytes)`);
     };
     return this.#withTimeout(timeoutMs, async () => {
       for (;;) {

@@ -41,7 +41,7 @@ export async function installFilesForInstance(instance: Instance): Promise<Exten
   );
   const shareDir = rows[0]?.setting ?? "";
   if (shareDir.startsWith("/")) return await writeExtensionFiles(join(shareDir, "extension"));
-  const why = "The server does not say where it looks for extensions";
+  const why = "Could not determine the server's extension directory";
   return { kind: "not_writable", directory: shareDir, why, version: null };
 }
 
@@ -75,7 +75,7 @@ async function replaceFile(path: string, text: string): Promise<void> {
     await Deno.chmod(draft, 0o644);
     await Deno.rename(draft, path);
   } catch (error) {
-    await Deno.remove(draft).catch(logAtDebug("A draft of the extension was not removed"));
+    await Deno.remove(draft).catch(logAtDebug("Could not remove a temporary extension file"));
     throw error;
   }
 }

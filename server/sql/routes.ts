@@ -21,12 +21,12 @@ export function sqlRoutes(ha: Ha): Route[] {
       const { superuser } = node.config.postgresql;
       if (!tunnels || call.identity !== LOCAL_OPERATOR) return { socket: null, superuser };
       const id = wanted ?? await requirePrimaryId(ha, call);
-      if (!ha.state().members.has(id)) throw new Problem("not_found", `Node ${id} is no member with PostgreSQL`);
+      if (!ha.state().members.has(id)) throw new Problem("not_found", `Node ${id} is not a database node`);
       return { socket: await tunnels.socketOf(id), superuser };
     },
     "POST /v1/functions": async ({ body: { database } }) => {
       const instance = ha.local?.instance ?? null;
-      if (!instance) throw new Problem("conflict", "This node has no PostgreSQL");
+      if (!instance) throw new Problem("conflict", "This node does not manage a PostgreSQL server");
       const { files, action, form, version } = await installExtension(instance, database);
       return { database, action, form, version, files };
     },

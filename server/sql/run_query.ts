@@ -106,7 +106,7 @@ async function runStatement(
 
 function textOfQuery(body: RawText): string {
   const bytes = bytesOfRawText(body.replace(/\0$/, ""));
-  if (!isUtf8(bytes)) throw new SqlProblem("22021", "The statement is not UTF-8");
+  if (!isUtf8(bytes)) throw new SqlProblem("22021", "The statement is not valid UTF-8");
   return new TextDecoder().decode(bytes);
 }
 

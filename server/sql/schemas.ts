@@ -32,9 +32,9 @@ export type ExtensionJson = JsonOf<typeof EXTENSION_RESPONSE>;
 export const SQL_API = {
   "GET /v1/local-login": {
     access: "administer",
-    summary: "Where a member's PostgreSQL has a socket on this machine",
-    params: { node: optionalIntegerParameter(null, "The member; the primary if omitted", { min: 1 }) },
-    response: responseSchema("How root and the node's OS user log in on this machine", {
+    summary: "Get a local socket for connecting to PostgreSQL on a node",
+    params: { node: optionalIntegerParameter(null, "Node ID; defaults to the primary", { min: 1 }) },
+    response: responseSchema("Local connection parameters for root and the node's OS user", {
       socket: described(
         v.nullable(v.object({ directory: v.string(), port: UINT })),
         "Null on a witness, and for a caller over TCP",

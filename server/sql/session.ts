@@ -45,13 +45,17 @@ export async function serveSession(connection: ClientConnection, options: Sessio
   while (true) {
     const message = await nextMessage;
     if (message === null || message.type === TERMINATE) return;
-    if (message.type !== QUERY) throw new ClientProtocolError("The bridge speaks the simple query protocol only");
+    if (message.type !== QUERY) {
+      throw new ClientProtocolError("The SQL listener supports only the simple query protocol");
+    }
 
     // A connection of the extension is valid only for the one call that its login has announced.
     if (login.callDigest !== null && !SET_STATEMENT.test(message.body)) {
       const withoutTerminator = message.body.slice(0, -1);
       const digest = createHash("sha256").update(withoutTerminator).digest("hex");
-      if (hasCalled || digest !== login.callDigest) throw new ClientProtocolError("The login was for another call");
+      if (hasCalled || digest !== login.callDigest) {
+        throw new ClientProtocolError("The connection was authenticated for a different function call");
+      }
       hasCalled = true;
     }
 

@@ -44,7 +44,7 @@ export async function acceptLogin(connection: ClientConnection, version: string)
   if (body.length < 4 || code === CANCEL_REQUEST) return null;
   // libpq never asks for encryption on a Unix socket.
   const isSameMajorVersion = code >>> 16 === PG_PROTOCOL_VERSION >>> 16;
-  if (!isSameMajorVersion) throw new ClientProtocolError("The client speaks another protocol");
+  if (!isSameMajorVersion) throw new ClientProtocolError("Unsupported frontend protocol");
   // A client with a newer minor version is told to use ours.
   if (code !== PG_PROTOCOL_VERSION) await connection.write(negotiateVersion(), LOGIN_TIMEOUT_MS);
 

@@ -31,7 +31,7 @@ export function parseStatement(text: string): BridgeStatement {
   if (call) return parseCall(call[1] ?? "");
   const encoding = SET_ENCODING.exec(text)?.[1];
   if (encoding !== undefined) return { kind: "set_encoding", encoding };
-  throw new Problem("bad_request", "This is pgraft's bridge, not PostgreSQL: call pgraft's functions in a database");
+  throw new Problem("bad_request", "This is an internal pgraft socket. Connect to PostgreSQL to call pgraft functions");
 }
 
 function parseCall(hex: string): BridgeCall {
@@ -42,7 +42,7 @@ function parseCall(hex: string): BridgeCall {
     const checked = values.map(asArgument);
     if (checked.length <= MAX_ARGUMENTS) return { kind: "call", operation, arguments: checked };
   }
-  throw new Problem("bad_request", "The call can't be read");
+  throw new Problem("bad_request", "Malformed function call");
 }
 
 /** Returns null for invalid hexadecimal or JSON (a `SyntaxError`), and for invalid UTF-8 (a `TypeError`). */
@@ -57,5 +57,5 @@ function decodeHexJson(hex: string): Record<string, unknown> | null {
 function asArgument(value: unknown): BridgeArgument {
   if (value === null || typeof value === "string" || typeof value === "boolean") return value;
   if (typeof value === "number" && Number.isSafeInteger(value)) return value;
-  throw new Problem("bad_request", "A value of the call is out of range");
+  throw new Problem("bad_request", "A function argument is out of range");
 }

@@ -40,19 +40,22 @@ export class RollbackChecks {
   async requireUsableStandby(upgrade: Upgrade): Promise<void> {
     const standby = upgrade.kept;
     if (!standby) {
-      throw new Problem("conflict", "No member keeps the old version: restore a backup from before the upgrade");
+      throw new Problem(
+        "conflict",
+        "Cannot roll back: no standby was kept on the old version. Restore a backup from before the upgrade",
+      );
     }
 
     const oldSystemId = upgrade.former?.systemId ?? null;
     const blocker = await this.#findBlocker.ask(standby.id, oldSystemId).catch((error) => {
-      if (error instanceof Problem) return "it does not answer";
+      if (error instanceof Problem) return "the node is unreachable";
       throw error;
     });
     if (blocker === null) return;
     throw new Problem(
       "conflict",
-      `${this.ha.node.nameOf(standby.id)} was kept as the way back, but ${blocker}. ` +
-        "Mend that, or stay on the new version with pgraft ctl upgrade finish",
+      `Cannot roll back to the old version on ${this.ha.node.nameOf(standby.id)}: ${blocker}. ` +
+        "Fix the problem, or stay on the new version with pgraft ctl upgrade finish",
     );
   }
 

@@ -23,7 +23,7 @@ import { beganAtMs, upgradeToJson } from "./status.ts";
 function requireUpgrade(ha: Ha): Upgrade {
   const upgrade = activeUpgrade(ha.state());
   if (upgrade) return upgrade;
-  throw new Problem("conflict", "No upgrade is under way: pgraft ctl upgrade status shows the last one");
+  throw new Problem("conflict", "No upgrade is in progress. Run pgraft ctl upgrade status to see the last upgrade");
 }
 
 /**
@@ -92,13 +92,15 @@ function requireReadyForUpgrade(ha: Ha, whyArchivingLags: () => string | null): 
   const state = ha.state();
   // If an upgrade is active already, the reducer refuses the command with a more precise reason.
   const why = activeUpgrade(state) ? null : whyNotSettled(state, ha.reports.observations(), null);
-  if (why !== null) throw new Problem("conflict", `${why}. An upgrade needs every member: try again when all is well`);
+  if (why !== null) {
+    throw new Problem("conflict", `${why}. An upgrade requires all nodes. Retry when the cluster is healthy`);
+  }
 
   const backlog = whyArchivingLags();
   if (backlog !== null) {
     throw new Problem(
       "conflict",
-      `${backlog}. An upgrade would give up the WAL that waits: mend that first, or run pgraft ctl backup off`,
+      `${backlog}. An upgrade would discard the unarchived WAL. Fix archiving first, or run pgraft ctl backup off`,
     );
   }
 }

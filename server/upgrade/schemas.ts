@@ -29,52 +29,55 @@ const STAGE = v.picklist([
 ]);
 const UPGRADE = v.object({
   number: UINT,
-  stage: described(STAGE, "It has ended with rehearsed, failed, finished or rolled_back"),
+  stage: described(STAGE, "Current stage; the final stages are rehearsed, failed, finished and rolled_back"),
   from: described(UINT, "The old major version"),
-  to: described(v.nullable(UINT), "The new one; null until a member has looked into the directory"),
+  to: described(v.nullable(UINT), "The new major version; null until a node has inspected the binaries"),
   dry_run: v.boolean(),
   author: v.string(),
   rehearsal_ms: described(v.nullable(UINT), "How long pg_upgrade took on a copy of the schema"),
-  expected_pause_ms: described(v.nullable(UINT), "How long clients will wait, by that"),
-  pause_ms: described(v.nullable(UINT), "How long clients waited; null until the new version is open"),
-  kept: described(v.nullable(UINT), "The member that is still on the old version"),
+  expected_pause_ms: described(v.nullable(UINT), "Estimated downtime, based on the trial run of pg_upgrade"),
+  pause_ms: described(v.nullable(UINT), "Actual downtime; null until the new version accepts connections"),
+  kept: described(v.nullable(UINT), "ID of the standby kept on the old version for a rollback"),
   analyzed: v.boolean(),
-  analyzing: described(v.boolean(), "Whether the primary still gathers the planner's statistics"),
-  notes: described(v.array(v.string()), "What does not come along, and what is left to do"),
+  analyzing: described(v.boolean(), "Whether the primary is still collecting planner statistics"),
+  notes: described(v.array(v.string()), "Items that are not migrated, and remaining manual steps"),
   steps: v.array(v.object({ stage: STAGE, text: v.string(), at_ms: UINT })),
 });
 /** An upgrade, or a rehearsal: a dry run that tries pg_upgrade on a copy of the schema. */
 export type UpgradeJson = JsonOf<typeof UPGRADE>;
 
-const RESPONSE = responseSchema("The latest major upgrade or rehearsal", { upgrade: v.nullable(UPGRADE) });
+const RESPONSE = responseSchema("The latest major upgrade or dry run", { upgrade: v.nullable(UPGRADE) });
 
 /** For example, `18` or `/usr/lib/postgresql/18/bin`. */
 const TARGET_VERSION = v.pipe(
   v.string(),
-  v.regex(/^(?:\d\d|\/[^\0\n]{1,1000})$/, "it must be a major version or an absolute path"),
+  v.regex(/^(?:\d\d|\/[^\0\n]{1,1000})$/, "must be a major version or an absolute path"),
 );
 
 /** Settings are written to a configuration file, so they must not be `include` directives or span lines. */
 const SETTING_NAME = v.pipe(
   v.string(),
-  v.regex(/^(?!include)[a-z_]{1,63}$/, "it must be a parameter's name in lower case"),
+  v.regex(/^(?!include)[a-z_]{1,63}$/, "must be a lowercase parameter name"),
 );
-const SETTING_VALUE = v.pipe(v.string(), v.regex(/^[ -~]{0,1000}$/, "it must be a short line of ASCII"));
+const SETTING_VALUE = v.pipe(
+  v.string(),
+  v.regex(/^[ -~]{0,1000}$/, "must contain at most 1000 printable ASCII characters"),
+);
 
 /** The contracts of the routes that `routes.ts` implements. */
 export const UPGRADE_API = {
   "GET /v1/upgrade": {
     access: "read",
-    summary: "How far the latest major upgrade of PostgreSQL is",
+    summary: "Get the status of the latest PostgreSQL major upgrade",
     response: RESPONSE,
   },
   "POST /v1/upgrade": {
     access: "administer",
-    summary: "Begin a major upgrade, or its rehearsal",
+    summary: "Start a major upgrade or a dry run",
     body: v.strictObject({
       to: described(
         TARGET_VERSION,
-        "The major version, or the directory of its programs on every member",
+        "The target major version, or the directory of its binaries on every database node",
       ),
       dry_run: v.optional(v.boolean(), false),
       keep_old: described(
@@ -83,11 +86,11 @@ export const UPGRADE_API = {
       ),
       max_pause_ms: described(
         v.optional(v.pipe(UINT, v.minValue(MIN_PAUSE_MS), v.maxValue(MAX_PAUSE_MS)), DEFAULT_PAUSE_MS),
-        "A longer pause brings the old version back",
+        "Maximum downtime, after which the upgrade is aborted and the old version is restarted",
       ),
       settings: described(
         v.optional(v.pipe(v.record(SETTING_NAME, SETTING_VALUE), v.maxEntries(MAX_SETTINGS)), {}),
-        "Parameters that only the new version knows, which each member sets as with ALTER SYSTEM",
+        "Parameters that exist only in the new version; each node sets them as with ALTER SYSTEM",
       ),
       author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
     }),
@@ -95,29 +98,29 @@ export const UPGRADE_API = {
   },
   "POST /v1/upgrade/level": {
     access: "administer",
-    summary: "Raise the cluster's feature level, once all members have a new version of pgraft",
+    summary: "Raise the cluster's feature level after pgraft has been upgraded on all nodes",
     body: v.strictObject({ dry_run: v.optional(v.boolean(), false) }),
     response: responseSchema("The feature level before and after", { from: UINT, to: UINT }),
   },
   "POST /v1/upgrade/cancel": {
     access: "administer",
-    summary: "Give up an upgrade that is not committed",
+    summary: "Cancel an upgrade that is not yet committed",
     body: EMPTY_BODY,
     response: RESPONSE,
   },
   "POST /v1/upgrade/finish": {
     access: "administer",
-    summary: "Give up the way back, and remove the old version's files",
+    summary: "Finish the upgrade and delete the old version's files, which prevents a rollback",
     body: EMPTY_BODY,
     response: RESPONSE,
   },
   "POST /v1/upgrade/rollback": {
     access: "administer",
-    summary: "Return to the member that has kept the old version, and discard all commits since",
+    summary: "Roll back to the standby kept on the old version, discarding all commits since the upgrade",
     body: v.strictObject({ dry_run: v.optional(v.boolean(), false) }),
-    response: responseSchema("What is discarded", {
-      since_ms: described(v.nullable(UINT), "When the new version opened; null if it has not"),
-      commits: described(v.nullable(UINT), "Null if they can't be counted"),
+    response: responseSchema("The commits that the rollback discards", {
+      since_ms: described(v.nullable(UINT), "When the new version started accepting connections; null if it has not"),
+      commits: described(v.nullable(UINT), "Number of commits; null if they could not be counted"),
     }),
   },
 } as const satisfies Contracts;

@@ -70,6 +70,6 @@ export async function firstLinkLines(config: NodeConfig): Promise<string> {
     permission: "read",
     expiresAtMs,
   });
-  return "Watch the cluster in a browser. This link can only read, and works once, within an hour; " +
-    `pgraft ctl ui makes more:\n  ${url}\n`;
+  return "Open the web UI with this read-only link (single use, expires in 1 hour). " +
+    `For a new link, run pgraft ctl ui:\n  ${url}\n`;
 }

@@ -33,8 +33,8 @@ export function webUiRoutes(members: Members, roleChecks: readonly Route[]): Rou
 function pageRoute(node: LocalNode): Route {
   return defineRoute("GET /ui", {
     access: "open",
-    summary: "The page, with the status 200 on every node",
-    answers: { 200: { summary: "Its HTML", contentType: "text/html; charset=utf-8", schema: null } },
+    summary: "Get the web UI; returns status 200 on every node",
+    answers: { 200: { summary: "The HTML document", contentType: "text/html; charset=utf-8", schema: null } },
   }, () => pageDocument(node.memberOrigins()));
 }
 
@@ -42,13 +42,13 @@ function pageRoute(node: LocalNode): Route {
 function pageFileRoute(): Route {
   return defineRoute("GET /ui/:file", {
     access: "open",
-    summary: "A file of the page, which a browser gets at /",
-    params: { file: requiredStringParameter("Its name") },
+    summary: "Get a static file of the web UI",
+    params: { file: requiredStringParameter("The file name") },
     answers: { 200: { summary: "The file", contentType: "image/svg+xml", schema: null } },
   }, ({ file: name }) => {
     const file = pageFile(name);
     if (file) return file;
-    throw new Problem("not_found", "The page has no such file; load / anew");
+    throw new Problem("not_found", "The web UI file does not exist. Reload the page");
   });
 }
 
@@ -66,7 +66,7 @@ function withPageAtRoot(node: LocalNode, route: Route): Route {
   if (route.path !== "/") return route;
   return {
     ...route,
-    summary: `${route.summary}; for a browser, the page`,
+    summary: `${route.summary}; browsers get the web UI`,
     async handle(call): Promise<RouteResponse> {
       const check = await route.handle(call);
       if (!call.request.headers.get("accept")?.includes("text/html")) return check;

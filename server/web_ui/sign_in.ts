@@ -28,7 +28,7 @@ export function signInRoutes(members: Members): Route[] {
     "POST /v1/ui/links": async ({ body }, { identity }) => {
       node.requireMember();
       if (!isTokenName(body.name)) {
-        throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
+        throw new Problem("bad_request", "name: must contain only letters, digits, dots and hyphens");
       }
       const issuer = callerToken(identity);
       const by = issuer?.hash.slice(0, ISSUER_HASH_DIGITS) ?? "";
@@ -62,11 +62,11 @@ async function createSession(members: Members, { request, from }: RouteCall): Pr
   const { name, permission, by: issuerHashPrefix } = await node.verifyCredential(requireLink);
 
   // The proposal would refuse a used link too, but whoever finds one must not be able to fill the Raft log.
-  const alreadyUsed = new Problem("unauthorized", "This link has been used already");
+  const alreadyUsed = new Problem("unauthorized", "This link has already been used");
   const isUsed = (): boolean => node.state(TOKENS).values().some((token) => token.name === name);
   if (isUsed()) throw alreadyUsed;
   if (issuerHashPrefix && !isIssuerValid(node, issuerHashPrefix)) {
-    throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
+    throw new Problem("unauthorized", "The token that created this link has expired or was revoked");
   }
 
   const { secret, token } = generateApiToken(

@@ -44,7 +44,7 @@ Deno.test("a restore from a target of a newer format names the version that it n
   const { files } = await readGolden(1);
   const text = JSON.stringify({ format: 3, since: "0.7.0" });
   const newer = { ...files.target, "pgraft-target.json": { text, size: text.length } };
-  await assertRejects(() => withFiles(newer, hashOfTarget), Error, "need pgraft 0.7.0 or later");
+  await assertRejects(() => withFiles(newer, hashOfTarget), Error, "require pgraft 0.7.0 or later");
 });
 
 Deno.test("the edits that make the next build still apply", async () => {

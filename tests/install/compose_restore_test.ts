@@ -49,7 +49,7 @@ function writeOverride({ directory }: DockerShell, environment: object, ...volum
 containerTest("the guide to backups works on compose.yaml:", ["docker-compose", "minio"], async (t) => {
   await buildTestImage();
   const port = freePort();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(freePort()) });
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
   const container = (service: string): TestContainer => containerNamed(`${shell.project}-${service}-1`);
   const nodes = ["pg1", "pg2", "pg3"].map(container);
   await shell.run(`${docBlock("docs/start/docker.md#secrets")}\n${PREPARE}`);

@@ -36,9 +36,14 @@ async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddre
 containerTest("compose.yaml runs a cluster behind one address", ["docker-compose"], async (t) => {
   await buildTestImage();
   const [port, pagePort] = [freePort(), freePort()];
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(pagePort) });
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(pagePort) });
   await assertRejects(() => shell.run("docker compose up"), Error, PACKAGING.needsEnvFile);
   const place = await writeSecrets(shell, port);
+  await t.step("PGRAFT_BACKUP_TARGET is the fallback of PGRAFT_BACKUP_REPOSITORY", async () => {
+    const config = "PGRAFT_BACKUP_TARGET=/old docker compose config";
+    assertMatch(await shell.run(config), /PGRAFT_BACKUP_REPOSITORY: \/old/);
+    assertMatch(await shell.run(`PGRAFT_BACKUP_REPOSITORY=/new ${config}`), /PGRAFT_BACKUP_REPOSITORY: \/new/);
+  });
   await shell.run(docBlock("docs/start/docker.md#up"));
   const nodes = nodesOf(shell);
   await untilContainersServe(nodes);
@@ -158,7 +163,7 @@ containerTest("the guides work on compose.yaml:", ["docker-compose"], async (t) 
 containerTest("one node grows to three, which then outlive it", ["docker-compose"], async () => {
   await buildTestImage();
   const port = freePort();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(freePort()) });
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
   const place = await writeSecrets(shell, port);
   await shell.run(docBlock("docs/start/docker.md#single"));
   await using ledger = await startRoutedLedger([place]);

@@ -202,7 +202,7 @@ containerTest("the chart keeps an application writing through a cluster's life",
     assertMatch(uri, /a%20new%20one/);
     await release.inApplication(`psql '${uri}' -c ''`);
     await release.run("kubectl delete secret db-cluster");
-    await assertRejects(() => release.upgrade(""), Error, "create it from your copy");
+    await assertRejects(() => release.upgrade(""), Error, "from your saved copy");
     await release.run("kubectl create -f db-cluster.yaml");
   });
   await step("no row is lost when the primary's pod is killed", async () => {

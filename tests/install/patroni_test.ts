@@ -84,7 +84,7 @@ async function assertPgraftRuns(site: Site): Promise<void> {
   assertMatch(list, /primary/);
   await onAll(
     site,
-    "! journalctl -u pgraft | grep -E 'code=clone_started|code=parameters_need_restart|wait for a restart'",
+    "! journalctl -u pgraft | grep -E 'code=clone_started|code=parameters_need_restart|require a restart'",
   );
   assertMatch(await operate(site, "sudo pgraft ctl node tags 2"), /clonefrom\W+(true|yes)/);
 }

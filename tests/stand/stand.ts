@@ -300,7 +300,7 @@ export class Stand implements AsyncDisposable {
       const { members, sync, layout } = view;
       const primary = members.find(({ id }) => id === view.primary?.id);
       const ailing = members.find((one) =>
-        (one.raft === "learner") === (one.site === primary?.site) || one.order?.state === "under way" || one.trouble ||
+        (one.raft === "learner") === (one.site === primary?.site) || one.order?.state === "running" || one.trouble ||
         !(one.kind === "witness" ? one.raft !== "unavailable" : one.open || one.state === "streaming")
       );
       if (ailing) {

@@ -11,14 +11,15 @@ import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
 
 export const APPLY_COMMAND: CliCommand = ctlCommand({
   path: "ctl config apply",
-  summary: "Bring users, databases, settings, backups and members to what a YAML file says",
+  summary: "Apply users, databases, settings, backups and nodes from a YAML file",
   about: [
-    "It changes only what differs, and restarts the servers in turn if a parameter needs that. After a failure, mend " +
-    "the cause and run it again. It drops no user, database or extension. docs/operate/configuration.md describes the file.",
+    "Applies only the differences, with a rolling restart if a parameter requires one. Never drops a user, " +
+    "database or extension. After a failure, fix the cause and run the command again. See " +
+    "docs/operate/configuration.md for the file format.",
   ],
-  examples: { "pgraft ctl config apply cluster.yaml --dry-run": "See what differs" },
+  examples: { "pgraft ctl config apply cluster.yaml --dry-run": "Preview the changes" },
   options: { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(30) },
-  args: { file: requiredArgument(FILE_TYPE, "The file; - for standard input") },
+  args: { file: requiredArgument(FILE_TYPE, "The YAML file; - for standard input") },
   run: async ({ options, args }, session) => {
     // Imported lazily, so that other commands start faster.
     const { applyFile } = await import("./reconcile.ts");

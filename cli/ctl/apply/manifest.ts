@@ -24,7 +24,7 @@ const TEXTS = v.record(
   v.pipe(v.union([v.string(), v.number(), v.boolean()]), v.transform(String)),
 );
 const FLAG = v.optional(v.boolean(), false);
-const NAMES = v.pipe(v.array(v.string()), v.nonEmpty("the list is empty"));
+const NAMES = v.pipe(v.array(v.string()), v.nonEmpty("must not be empty"));
 
 /** The format of a manifest. Anything that it omits is left unchanged. */
 const FILE_SCHEMA = v.strictObject({
@@ -51,16 +51,16 @@ export function parseManifest(text: string): Manifest {
   try {
     data = load(text);
   } catch (error) {
-    throw usageFailure(`The file is not YAML: ${messageOf(error).split("\n")[0]}`);
+    throw usageFailure(`Invalid YAML: ${messageOf(error).split("\n")[0]}`);
   }
 
   const result = v.safeParse(FILE_SCHEMA, data);
   if (result.success) return result.output;
   const problems = result.issues.map((issue) => {
     const isUnknownKey = issue.expected === "never";
-    return `${v.getDotPath(issue) ?? "the file"}: ${isUnknownKey ? "there is no such key" : issue.message}`;
+    return `${v.getDotPath(issue) ?? "the file"}: ${isUnknownKey ? "unknown key" : issue.message}`;
   });
-  throw usageFailure("The file is wrong, and nothing was changed:", ...problems);
+  throw usageFailure("The file is invalid, so nothing was changed:", ...problems);
 }
 
 /** Returns the assignments that give a configuration the manifest's parameters and rules. Null resets a setting. */

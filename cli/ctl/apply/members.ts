@@ -20,8 +20,8 @@ const SWITCHOVER = { tries: 4, retryMs: 3000 };
 export async function waitUntilServing(session: CtlSession, names: readonly string[]): Promise<void> {
   if (await reasonToWait(session, names) === null) return;
   await followOperation(session, {
-    name: "The start of the members",
-    hint: "pgraft ctl status says what they wait for; then run this again",
+    name: "Node startup",
+    hint: "Check the nodes with pgraft ctl status, then run this command again",
     poll: async () => {
       const reason = await reasonToWait(session, names);
       return reason === null ? { state: "done", result: null } : { state: "running", text: reason };
@@ -38,11 +38,11 @@ async function reasonToWait(session: CtlSession, names: readonly string[]): Prom
     // The nodes may still be starting. Waiting does not help with a client error, such as a wrong token.
     const isRefused = error instanceof ApiFailure && error.problem.status < 500;
     if (isRefused || session.signal.aborted) throw error;
-    return `Waiting for a node that answers. ${messageOf(error)}`;
+    return `Waiting for a node to respond. ${messageOf(error)}`;
   }
 
   const { service, members } = cluster;
-  if (!service?.writable) return `Waiting for a primary: ${service?.text ?? "there is no database yet"}`;
+  if (!service?.writable) return `Waiting for a primary: ${service?.text ?? "the database is not initialized yet"}`;
   // A witness only votes, so it has no PostgreSQL to wait for.
   const serving = members.filter((member) => member.kind === "witness" || isMemberServing(member));
   const pending = names.filter((name) => !serving.some((member) => member.name === name));
@@ -58,19 +58,19 @@ export async function planRemovals(session: CtlSession, manifest: Manifest): Pro
   const successor = members.find(({ name, kind }) => names.includes(name) && kind === "data");
   const leaving = members.filter(({ name }) => !names.includes(name));
   if (leaving.length > 0 && !successor) {
-    throw commandFailure("No member with PostgreSQL would remain: correct nodes in the file");
+    throw commandFailure("Cannot remove all database nodes; fix the nodes list in the file");
   }
 
   const changes: PlannedChange[] = [];
   if (successor && leaving.some(({ role }) => role === "primary")) {
     changes.push({
-      lines: [`${successor.name} becomes the primary`],
+      lines: [`Switchover to ${successor.name}`],
       run: () => movePrimary(session, successor.id, names),
     });
   }
   for (const { id, name } of leaving.toReversed()) {
     changes.push({
-      lines: [`- member ${name}`],
+      lines: [`- node ${name}`],
       run: () => client.call("DELETE /v1/nodes/:id", { id, force: false }),
     });
   }

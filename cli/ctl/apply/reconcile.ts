@@ -38,7 +38,7 @@ async function preview(
 
   return [
     ...catalogChanges.flatMap(({ lines }) => lines),
-    ...absentMembers.map((name) => `${name} is no member, and is waited for`),
+    ...absentMembers.map((name) => `${name} is not in the cluster yet; the command will wait for it to join`),
     ...otherChanges.flatMap(({ lines }) => lines),
     ...uncheckedRules.map((rule) => `= rule ${rule}`),
   ];
@@ -98,11 +98,11 @@ export async function applyFile(session: CtlSession, path: string, flags: Confir
   const showsPreview = flags.dryRun || !flags.yes;
   if (showsPreview) {
     const unlistedEffects =
-      "Users get the passwords of their files, missing extensions are added, and servers restart if they must.";
+      "Passwords will be set from their files, missing extensions created, and PostgreSQL restarted if required.";
     const differences = await preview(session, manifest, passwords);
     if (!await session.mayProceed(flags, [...differences, unlistedEffects])) return;
   }
 
   const changed = await reconcile(session, manifest, passwords);
-  await session.printSuccess({ changed }, "The cluster is as the file says");
+  await session.printSuccess({ changed }, "The cluster matches the file");
 }

@@ -50,7 +50,7 @@ async function planConfigChange(
     });
     // A fault concerns this change only if the member has already received the new version.
     const refusing = members.find((member) => member.version > version && member.fault !== null);
-    if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} refuses the settings: ${refusing.fault}`);
+    if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} rejected the settings: ${refusing.fault}`);
   };
   // APPLIED_NAMES is the bookkeeping of `ctl config apply`, and is not shown.
   const lines = changes.filter(({ name }) => name !== APPLIED_NAMES).map(formatConfigChange);
@@ -66,7 +66,7 @@ export async function planRestart(session: CtlSession): Promise<PlannedChange[]>
   // A single node has no standby to switch over to, so it restarts in place.
   const job = { kind: "restart", pending: true, in_place: members.length === 1 } as const;
   return [{
-    lines: [`The servers restart in turn for ${[...names].join(", ")}`],
+    lines: [`Rolling restart to apply ${[...names].join(", ")}`],
     run: () => runJobAsStep(session, job),
   }];
 }

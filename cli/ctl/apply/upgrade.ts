@@ -25,7 +25,8 @@ export async function planUpgrade(session: CtlSession, manifest: Manifest): Prom
   const { upgrade } = await session.client.call("GET /v1/upgrade");
   if (upgrade?.stage === "rolled_back" && upgrade.to === to) {
     throw commandFailure(
-      `The upgrade to ${to} was rolled back: stop asking for it here, or run pgraft ctl upgrade --to ${to}`,
+      `The upgrade to PostgreSQL ${to} was rolled back; remove upgrade_to from the file, or retry with pgraft ` +
+        `ctl upgrade --to ${to}`,
     );
   }
 
@@ -38,7 +39,7 @@ export async function planUpgrade(session: CtlSession, manifest: Manifest): Prom
     return await runUpgrade(session, { to: String(to) });
   };
   return [{
-    lines: [`~ Upgrade to PostgreSQL ${to}, without a rollback`],
+    lines: [`~ Upgrade to PostgreSQL ${to} (cannot be rolled back)`],
     run: async () => {
       const result = await upgradeOrResume();
       for (const line of upgradeSummaryLines(session, result)) await session.note(escapeLine(line));

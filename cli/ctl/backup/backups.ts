@@ -28,7 +28,7 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
   const name = `Job ${started.id}`;
   const ended = await followOperation(session, {
     name,
-    hint: `${BACKUP_LIST_LINE} shows it; pgraft ctl backup cancel ends it`,
+    hint: `Check progress with ${BACKUP_LIST_LINE}, or cancel with pgraft ctl backup cancel`,
     poll: async () => {
       const { jobs } = await session.client.call("GET /v1/backups");
       // The contacted node may not have applied the new job yet.
@@ -40,7 +40,7 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
 
   const wasAssigned = ended.node_id !== 0;
   const where = wasAssigned ? ` on ${session.nameOf(ended.node_id)}` : "";
-  if (ended.state === "failed") throw commandFailure(`${name} has failed${where}. ${ended.text}`);
+  if (ended.state === "failed") throw commandFailure(`${name} failed${where}. ${ended.text}`);
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 
@@ -48,12 +48,12 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl backup",
     summary: "Set up, create, verify and restore backups",
-    examples: { [BACKUP_LIST_LINE]: "See what can be restored" },
+    examples: { [BACKUP_LIST_LINE]: "Show the recovery window and the base backups" },
   },
   ctlCommand({
     path: "ctl backup list",
-    summary: "Say what can be restored, and list the base backups",
-    examples: { [BACKUP_LIST_LINE]: "See how far back and how near the archive reaches" },
+    summary: "Show the recovery window and list the base backups",
+    examples: { [BACKUP_LIST_LINE]: "Show the earliest and latest restorable times" },
     run: async (_call, session) => {
       const response = await session.client.call("GET /v1/backups");
       const { backups } = response;
@@ -66,15 +66,15 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl backup show",
-    summary: "Show one base backup",
-    examples: { "pgraft ctl backup show": "See the newest" },
-    args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest") },
+    summary: "Show the details of a base backup",
+    examples: { "pgraft ctl backup show": "Show the latest backup" },
+    args: { backup: optionalArgument(BACKUP_TYPE, "The backup ID or name; by default the latest backup") },
     run: async ({ args }, session) => {
       const { backups } = await session.client.call("GET /v1/backups");
       const backup = args.backup === null
         ? backups.at(-1)
         : backups.findLast(({ id, name }) => id === args.backup || name === args.backup);
-      if (!backup) throw commandFailure(`There is no such backup; ${BACKUP_LIST_LINE} shows them`);
+      if (!backup) throw commandFailure(`Backup not found; list the backups with ${BACKUP_LIST_LINE}`);
       await session.print(backup, backupLines(session, backup));
     },
   }),
@@ -82,23 +82,29 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     path: "ctl backup create",
     summary: "Take a base backup of the primary now",
     about: [
-      "It is incremental if the last backup is of the same data directory. Without --keep it expires, even with a name.",
+      "The backup is incremental if the previous one was taken from the same data directory. Named backups also " +
+      "expire, unless you use --keep.",
     ],
-    examples: { "pgraft ctl backup create before-migration": "Make one with a name, and wait for it" },
-    options: { full: flagOption("Store all pages"), keep: flagOption("Keep it for good"), ...WAIT_OPTIONS },
-    args: { name: optionalArgument(textType("NAME"), "A name to restore it by") },
+    examples: { "pgraft ctl backup create before-migration": "Take a named backup and wait for it to finish" },
+    options: {
+      full: flagOption("Take a full backup"),
+      keep: flagOption("Keep the backup permanently"),
+      ...WAIT_OPTIONS,
+    },
+    args: { name: optionalArgument(textType("NAME"), "A name for the backup, usable in place of its ID") },
     run: ({ options, args }, session) =>
       runJob(session, { kind: options.full ? "full" : "incremental", name: args.name, keep: options.keep }),
   }),
   ctlCommand({
     path: "ctl backup keep",
-    summary: "Keep a base backup for good",
+    summary: "Keep a base backup permanently",
     about: [
-      "The backups that it builds on stay too. Past keep_for, only its own state can be restored, by its ID or name.",
+      "The backups that it depends on are also kept. After keep_for has passed, the backup can still be restored " +
+      "by ID or name, but without point-in-time recovery.",
     ],
-    examples: { "pgraft ctl backup keep end-of-year": "Never let it expire" },
-    options: { off: flagOption("Let it expire again") },
-    args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
+    examples: { "pgraft ctl backup keep end-of-year": "Prevent the backup from expiring" },
+    options: { off: flagOption("Allow the backup to expire again") },
+    args: { backup: requiredArgument(BACKUP_TYPE, "The backup ID or name") },
     run: async ({ options, args }, session) => {
       const backup = await session.client.call("PUT /v1/backups/:backup/keep", {
         ...args,
@@ -106,44 +112,49 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
       });
       await session.printSuccess(
         backup,
-        escapeLine(`Backup ${backup.id} ${options.off ? "expires like any other" : "is kept for good"}`),
+        escapeLine(`Backup ${backup.id} ${options.off ? "will expire normally" : "will be kept permanently"}`),
       );
     },
   }),
   ctlCommand({
     path: "ctl backup verify",
-    summary: "Read every object, restore on a member as a test, and check every page",
-    examples: { "pgraft ctl backup verify": "Prove that the present can be restored" },
+    summary: "Verify a backup's files and data pages with a test restore",
+    examples: { "pgraft ctl backup verify": "Verify that the latest state can be restored" },
     options: WAIT_OPTIONS,
-    args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest with all WAL after it") },
+    args: {
+      backup: optionalArgument(BACKUP_TYPE, "The backup ID or name; by default the latest backup and all later WAL"),
+    },
     run: ({ args }, session) => runJob(session, { kind: "test", backup: args.backup }),
   }),
   ctlCommand({
     path: "ctl backup cancel",
-    summary: "End the backup or test restore that is under way",
-    about: ["It counts as failed, so a scheduled one is tried again."],
-    examples: { "pgraft ctl backup cancel": "End it, and remove what it has stored" },
+    summary: "Cancel the backup or test restore in progress",
+    about: ["A canceled job counts as failed, so a scheduled job is retried."],
+    examples: { "pgraft ctl backup cancel": "Cancel the job and remove its partial files" },
     run: async (_call, session) => {
       const job = await session.client.call("DELETE /v1/backup-job", {}, BACKUP_LIST_LINE);
-      await session.printSuccess(job, escapeLine(`Job ${job.id} is cancelled`));
+      await session.printSuccess(job, escapeLine(`Canceled job ${job.id}`));
     },
   }),
   ctlCommand({
     path: "ctl backup delete",
     summary: "Delete a base backup before it expires",
-    about: ["It refuses the parent of another backup, the newest tested one, and the last with the latest state."],
-    examples: { "pgraft ctl backup delete before-migration": "Ask, and delete it" },
+    about: [
+      "You cannot delete a backup that another backup depends on, the latest tested backup, or the last backup " +
+      "that can restore the latest state.",
+    ],
+    examples: { "pgraft ctl backup delete before-migration": "Delete a backup by name" },
     options: CONFIRM_OPTIONS,
-    args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
+    args: { backup: requiredArgument(BACKUP_TYPE, "The backup ID or name") },
     run: async ({ options, args }, session) => {
       // The dry run resolves a name to an ID, so that exactly the confirmed backup is deleted.
       const { id } = await session.client.call("DELETE /v1/backups/:backup", { backup: args.backup, dry_run: true });
       const warning = [
-        `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
+        `Backup ${id} will be deleted. If it is the oldest, the recovery window will start at the next backup.`,
       ];
       if (!await session.mayProceed(options, warning)) return;
       const backup = await session.client.call("DELETE /v1/backups/:backup", { backup: id }, BACKUP_LIST_LINE);
-      await session.printSuccess(backup, escapeLine(`Backup ${id} is deleted`));
+      await session.printSuccess(backup, escapeLine(`Deleted backup ${id}`));
     },
   }),
 ];

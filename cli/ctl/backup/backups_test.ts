@@ -8,7 +8,7 @@ import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 const assertWording = wordingOf(import.meta.url);
 
 Deno.test("only the first line of backup list says whether the backups can be restored", async (t) => {
-  const text = "Not known to be restorable: a test restore has failed";
+  const text = "Backups may not be restorable: a test restore has failed";
   const backups = sampleOf(BACKUPS_RESPONSE, { health: { text }, archive: { restorable_from_ms: 1000 } });
   const { out } = await ctl(["backup", "list"], fakeRoutes({ "GET /v1/backups": backups, "GET /v1/nodes": {} }));
   assertEquals(out.split("\n").filter((line) => COMMAND_LINE.mentionsRestorability.test(line)), [text]);

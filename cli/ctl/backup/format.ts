@@ -14,26 +14,28 @@ export function* archiveSummaryLines(
   session: CtlSession,
   { health, warnings, archive, key, jobs }: BackupsJson,
 ): Generator<string> {
-  yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup REPOSITORY";
+  yield health?.text ?? "Backups are disabled; enable them with pgraft ctl backup setup REPOSITORY";
   yield* [...health?.problems ?? [], ...warnings];
   if (!archive) return;
 
-  yield `Archive ${archive.id} in ${archive.repository}, up to ${archive.lsn}`;
-  if (archive.audited_at_ms !== null) yield `The target was last audited at ${formatUtc(archive.audited_at_ms)}`;
+  yield `Archive ${archive.id} in ${archive.repository}, WAL archived up to ${archive.lsn}`;
+  if (archive.audited_at_ms !== null) yield `The repository was last checked at ${formatUtc(archive.audited_at_ms)}`;
   if (key) {
-    const advice = key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help";
-    yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${advice}`;
+    const advice = key.is_kept
+      ? "A copy of the key is confirmed"
+      : "Keep a copy of the key; see pgraft ctl backup key --help";
+    yield `Backups are ${key.encrypts ? "encrypted" : "authenticated (not encrypted)"} with key ${key.id}. ${advice}`;
   }
 
   if (archive.restorable_from_ms !== null) {
-    yield `The backups and their WAL reach back to ${formatUtc(archive.restorable_from_ms)}`;
+    yield `The recovery window starts at ${formatUtc(archive.restorable_from_ms)}`;
   }
   yield* archive.gaps.map((gap) =>
-    `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.reason}`
+    `Missing WAL after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.reason}`
   );
   yield* archive.abandoned_timelines.map((branch) =>
     `A failover abandoned timeline ${branch.timeline} from ${branch.fork_lsn} to ${branch.end_lsn}. ` +
-    `--time ${new Date(branch.until_ms).toISOString()} or --timeline ${branch.timeline} restores it`
+    `Restore it with --time ${new Date(branch.until_ms).toISOString()} or --timeline ${branch.timeline}`
   );
 
   const job = jobs.at(-1);
@@ -49,21 +51,21 @@ export function* formerArchiveLines(response: BackupsJson): Generator<string> {
     const { id, major, backups } = archive;
     const until = formatUtc(archive.archived_at_ms);
     yield "";
-    yield `The former archive ${id} has PostgreSQL ${major} up to ${until}, and needs its programs`;
-    yield `  Look into it with pgraft ctl backup restore --archive ${id} --time WHEN; pgraft restore takes --archive too`;
+    yield `The former archive ${id} contains PostgreSQL ${major} data up to ${until}, and requires its binaries`;
+    yield `  Inspect it with pgraft ctl backup restore --archive ${id} --time WHEN, or use pgraft restore --archive`;
     // The oldest backup shows how far back the archive reaches. Kept backups, which never expire, show why it remains.
     const notable = backups.filter((backup, index) => index === 0 || backup.is_kept);
     for (const backup of notable) {
-      const opening = backup.is_kept ? "It stays for the kept" : "It begins with the";
-      yield `  ${opening} backup ${backup.name ?? backup.id} of ${formatUtc(backup.ended_at_ms)}`;
+      const opening = backup.is_kept ? "Retained for the kept" : "Starts with";
+      yield `  ${opening} backup ${backup.name ?? backup.id}, completed at ${formatUtc(backup.ended_at_ms)}`;
     }
   }
 }
 
 function marksOf(backup: BackupJson): string {
   const marks: string[] = [];
-  if (backup.damage) marks.push("DAMAGED");
-  if (backup.bad_page) marks.push("BAD PAGE");
+  if (backup.damage) marks.push("CORRUPTED");
+  if (backup.bad_page) marks.push("CORRUPTED PAGE");
   if (backup.is_tested) marks.push("tested");
   if (backup.is_kept) marks.push("kept");
   if (backup.is_standalone) marks.push("no later WAL");
@@ -73,18 +75,18 @@ function marksOf(backup: BackupJson): string {
 /** Describes one backup in detail. */
 export function backupLines(session: CtlSession, backup: BackupJson): string[] {
   const label = backup.name ? `${backup.id}, ${backup.name}` : backup.id;
-  const type = backup.parent ? `incremental, on ${backup.parent}` : "full";
-  const laterWal = backup.reaches_present ? "whole, up to the present" : "ends before the present";
+  const type = backup.parent ? `incremental, based on ${backup.parent}` : "full";
+  const laterWal = backup.reaches_present ? "complete" : "incomplete, does not reach the latest state";
   const marks = [marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ");
   const duration = formatElapsed(backup.ended_at_ms - backup.started_at_ms);
   return [
     `Backup:    ${label}`,
     `Type:      ${type}`,
-    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.node_id)}, after ${duration}`,
-    `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
+    `Completed: ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.node_id)}, in ${duration}`,
+    `Size:      ${formatRoundedBytes(backup.database_bytes)} (${formatRoundedBytes(backup.stored_bytes)} stored)`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
     `Later WAL: ${laterWal}`,
-    `Marks:     ${marks || "none"}`,
+    `Flags:     ${marks || "none"}`,
   ].map(escapeLine);
 }
 
@@ -98,5 +100,5 @@ export function backupTableLines(backups: readonly BackupJson[], paint: Paint): 
     formatCell(backup.name),
     marksOf(backup),
   ]);
-  return tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME", "MARKS"], rows, paint);
+  return tableLines(["BACKUP", "TYPE", "COMPLETED", "STORED", "NAME", "FLAGS"], rows, paint);
 }

@@ -17,14 +17,14 @@ const CONFIRM_LINE = "pgraft ctl backup key confirm /media/safe/backup_keys";
 export const BACKUP_KEY_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl backup key",
-    summary: "The keys of backups, which each data member keeps in the file backup_keys in its directory",
-    examples: { [CONFIRM_LINE]: "Check your copy of that file" },
+    summary: "Manage the backup keys (the file backup_keys on each database node)",
+    examples: { [CONFIRM_LINE]: "Verify your copy of backup_keys" },
   },
   ctlCommand({
     path: "ctl backup key confirm",
-    summary: "Check a copy of the keys, and confirm that it is kept elsewhere",
-    about: ["Only the IDs of its keys are sent."],
-    examples: { [CONFIRM_LINE]: "End the warning of an encrypted archive" },
+    summary: "Verify a copy of the keys and record that it is stored safely",
+    about: ["Only the key IDs are sent to the cluster."],
+    examples: { [CONFIRM_LINE]: "Clear the warning that the encryption key has no confirmed copy" },
     args: { file: requiredArgument(textType("FILE"), "Your copy of backup_keys, or - for standard input") },
     run: async ({ args }, session) => {
       const { file } = args;
@@ -36,26 +36,28 @@ export const BACKUP_KEY_COMMANDS: readonly CliCommand[] = [
       });
       await session.printSuccess(
         key,
-        "The copy has all keys. Keep it where it outlives the members, and not in the backup target",
+        "The copy contains all keys. Store it outside the cluster and outside the backup repository",
       );
     },
   }),
   ctlCommand({
     path: "ctl backup key rotate",
-    summary: "Replace the key, so that whoever knew it can't forge or read new backups",
-    examples: { "pgraft ctl backup key rotate": "Do so after a machine was removed or lost" },
+    summary: "Replace the key that authenticates and encrypts new backups",
+    examples: { "pgraft ctl backup key rotate": "Rotate the key after a host was removed or lost" },
     options: CONFIRM_OPTIONS,
     run: async ({ options }, session) => {
       const warning = [
-        "The backup key is replaced, and a backup or test that is under way ends. The next backup is a full one.",
-        "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
+        "The backup key will be replaced, and any backup or test restore in progress canceled. The next backup " +
+        "will be a full backup.",
+        "You must copy backup_keys again. Restoring an older backup will require --old-keys.",
       ];
       if (!await session.mayProceed(options, warning)) return;
       const key = await session.client.call("POST /v1/backup-key", {}, BACKUP_LIST_LINE);
       await session.printSuccess(
         key,
         escapeLine(
-          `The backup key is now ${key.id}. Copy backup_keys from a data member again, and run pgraft ctl backup key confirm with the copy`,
+          `The backup key is now ${key.id}. Copy backup_keys from a database node again, and run pgraft ctl ` +
+            "backup key confirm with the copy",
         ),
       );
     },

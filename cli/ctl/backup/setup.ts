@@ -23,8 +23,8 @@ import { BACKUP_SETTING_OPTIONS, parseRepository, readS3Credentials, settingsOfO
 const SETTINGS_LINE = "pgraft ctl backup settings";
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(3) };
 const SOURCE_LABELS = {
-  cluster: "the cluster's configuration",
-  file: "this node's configuration",
+  cluster: "cluster configuration",
+  file: "node configuration",
   default: "default",
 };
 
@@ -34,7 +34,8 @@ function repositoryOf({ settings }: BackupSettingsJson): string {
 
 /** Describes what a change of the repository does to the current archive. */
 export function describeArchiveEnd(repository: string): string {
-  return `The archive in ${repository} ends. It stays there for pgraft restore, and its backups no longer expire.`;
+  return `WAL archiving to ${repository} will stop. The existing backups will no longer expire, and remain ` +
+    "available to pgraft restore.";
 }
 
 /** Changes the settings. It prompts only if that would end the current archive. */
@@ -53,7 +54,7 @@ async function changeBackupSettings(
   if (flags.dryRun || needsPrompt) {
     // Have the members validate the settings, so that the user does not confirm a change that would be refused.
     await send({ dryRun: true });
-    const effect = endsArchive ? describeArchiveEnd(archive.repository) : "The settings are changed on all nodes.";
+    const effect = endsArchive ? describeArchiveEnd(archive.repository) : "The settings will be changed on all nodes.";
     if (!await session.mayProceed(flags, [effect])) return;
   }
 
@@ -71,15 +72,16 @@ function resultLines(
 ): string[] {
   const lines = [
     repository === ""
-      ? "Backups are off; pgraft ctl backup setup REPOSITORY turns them on"
-      : `Backups go to ${repository}; pgraft ctl backup list says what can be restored`,
+      ? "Backups are disabled; enable them with pgraft ctl backup setup REPOSITORY"
+      : `Backups will be stored in ${repository}; check the recovery window with pgraft ctl backup list`,
     ...response.warnings.map((text) => `Warning: ${text}`),
-    ...response.down.map((name) => `${name} is down, and gets the settings when it returns`),
+    ...response.down.map((name) => `${name} is down and will apply the settings when it reconnects`),
   ];
   const isFirstSetup = repository !== "" && !hadArchive;
   if (isFirstSetup) {
     lines.push(
-      "Copy the file backup_keys from a member's data directory to a safe place, and have the copy checked with pgraft ctl backup key confirm FILE",
+      "Copy the file backup_keys from a database node's data_dir to a safe place, then verify the copy with " +
+        "pgraft ctl backup key confirm FILE",
     );
   }
   return lines;
@@ -88,21 +90,22 @@ function resultLines(
 export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl backup setup",
-    summary: "Turn backups on, or change their settings, for the whole cluster",
+    summary: "Enable backups or change the cluster's backup settings",
     about: [
-      "Every data member checks the repository first, and nothing is changed unless all can use it. No node restarts. " +
-      "What you give here wins over [backup] in the nodes' files, and what you leave out stays as it is.",
+      "Nothing is changed unless every database node can use the repository. No restart is required. These " +
+      "options override [backup] in the nodes' configuration files. Omitted settings are unchanged.",
     ],
     examples: {
-      "pgraft ctl backup setup /mnt/backups/shop": "Use a directory that all members share",
-      "pgraft ctl backup setup s3://backups/shop --s3-credentials keys.txt": "Use a bucket",
+      "pgraft ctl backup setup /mnt/backups/shop": "Use a directory shared by all nodes",
+      "pgraft ctl backup setup s3://backups/shop --s3-credentials keys.txt": "Use an S3 bucket",
       "pgraft ctl backup setup --keep-for 30d": "Change one setting",
     },
     options: {
       ...BACKUP_SETTING_OPTIONS,
       s3Credentials: valueOption(
         FILE_TYPE,
-        "A file with aws_access_key_id and aws_secret_access_key; env takes them from the environment; none lets each node find its own",
+        "A file with aws_access_key_id and aws_secret_access_key; env to read them from environment variables; " +
+          "none to use each node's own credentials",
       ),
       ...CONFIRM_OPTIONS,
       ...WAIT_OPTIONS,
@@ -110,7 +113,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
     args: {
       repository: optionalArgument(
         textType("REPOSITORY"),
-        "A directory or s3://BUCKET/PREFIX; by default the present one",
+        "A directory or s3://BUCKET/PREFIX; by default the current repository",
       ),
     },
     run: async ({ options, args }, session) => {
@@ -118,7 +121,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
       if (args.repository !== null) settings["repository"] = parseRepository(args.repository);
       const source = options.s3Credentials;
       if (source === null && Object.keys(settings).length === 0) {
-        throw usageFailure(`Give a REPOSITORY or a setting; ${SETTINGS_LINE} shows those in force`);
+        throw usageFailure(`Specify a REPOSITORY or a setting; ${SETTINGS_LINE} shows the current settings`);
       }
 
       const body: DraftBody<"PATCH /v1/backup-settings"> = { settings };
@@ -130,19 +133,19 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl backup settings",
-    summary: "Show the backup settings that are in force on the contacted node",
-    examples: { [SETTINGS_LINE]: "See each value, and where it comes from" },
+    summary: "Show the backup settings in effect on the contacted node",
+    examples: { [SETTINGS_LINE]: "Show each value and its source" },
     run: async (_call, session) => {
       const response = await session.client.call("GET /v1/backup-settings");
       const rows = response.settings.map(({ key, value, source }) => [key, formatCell(value), SOURCE_LABELS[source]]);
       if (response.has_s3_credentials) rows.push(["s3_credentials", "not shown", "ctl backup setup"]);
-      await session.printTable(response, ["SETTING", "VALUE", "FROM"], rows);
+      await session.printTable(response, ["SETTING", "VALUE", "SOURCE"], rows);
     },
   }),
   ctlCommand({
     path: "ctl backup off",
-    summary: "Stop archiving and making backups; nothing in the repository is deleted",
-    examples: { "pgraft ctl backup off": "Ask, and turn backups off on all nodes" },
+    summary: "Disable backups and WAL archiving, keeping existing backups",
+    examples: { "pgraft ctl backup off": "Disable backups on all nodes" },
     options: { ...CONFIRM_OPTIONS, ...WAIT_OPTIONS },
     run: ({ options }, session) => changeBackupSettings(session, options, { settings: { repository: "" } }),
   }),

@@ -63,11 +63,14 @@ export async function readS3Credentials(
     }
     : parseS3Credentials(await readExactText(io, source));
   if (!accessKeyId || !secretAccessKey) {
-    throw usageFailure("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set; sudo keeps them only with -E");
+    throw usageFailure(
+      "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY must both be set; with sudo, use -E to preserve them",
+    );
   }
   if (sessionToken) {
     throw usageFailure(
-      "These credentials are temporary, so backups would stop when they expire: give lasting ones, or let each node find its own",
+      "Cannot use temporary credentials, because backups would stop when they expire; use long-term credentials, " +
+        "or --s3-credentials none for each node's own",
     );
   }
   return { access_key_id: accessKeyId, secret_access_key: secretAccessKey };

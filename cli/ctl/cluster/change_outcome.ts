@@ -20,17 +20,18 @@ const INCONCLUSIVE_STATES: readonly ChangeJson["state"][] = ["unknown", "begun",
 function describeChange(id: string, response: ChangeJson): string {
   switch (response.state) {
     case "committed":
-      return "The change was committed; any work that it started continues (pgraft ctl status)";
+      return "The change was committed. Check pgraft ctl status for any operation that is still in progress";
     case "begun":
-      return "The change was started: pgraft ctl node list shows whether it was applied";
+      return "The change was started. Run pgraft ctl node list to see whether it was applied";
     case "refused":
-      return `The change was refused and had no effect: ${formatCell(response.reason)}`;
+      return `The change was rejected and had no effect: ${formatCell(response.reason)}`;
     case "cancelled":
-      return "The change was cancelled: it was not applied, and never will be";
+      return "The change was canceled and will never be applied";
     case "over":
-      return "The change is too old for its outcome to be known, and can no longer be applied: check the current state";
+      return "The change has expired and can no longer be applied. Its outcome is unknown, so check the current state";
     default:
-      return `The change is unknown and may still be applied: pgraft ctl raft change ${id} --cancel prevents that`;
+      return "The change is unknown and may still be applied. " +
+        `To prevent that, run pgraft ctl raft change ${id} --cancel`;
   }
 }
 
@@ -45,8 +46,8 @@ export const CHANGE_COMMAND: CliCommand = ctlCommand({
   path: "ctl raft change",
   summary: "Look up or cancel a change whose outcome is unknown",
   about: [
-    "A command that can't know whether its change happened prints the change's ID and exits with 4. " +
-    "The cluster remembers the last 100 000 changes that had an idempotency key. pgraft ctl always sends one.",
+    "If a command cannot determine whether its change was applied, it prints the change ID and exits with code " +
+    "4. The cluster keeps the last 100,000 changes that had an idempotency key, which pgraft ctl always sends.",
   ],
   examples: {
     "pgraft ctl raft change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11": "Check whether the change was applied",

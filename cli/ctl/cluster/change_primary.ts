@@ -32,21 +32,21 @@ export function newPrimaryTimeoutOption(kind: keyof typeof TIMEOUTS): OptionSpec
 function lossHints(session: CtlSession, refusal: ApiFailure): string[] {
   const { missing = [], rules = [] } = refusal.problem.body;
   return compact([
-    missing.length > 0 && `Not sealed: ${session.nameNodes(missing)}`,
-    ...rules.map((rule) => `Would be given up: ${rule}`),
+    missing.length > 0 && `Not confirmed to have stopped receiving WAL: ${session.nameNodes(missing)}`,
+    ...rules.map((rule) => `Commits at risk under synchronous replication setting: ${rule}`),
   ]);
 }
 
-/** Describes the change of primary from its history record. An epoch is one primary's numbered tenure. */
+/** Describes the change of primary from its history record. */
 function changeLines(session: CtlSession, response: NewPrimaryJson): string[] {
   const { record } = response;
   const phases = formatPhases(record);
   const why = record?.why ?? "";
   return compact([
-    `${session.nameOf(response.primary)} is the primary in epoch ${response.epoch}`,
-    phases !== "" && `Took ${phases}`,
-    why !== "" && `Chosen because: ${why}`,
-    ...(record?.gave_up ?? []).map((rule) => `Gave up: ${rule}`),
+    `${session.nameOf(response.primary)} is the primary now`,
+    phases !== "" && `Timing: ${phases}`,
+    why !== "" && `Selected because: ${why}`,
+    ...(record?.gave_up ?? []).map((rule) => `Commits possibly lost under synchronous replication setting: ${rule}`),
   ]);
 }
 

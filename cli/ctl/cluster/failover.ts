@@ -17,7 +17,7 @@ import { CONFIRM_OPTIONS } from "../options.ts";
 import type { DraftBody } from "../request.ts";
 import { changePrimary, NEW_PRIMARY_ARGUMENT, newPrimaryTimeoutOption } from "./change_primary.ts";
 
-const POWER_OFF_WARNING = "If the old primary is unreachable, its machine must be powered off. " +
+const POWER_OFF_WARNING = "If the old primary is unreachable, its host must be powered off. " +
   "Otherwise it may keep accepting writes, and those will be lost";
 /** The codes in `/v1/explain` of members that cannot be sealed. */
 const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_data", "not_entered", "not_sealed"]);
@@ -26,14 +26,14 @@ const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_
 function failoverWarnings(explanation: ExplainJson, { allowDataLoss }: { readonly allowDataLoss: boolean }): string[] {
   const unsealable = explanation.members.filter(({ code }) => UNSEALABLE.has(code));
   const lines = [
-    "All sessions of the primary are ended, and another node takes over.",
+    "All sessions on the primary will be terminated, and another node will be promoted.",
     ...unsealable.map(({ text }) => text),
   ];
   if (allowDataLoss) {
     lines.push(
-      "Acknowledged commits may be lost for good. Each sync rule below is given up unless",
-      "the reachable nodes cover it. Copies that followed such a rule cannot rejoin until they are",
-      "rewound or cloned:",
+      "Acknowledged commits may be lost permanently. The failover overrides each synchronous replication",
+      "setting below for which too few nodes are reachable. Nodes that replicated under an overridden",
+      "setting must be rewound or cloned before they can rejoin:",
       ...explanation.rules.map((rule) => `  ${rule}`),
     );
   }
@@ -45,28 +45,29 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   aliases: ["ctl cluster failover"],
   summary: "Force a failover; show, pause or resume automatic failover",
   about: [
-    "Use this if the primary is broken but pgraft considers it alive, or if the cluster " +
-    "does not become writable by itself. If acknowledged commits could be lost, the failover is refused, " +
-    "and the nodes and rules are named; --allow-data-loss gives those rules up and records it in " +
-    "the history. It still refuses if the WAL archive is ahead of the reachable nodes. Try pgraft ctl switchover first.",
+    "Use this command if the primary has a failure that pgraft does not detect, or if the cluster does not " +
+    "become writable automatically. Try pgraft ctl switchover first. If acknowledged commits could be lost, " +
+    "the failover is rejected, and the error lists the nodes involved. --allow-data-loss overrides this check, " +
+    "and the possible loss is recorded in the history. The failover is still rejected if the WAL archive is " +
+    "ahead of the reachable nodes, unless you add --skip-archive.",
   ],
   examples: {
-    "pgraft ctl failover": "Let the best standby take over",
-    "pgraft ctl failover 2 --yes": "Let node 2 take over, without confirmation",
-    "pgraft ctl failover 3 --allow-data-loss": "Promote node 3, though the others may hold commits that it lacks",
+    "pgraft ctl failover": "Promote the best standby",
+    "pgraft ctl failover 2 --yes": "Promote node 2 without confirmation",
+    "pgraft ctl failover 3 --allow-data-loss": "Promote node 3 even if it is missing acknowledged commits",
   },
   options: {
-    allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
-    ignoreLag: flagOption("With --allow-data-loss in mode off: fail over even beyond maximum_lag_on_failover"),
-    skipArchive: flagOption("With --allow-data-loss: continue without the commits that only the archive has"),
+    allowDataLoss: flagOption("Fail over even if acknowledged commits may be lost"),
+    ignoreLag: flagOption("With --allow-data-loss and asynchronous replication: ignore maximum_lag_on_failover"),
+    skipArchive: flagOption("With --allow-data-loss: skip commits that exist only in the WAL archive"),
     ...CONFIRM_OPTIONS,
     timeout: newPrimaryTimeoutOption("failover"),
   },
   args: { target: NEW_PRIMARY_ARGUMENT },
   run: async ({ options, args }, session) => {
     const { allowDataLoss, ignoreLag, skipArchive, dryRun, yes } = options;
-    if (ignoreLag && !allowDataLoss) throw usageFailure("--ignore-lag needs --allow-data-loss");
-    if (skipArchive && !allowDataLoss) throw usageFailure("--skip-archive needs --allow-data-loss");
+    if (ignoreLag && !allowDataLoss) throw usageFailure("--ignore-lag requires --allow-data-loss");
+    if (skipArchive && !allowDataLoss) throw usageFailure("--skip-archive requires --allow-data-loss");
 
     // This read also finds a responsive node. The failover spends its whole timeout on the node that it tries first.
     const explanation = await session.client.call("GET /v1/explain");

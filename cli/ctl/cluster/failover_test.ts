@@ -21,6 +21,7 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   reason: "switchover",
   from: 1,
   to: 2,
+  timeline: 3,
   why: "node 2 was asked for",
   gave_up: [],
   lost_at_ms: 0,
@@ -225,6 +226,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
   const record = {
     ...RECORD,
     to: 0,
+    timeline: 0,
     downtime_ms: null,
     phases_ms: { detect: 5, seal: null },
     gave_up: EXPLAINED.rules,
@@ -254,7 +256,14 @@ Deno.test("explain without a majority tells only what the node knew last", async
     fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }),
   );
   assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
-  assertNotMatch(out, /Nothing is to be done|attempt/);
+  assertNotMatch(out, /Nothing is to be done|attempt|Next action/);
+  await assertWording(t, out);
+});
+
+Deno.test("failover status describes a failover in progress without protocol terms", async (t) => {
+  const explanation = { ...EXPLAINED, phase: "sealing", next: "grant", rules: [], members: [], findings: [] };
+  const { out } = await ctl(["failover", "status"], fakeRoutes({ "GET /v1/explain": explanation }));
+  assertNotMatch(out, /epoch|seal|grant/i);
   await assertWording(t, out);
 });
 

@@ -38,7 +38,7 @@ function createJob(session: CtlSession, body: BodyFor<"POST /v1/schedule">): Pro
 }
 
 function jobHint(job: JobJson): string {
-  return `pgraft ctl restart jobs shows it; pgraft ctl ${commandOf(job)} cancel ${job.id} cancels it`;
+  return `Check the job with pgraft ctl restart jobs, or cancel it with pgraft ctl ${commandOf(job)} cancel ${job.id}`;
 }
 
 /** Submits a job, and prints the result. Waits for its end if it starts at once, or if `wait` is set. */
@@ -77,21 +77,21 @@ async function followJob(session: CtlSession, job: JobJson): Promise<JobJson> {
   });
   if (ended.state !== "done") {
     throw commandFailure(
-      `${name} has not finished. ${ended.text}`,
-      ...ended.nodes.map((id) => `${session.nameOf(id)} was restarted before that`),
-      "pgraft ctl status shows the cluster as it is now",
+      `${name} did not complete. ${ended.text}`,
+      ...ended.nodes.map((id) => `${session.nameOf(id)} was already restarted`),
+      "Run pgraft ctl status to see the current state",
     );
   }
   return ended;
 }
 
 function jobNote({ id, author, text }: JobJson): string {
-  const origin = `${id}, by ${author}`;
+  const origin = `Job ${id}, submitted by ${author}`;
   return escapeLine(text === "" ? origin : `${origin}: ${text}`);
 }
 
 function jobRow(job: JobJson): string[] {
-  const start = job.at_ms === null ? "at once" : formatUtc(job.at_ms);
+  const start = job.at_ms === null ? "immediate" : formatUtc(job.at_ms);
   return [String(job.id), start, job.state, job.what];
 }
 
@@ -108,12 +108,12 @@ function cancelCommand(command: JobCommand, summary: string): CliCommand {
       [`pgraft ctl ${command} cancel`]: `Cancel all scheduled ${command}s`,
       [`pgraft ctl ${command} cancel 412`]: "Cancel one job",
     },
-    options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: it does not ask") },
-    args: { job: optionalArgument(wholeNumberType("JOB", 1), `The job's number; by default all ${command}s`) },
+    options: { ...CONFIRM_OPTIONS, yes: flagOption("Ignored: this command does not ask for confirmation") },
+    args: { job: optionalArgument(wholeNumberType("JOB", 1), `The job ID; by default all ${command}s`) },
     run: async ({ options, args }, session) => {
       const ids = args.job === null ? await activeJobIds(session, command) : [args.job];
       if (options.dryRun) {
-        return await session.printDryRun(ids.map((id) => `Job ${id} is cancelled unless it has ended.`));
+        return await session.printDryRun(ids.map((id) => `Job ${id} will be canceled unless it has already finished.`));
       }
 
       const jobs: JobJson[] = [];
@@ -128,18 +128,18 @@ export const JOB_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl restart jobs",
     aliases: ["ctl switchover jobs"],
-    summary: "List scheduled and running switchovers and restarts, and how the last ended",
+    summary: "List scheduled, running and recent restarts and switchovers",
     about: [
-      "switchover --at and restart --at add a job. The leader runs one at a time. " +
-      "A job fails if the cluster is paused at its time, or if it is delayed by 10 minutes.",
+      "switchover --at and restart --at schedule a job. The Raft leader runs one job at a time. A job fails if " +
+      "automatic failover is paused at its start time, or if its start is delayed by 10 minutes.",
     ],
-    examples: { "pgraft ctl restart jobs": "See whether last night's restart has worked" },
+    examples: { "pgraft ctl restart jobs": "Check the result of a scheduled restart" },
     run: async (_call, session) => {
       const jobs = await fetchJobs(session);
       const rows = jobs.map(jobRow);
       const notes = jobs.map(jobNote);
-      const lines = [...tableLines(["JOB", "START", "STATE", "WHAT"], rows, session.paint), "", ...notes];
-      await session.print({ jobs }, jobs.length === 0 ? "Nothing is scheduled" : lines.join("\n"));
+      const lines = [...tableLines(["JOB", "START", "STATE", "OPERATION"], rows, session.paint), "", ...notes];
+      await session.print({ jobs }, jobs.length === 0 ? "No jobs are scheduled" : lines.join("\n"));
     },
   }),
   cancelCommand("restart", "Cancel scheduled restarts, or the rest of a rolling restart"),

@@ -23,10 +23,10 @@ import { formatCell } from "../table.ts";
 const PROGRESS_STEP_PERCENT = 10;
 
 const DONE_MESSAGES = {
-  restart: "is restarted",
-  reload: "has read its configuration again",
-  reinit: "has a new copy of the data",
-  password: "has another password for replication",
+  restart: "was restarted",
+  reload: "reloaded its configuration",
+  reinit: "was reinitialized",
+  password: "has a new replication password",
 };
 
 type TaskKind = keyof typeof DONE_MESSAGES;
@@ -41,8 +41,8 @@ export function followMember(
   isDone: (member: MemberJson) => boolean,
 ): Promise<MemberJson> {
   return followOperation(session, {
-    name: session.nameOf(node),
-    hint: "pgraft ctl status shows how far it is",
+    name: `The operation on ${session.nameOf(node)}`,
+    hint: "Run pgraft ctl status to check the progress",
     poll: async () => {
       const member = await fetchDatabaseNode(session, node);
       const text = `${session.nameOf(node)}: ${formatMemberState(member, PROGRESS_STEP_PERCENT)}`;
@@ -58,8 +58,8 @@ async function runTask(session: CtlSession, node: number, kind: TaskKind, body: 
 
   const name = session.nameOf(node);
   const state = taskState(member, order);
-  if (state === "superseded") throw commandFailure(`${name} was asked for something else meanwhile`);
-  if (state === "refused") throw commandFailure(`${name} refuses: ${formatCell(member.order?.why)}`);
+  if (state === "superseded") throw commandFailure(`The request to ${name} was superseded by a later request`);
+  if (state === "refused") throw commandFailure(`${name} rejected the request: ${formatCell(member.order?.why)}`);
   if (kind === "restart") requireSettingsApplied(session, member);
 }
 
@@ -68,8 +68,8 @@ function requireSettingsApplied(session: CtlSession, member: MemberJson): void {
   const fault = member.config?.fault ?? null;
   if (fault === null) return;
   throw commandFailure(
-    escapeLine(`${session.nameOf(member.id)} runs with its former settings: ${fault}`),
-    "pgraft ctl config history and rollback lead back to settings that work",
+    escapeLine(`${session.nameOf(member.id)} is running with its previous settings: ${fault}`),
+    "Use pgraft ctl config history and pgraft ctl config rollback to restore a working configuration",
   );
 }
 
@@ -108,17 +108,17 @@ async function selectNodes(
 ): Promise<number[]> {
   if (node !== null && !all) return [node];
   if (node === null && all) return standbysFirst(await fetchDatabaseNodes(session));
-  throw usageFailure("Give one of NODE and --all");
+  throw usageFailure("Specify either NODE or --all");
 }
 
 export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl config reload",
-    summary: "Reload PostgreSQL's configuration on a node, or on all",
+    summary: "Reload the PostgreSQL configuration on one or all nodes",
     examples: { "pgraft ctl config reload --all": "Reload every node" },
     options: {
-      all: flagOption("Every node with PostgreSQL; the default without NODE"),
-      yes: flagOption("Has no effect: reload does not ask"),
+      all: flagOption("Select all database nodes; the default without NODE"),
+      yes: flagOption("Ignored: this command does not ask for confirmation"),
       timeout: waitTimeoutOption(1),
     },
     args: { node: OPTIONAL_NODE_ARGUMENT },
@@ -131,13 +131,13 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl replication password",
-    summary: "Give a node another password for replication",
+    summary: "Rotate a node's replication password",
     about: [
       "The node generates the password and does not reveal it. Replication connections with the old password " +
-      "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
+      "are closed, and the node reconnects immediately. No write is lost; commits may wait briefly.",
     ],
-    examples: { "pgraft ctl replication password --all": "Every node, one after the other" },
-    options: { all: flagOption("Every node with PostgreSQL") },
+    examples: { "pgraft ctl replication password --all": "Rotate all passwords, one node at a time" },
+    options: { all: flagOption("Select all database nodes") },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options, args }, session) => {
       const { all } = options;
@@ -149,18 +149,20 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl node reinit",
     aliases: ["ctl replica rebuild"],
-    summary: "Replace a standby's data with a new clone",
+    summary: "Replace a standby's data directory with a new clone",
     about: [
-      "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
-      "waits until other standbys confirm them. It is refused if too few others stream.",
-      "--discard is for a disk without room for a second copy. It needs an open primary that has all WAL of the old one.",
+      "The old data directory is kept until the new clone is streaming. If commits depend on this standby, " +
+      "pgraft first waits for other standbys to acknowledge them. The request is rejected if too few other " +
+      "standbys are streaming.",
+      "Use --discard if there is not enough disk space for both data directories. This requires a primary that " +
+      "is accepting connections and has all WAL of the old data directory.",
     ],
     examples: {
       "pgraft ctl node reinit 3 --yes": "Clone node 3 again",
       "pgraft ctl node reinit 3 --discard": "Rebuild node 3, whose disk is full",
     },
     options: {
-      discard: flagOption("Delete the old data before the clone"),
+      discard: flagOption("Delete the old data directory before cloning"),
       allowDowntime: ALLOW_DOWNTIME_OPTION,
       ...CONFIRM_OPTIONS,
       wait: ALWAYS_WAIT_OPTION,
@@ -176,7 +178,9 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       if (options.dryRun) await session.checkAction({ kind: "task", node, task: "reinit", ...body });
 
       const deleted = discard ? "deleted, and then " : "";
-      const lines = [`The data of ${session.nameOf(node)} is ${deleted}replaced by a copy of the primary's.`];
+      const lines = [
+        `The data directory of ${session.nameOf(node)} will be ${deleted}replaced with a clone of the primary.`,
+      ];
       if (!await session.mayProceed(options, lines)) return;
       return await runTaskOnNodes(session, [node], "reinit", body);
     },

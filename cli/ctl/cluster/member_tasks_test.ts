@@ -95,7 +95,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
   const { code, err } = await ctl(["node", "reinit", "2", "--yes"], ({ method }) => {
     if (method !== "GET") return Response.json({ id: 2, order: 1 });
     const now = states[Math.min(looks++, states.length - 1)];
-    const state = looks < states.length ? "under way" : "done";
+    const state = looks < states.length ? "running" : "done";
     return Response.json({ members: [{ id: 2, kind: "data", ...now, order: { number: 1, state } }] });
   });
   assertEquals(code, 0);

@@ -46,8 +46,8 @@ export async function fetchNodeTable(
   const isSelected = ({ id }: { id: number }): boolean => only === null || id === only;
   const nodes = all.nodes.filter(isSelected);
   if (only !== null && nodes.length === 0) {
-    throw new CommandFailure(`Node ${only} is no member of the cluster`, EXIT.failure, [
-      "pgraft ctl node list shows the members",
+    throw new CommandFailure(`Node ${only} is not a member of the cluster`, EXIT.failure, [
+      "Run pgraft ctl node list to list the nodes",
     ], "not_found");
   }
 
@@ -67,7 +67,7 @@ function raftAddress(address: string, port: number | null): string {
     const host = parseHost(address);
     if (host !== null) return formatHostPort({ host, port });
   }
-  throw usageFailure(`"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`);
+  throw usageFailure(`Invalid node address "${address}": expected HOST:PORT, such as 10.0.0.4:7400`);
 }
 
 /** Removes a member after a confirmation, and lists the credentials that its machine may still hold. */
@@ -79,18 +79,18 @@ async function removeNode(
   const { force, dryRun } = options;
   if (dryRun) await session.checkAction({ kind: "remove", node: id, force });
   const lines = [
-    `${session.nameOf(id)} leaves for good: ` +
-    "its PostgreSQL stops, and it can come back with an empty directory only.",
+    `${session.nameOf(id)} will be removed permanently, and its PostgreSQL server will be stopped. The node ` +
+    "can rejoin only with an empty directory.",
   ];
   if (!await session.mayProceed(options, lines)) return;
 
   const response = await session.client.call("DELETE /v1/nodes/:id", { id, force });
   const address = escapeLine(response.api ?? "its address");
   await session.printSuccess(response, [
-    `${session.nameOf(id)} is no longer a member`,
+    `${session.nameOf(id)} was removed from the cluster`,
     `${describePreviousSecret(response.secret_invalidated)}.`,
-    `Drop ${address} from --api of every standalone router and script.`,
-    "Its machine may still have the data, passwords, API tokens, backup credentials and the webhook's secret.",
+    `Remove ${address} from --api of every standalone router and script.`,
+    "The removed host may still have the data, passwords, API tokens, backup credentials and the webhook secret.",
     `${CA_NOT_REPLACED}.`,
   ]);
 }
@@ -100,45 +100,45 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     path: "ctl node",
     aliases: ["ctl nodes"],
     summary: "List, add, remove, stop and rebuild nodes; drain their routers",
-    examples: { "pgraft ctl node list": "List the members" },
+    examples: { "pgraft ctl node list": "List all nodes" },
   },
   ctlCommand({
     path: "ctl node list",
     aliases: ["ctl node ls", "ctl show nodes", "ctl list-nodes", "ctl node show", "ctl node status"],
-    summary: "List the members with their votes and their Raft and API addresses",
-    about: ["With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL."],
+    summary: "List nodes with their Raft roles and addresses",
+    about: ["--json prints the response of /v1/nodes, plus each node's PostgreSQL state from /v1/cluster."],
     examples: {
-      "pgraft ctl node list": "List them",
-      "pgraft ctl node list --watch 1 --json": "A line of JSON every second",
+      "pgraft ctl node list": "List all nodes",
+      "pgraft ctl node list --watch 1 --json": "Print one line of JSON every second",
     },
     options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
-    args: { node: optionalArgument(NODE_TYPE, "Only this node") },
+    args: { node: optionalArgument(NODE_TYPE, "Show only this node") },
     run: ({ options, args }, session) =>
       printOrWatch(session, options.watch, () => fetchNodeTable(session, { wide: options.wide, only: args.node })),
   }),
   ctlCommand({
     path: "ctl node add",
     aliases: ["ctl add-node", "ctl cluster add-node", "ctl replica add"],
-    summary: "Add a member",
+    summary: "Add a node to the Raft group manually",
     about: [
-      "To add a machine, see pgraft ctl token join.",
-      "A node that is started with cluster.join adds itself; this is for one that cannot. It " +
-      "begins as a learner unless --role says otherwise.",
+      "To set up a new host, see pgraft ctl token join.",
+      "A node started with cluster.join is added automatically. Use this command only if that is not possible. " +
+      "By default, the node is added as a learner (a non-voting member).",
     ],
     examples: { "pgraft ctl node add 4 10.0.0.4:7400": "Add node 4" },
     options: {
       role: valueOption(
         choiceType("ROLE", ["voter", "witness", "learner"]),
-        "The member's role: voter, witness or learner",
+        "The Raft role: voter, witness or learner",
       ),
       expectedConfiguration: valueOption(
         wholeNumberType("INDEX", 0),
-        "Only if the members are still those of this configuration_index",
+        "Fail if the membership has changed since this configuration_index",
       ),
     },
     args: {
-      id: requiredArgument(NODE_ID_TYPE, "The number of the node"),
-      address: requiredArgument(textType("HOST[:PORT]"), "Where peers reach it: its raft.advertise"),
+      id: requiredArgument(NODE_ID_TYPE, "The node ID"),
+      address: requiredArgument(textType("HOST[:PORT]"), "The node's Raft address (raft.advertise)"),
       port: optionalArgument(wholeNumberType("PORT", 1, MAX_PORT), "The port, if the address has none"),
     },
     run: async ({ options, args }, session) => {
@@ -149,22 +149,24 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       if (expectedConfiguration !== null) body.expected_configuration_index = expectedConfiguration;
 
       const response = await session.client.call("POST /v1/nodes", { body });
-      await session.printSuccess(response, `${session.nameOf(args.id)} at ${address} is a member`);
+      await session.printSuccess(response, `${session.nameOf(args.id)} at ${address} was added to the cluster`);
     },
   }),
   ctlCommand({
     path: "ctl node remove",
     aliases: ["ctl node rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove"],
-    summary: "Remove a member",
+    summary: "Remove a node from the cluster",
     about: [
-      "Its key is revoked, and the cluster secret becomes invalid unless you supplied it.",
+      "The node's key is revoked, and the cluster secret becomes invalid unless you supplied it.",
     ],
     examples: {
       "pgraft ctl node remove 4": "Remove node 4",
-      "pgraft ctl node remove 4 --force": "Remove it although too few members would be left alive",
+      "pgraft ctl node remove 4 --force": "Remove node 4 even if too few running nodes would remain",
     },
     options: {
-      force: flagOption("Remove it although too few members would be left alive, or writes would stop", { short: "f" }),
+      force: flagOption("Remove the node even if too few running nodes would remain, or writes would stop", {
+        short: "f",
+      }),
       ...CONFIRM_OPTIONS,
     },
     args: { id: NODE_ARGUMENT },
@@ -175,7 +177,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
 export const PROMOTE_LEARNER_COMMAND: CliCommand = ctlCommand({
   path: "ctl raft promote",
   summary: "Promote a learner to a voter",
-  examples: { "pgraft ctl raft promote 4": "Let node 4 vote, once it has caught up" },
+  examples: { "pgraft ctl raft promote 4": "Make node 4 a voter after it has caught up" },
   args: { id: NODE_ARGUMENT },
   run: async ({ args }, session) => {
     const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });

@@ -16,7 +16,7 @@ async function moveLeadership(
   body: BodyFor<"POST /v1/transfer">,
 ): Outcome {
   const response = await session.client.call(route, { body });
-  const message = `${session.nameOf(response.leader_id)} leads in term ${response.term}`;
+  const message = `${session.nameOf(response.leader_id)} is the Raft leader in term ${response.term}`;
   await session.printSuccess(response, message);
 }
 
@@ -28,10 +28,10 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   },
   ctlCommand({
     path: "ctl raft transfer",
-    summary: "Hand the leadership of the Raft group to another node",
+    summary: "Transfer Raft leadership to another node",
     examples: {
-      "pgraft ctl raft transfer": "Let the leader choose",
-      "pgraft ctl raft transfer 2": "Hand it to node 2",
+      "pgraft ctl raft transfer": "Let the Raft leader choose its successor",
+      "pgraft ctl raft transfer 2": "Transfer leadership to node 2",
     },
     args: { target: optionalArgument(TARGET_TYPE, "The new leader; by default the current leader chooses") },
     run: ({ args }, session) =>
@@ -47,10 +47,10 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl raft snapshot",
     summary: "Take a Raft snapshot on the contacted node",
-    examples: { "pgraft ctl raft snapshot": "Take one on this machine's node" },
+    examples: { "pgraft ctl raft snapshot": "Take a snapshot on the local node" },
     run: async (_call, session) => {
       const response = await session.client.call("POST /v1/snapshot");
-      await session.printSuccess(response, "A snapshot is being taken");
+      await session.printSuccess(response, "Raft snapshot started");
     },
   }),
 ];

@@ -19,11 +19,11 @@ import { moveRiskLines } from "./session_impact.ts";
 import { SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
 
 const OPTIONS = {
-  all: flagOption("Every node with PostgreSQL; the default without NODE"),
-  pending: flagOption("Only nodes with a parameter that waits for a restart"),
-  role: valueOption(ROLE_TYPE, `Only nodes with this role: ${ROLE_TYPE.allowed}`, { short: "r" }),
-  check: flagOption("Only check whether NODE (by default any node) may be restarted now"),
-  inPlace: flagOption("Restart a primary without a switchover; writes wait until a primary is open"),
+  all: flagOption("Restart all database nodes; the default without NODE"),
+  pending: flagOption("Restart only nodes with parameter changes pending a restart"),
+  role: valueOption(ROLE_TYPE, `Restart only nodes with this role: ${ROLE_TYPE.allowed}`, { short: "r" }),
+  check: flagOption("Only check whether NODE (by default any node) can be restarted now"),
+  inPlace: flagOption("Restart the primary without a switchover; writes wait during the restart"),
   allowDowntime: ALLOW_DOWNTIME_OPTION,
   ...SCHEDULE_OPTIONS,
   timeout: waitTimeoutOption(30),
@@ -34,13 +34,13 @@ type RestartOptions = Values<typeof OPTIONS>;
 async function checkRestart(session: CtlSession, node: number | null): Outcome {
   const response = await session.client.call("GET /v1/restart", { node });
   const name = node === null ? "A node" : session.nameOf(node);
-  await session.printSuccess(response, `${name} may be restarted`);
+  await session.printSuccess(response, `${name} can be restarted`);
 }
 
 function primaryLine({ inPlace }: RestartOptions): string {
   return inPlace
-    ? "Writes wait while the primary restarts. It keeps its unlogged relations."
-    : "The primary switches over before its restart.";
+    ? "Writes will wait while the primary restarts. Unlogged relations are preserved."
+    : "A switchover will run before the primary is restarted.";
 }
 
 /** Restarts one node now. This needs no job, so it also works while other members are down. */
@@ -53,7 +53,9 @@ async function restartOne(session: CtlSession, options: RestartOptions, node: nu
   const isPrimary = (await fetchDatabaseNode(session, node)).role === "primary";
   if (dryRun) await session.checkAction({ kind: "task", node, task: "restart", ...body });
 
-  const lines = [`PostgreSQL restarts on ${session.nameOf(node)}, and sessions that can't move end.`];
+  const lines = [
+    `PostgreSQL will restart on ${session.nameOf(node)}. Sessions that cannot be moved will be terminated.`,
+  ];
   if (isPrimary) lines.push(primaryLine(options));
   if (isPrimary && !inPlace) lines.push(...await moveRiskLines(session, options));
   if (!await session.mayProceed(options, lines)) return;
@@ -76,8 +78,8 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
   const nodes = await session.checkAction(job);
 
   const lines = [
-    `PostgreSQL restarts on one node at a time, and sessions that can't move end.`,
-    `As the cluster is now: ${session.nameNodes(nodes) || "no node"}.`,
+    `PostgreSQL will restart on one node at a time. Sessions that cannot be moved will be terminated.`,
+    `Nodes currently selected: ${session.nameNodes(nodes) || "none"}.`,
   ];
   const mayRestartPrimary = role !== "standby";
   if (mayRestartPrimary) lines.push(primaryLine(options));
@@ -98,8 +100,12 @@ function runRestart(session: CtlSession, options: RestartOptions, node: number |
   const isOneNodeNow = node !== null && !hasJobOption;
   const narrowsSelection = node !== null || pending;
 
-  if (check && (hasJobOption || inPlace)) throw usageFailure("--check goes with NODE alone");
-  if (allowDowntime && !isOneNodeNow) throw usageFailure("--allow-downtime goes with NODE alone");
+  if (check && (hasJobOption || inPlace)) {
+    throw usageFailure("--check cannot be combined with --all, --pending, --role, --at or --in-place");
+  }
+  if (allowDowntime && !isOneNodeNow) {
+    throw usageFailure("--allow-downtime requires NODE, and cannot be combined with --all, --pending, --role or --at");
+  }
   if (all && narrowsSelection) throw usageFailure("--all cannot be combined with NODE or --pending");
 
   if (check) return checkRestart(session, node);
@@ -112,16 +118,17 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
   aliases: ["ctl cluster restart", "ctl node restart"],
   summary: "Restart PostgreSQL on one or all nodes, now or at a set time",
   about: [
-    "A primary switches over first, so writes pause only briefly. Without NODE the nodes restart " +
-    "one at a time, standbys first. A standby can lower a limit such as max_connections only after the " +
-    "primary has, so --pending may restart it again. The cluster goes on with it if ctl ends.",
-    "--check restarts nothing. It prints the reason and exits with 1 if another node is down, an operation is " +
+    "A switchover runs before the primary is restarted, so writes pause only briefly. Without NODE, this is a " +
+    "rolling restart, standbys first. A standby can lower a limit such as max_connections only after the " +
+    "primary has, so --pending may restart a standby twice. The restart continues if this command is " +
+    "interrupted.",
+    "--check restarts nothing. It prints the reason and exits with code 1 if another node is down, an operation is " +
     "in progress, or too few nodes would remain. Run it before each node of a manual restart or upgrade.",
   ],
   examples: {
     "pgraft ctl restart 2": "Restart PostgreSQL on node 2",
-    "pgraft ctl restart --pending --at 03:00": "Apply changed parameters that need a restart, tonight",
-    "pgraft ctl restart --check 2": "Check whether node 2 may be restarted now",
+    "pgraft ctl restart --pending --at 03:00": "Apply parameter changes that require a restart at 03:00",
+    "pgraft ctl restart --check 2": "Check whether node 2 can be restarted now",
   },
   options: OPTIONS,
   args: { node: OPTIONAL_NODE_ARGUMENT },

@@ -17,14 +17,14 @@ const TOKEN_LIFETIME_TYPE = secondsType("TIME", 1000, 7 * DAY_MS);
 
 export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
   path: "ctl token join",
-  summary: "Create a token with which one new node joins",
+  summary: "Create a single-use join token for a new node",
   about: [
-    "The token alone goes to standard output. Its bearer gets a copy of all data. " +
-    "Unused tokens become invalid with the cluster secret.",
+    "Only the token is written to standard output. Anyone who has the token can obtain a copy of all data. " +
+    "Invalidating the cluster secret also invalidates unused tokens.",
   ],
-  examples: { "pgraft ctl token join": "Make a token for pgraft init --join" },
+  examples: { "pgraft ctl token join": "Create a token for pgraft init --join" },
   options: {
-    expires: valueOption(TOKEN_LIFETIME_TYPE, "How long the token is valid; else an hour"),
+    expires: valueOption(TOKEN_LIFETIME_TYPE, "How long the token is valid; by default 1 hour"),
   },
   run: async ({ options }, session) => {
     const { expires } = options;
@@ -34,7 +34,8 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
     await session.print(body, body.token);
     const expiry = new Date(body.expires_at_ms).toISOString();
     await session.note(
-      `Give it to sudo pgraft init --join on the new machine, with --replace NAME for a dead node; it works once, until ${expiry}`,
+      "Use this token with sudo pgraft init --join on the new host. Add --replace NAME to replace a failed node. " +
+        `The token can be used once and expires at ${expiry}`,
     );
   },
 });
@@ -46,23 +47,23 @@ function printSecret(session: CtlSession, response: JsonOf<typeof SECRET_RESPONS
 export const SECRET_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl token secret",
-    summary: "Show or change the secret that lets new nodes into the cluster",
-    examples: { "pgraft ctl token secret show": "Print it" },
+    summary: "Show or rotate the cluster secret, which new nodes use to join",
+    examples: { "pgraft ctl token secret show": "Print the cluster secret" },
   },
   ctlCommand({
     path: "ctl token secret show",
     summary: "Print the secret that a node needs to join",
-    examples: { "pgraft ctl token secret show > secret": "Make the secret_file of a new node" },
+    examples: { "pgraft ctl token secret show > secret": "Create the secret_file for a new node" },
     run: async (_call, session) => printSecret(session, await session.client.call("GET /v1/secret")),
   }),
   ctlCommand({
     path: "ctl token secret rotate",
-    summary: "Give the cluster another secret, and print it",
+    summary: "Generate and print a new cluster secret",
     about: [
-      "Nodes can no longer join with the old secret. Members do not need it: no connection ends and no write waits. " +
-      "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
+      "Nodes can no longer join with the old secret. Existing nodes, connections and writes are not affected. " +
+      "Update the secret_file of any node that may have to rejoin with an empty disk.",
     ],
-    examples: { "pgraft ctl token secret rotate": "Change it" },
+    examples: { "pgraft ctl token secret rotate": "Rotate the cluster secret" },
     run: async (_call, session) => {
       await printSecret(session, await session.client.call("POST /v1/secret"));
       await session.note(CA_NOT_REPLACED);

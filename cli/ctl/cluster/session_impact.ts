@@ -37,7 +37,7 @@ export async function sessionImpactLines(
   }
 
   return [
-    `Of the routers' sessions on the primary, ${movedCount} would move and ${terminatedCount} would end.`,
+    `Router sessions on the primary: ${movedCount} would be moved and ${terminatedCount} would be terminated.`,
     ...reasons,
     ...missing.map(({ reason }) => `Not counted: ${reason}`),
   ];
@@ -53,7 +53,7 @@ export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: Con
     return formatRisks(await fetchRisks(client));
   } catch (error) {
     // The list is advisory, so no failure to produce it may block a switchover.
-    return [`Unlogged relations are emptied, and could not be listed: ${messageOf(error)}`];
+    return [`Any unlogged relations will be emptied. Could not list them: ${messageOf(error)}`];
   }
 }
 
@@ -72,15 +72,15 @@ async function fetchRisks(client: CtlClient): Promise<RiskPage[]> {
 function formatRisks(pages: readonly RiskPage[]): string[] {
   const lines: string[] = [];
   const unlogged = pages.flatMap((page) => page.unlogged);
-  if (unlogged.length > 0) lines.push("These unlogged relations are emptied:");
+  if (unlogged.length > 0) lines.push("These unlogged relations will be emptied:");
   for (const { database, relation, bytes, cache } of unlogged) {
     lines.push(`  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${cache ? ", a cache" : ""}`);
   }
   for (const { database, text } of pages.flatMap((page) => page.blockers)) {
-    lines.push(`Every session of ${database} ends, because it ${text}.`);
+    lines.push(`Every session in database ${database} will be terminated because it ${text}.`);
   }
   for (const { database, reason } of pages.flatMap((page) => page.unexamined)) {
-    lines.push(`${database} was not examined for unlogged relations: ${reason}`);
+    lines.push(`Could not check database ${database} for unlogged relations: ${reason}`);
   }
   return lines;
 }

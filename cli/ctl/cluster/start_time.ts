@@ -20,15 +20,15 @@ const START_TIME_TYPE = valueType("WHEN", "a time such as 03:00, +2h or 2027-01-
 export const SCHEDULE_OPTIONS = {
   at: valueOption(
     START_TIME_TYPE,
-    `Have the cluster do it later, at ${START_TIME_TYPE.allowed}; without a zone, this machine's applies`,
+    `Schedule the operation for ${START_TIME_TYPE.allowed}; the local time zone is the default`,
   ),
-  wait: flagOption("With --at: wait for the end, until --timeout"),
+  wait: flagOption("With --at: wait for completion, up to --timeout"),
   ...CONFIRM_OPTIONS,
 };
 
 /** The line of a confirmation that names the time, if there is one. */
 export function startTimeLines(atMs: number | null): string[] {
-  return atMs === null ? [] : [`This happens at ${formatUtc(atMs)}.`];
+  return atMs === null ? [] : [`The operation will start at ${formatUtc(atMs)}.`];
 }
 
 /** Returns the next or the previous moment at which the local clock shows a time such as `03:00`. */

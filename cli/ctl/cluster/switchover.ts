@@ -26,8 +26,8 @@ interface SwitchoverNodes {
 
 function describeTakeover(session: CtlSession, target: number | null, primaryId: number | undefined): string {
   const successor = target === null ? "The best standby" : session.nameOf(target);
-  if (primaryId === undefined) return `${successor} takes over.`;
-  return `${successor} takes over from ${session.nameOf(primaryId)}.`;
+  if (primaryId === undefined) return `${successor} will become the primary.`;
+  return `${successor} will replace ${session.nameOf(primaryId)} as the primary.`;
 }
 
 /** Describes the effects and asks for confirmation, then switches over now or schedules a job. */
@@ -52,7 +52,7 @@ async function switchOver(
 
   const lines = [
     describeTakeover(session, target, primary?.id),
-    "Sessions move along if they come through a router and can; all others end.",
+    "Sessions connected through a router will be moved if possible. All other sessions will be terminated.",
   ];
   if (options.dryRun) lines.push(...await sessionImpactLines(session));
   lines.push(...await moveRiskLines(session, options), ...startTimeLines(atMs));
@@ -68,23 +68,24 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   aliases: ["ctl cluster switchover", "ctl promote", "ctl cluster promote"],
   summary: "Switch to another primary without losing a commit",
   about: [
-    "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
-    "The routers hold their sessions and move them along; --dry-run counts those that would end. " +
-    "The old primary comes back as a standby. Returns once the new " +
-    "primary is open. If the target can't take over, the old primary goes on. Thousands of idle sessions may take minutes.",
+    "The target must be streaming, have little replication lag, and not be tagged nofailover. The routers " +
+    "pause their sessions and move them to the new primary; --dry-run counts the sessions that would be " +
+    "terminated. The old primary becomes a standby, or remains the primary if the target cannot be promoted. " +
+    "The command returns when the new primary accepts connections, which can take minutes with thousands of " +
+    "idle sessions.",
     "A scheduled switchover fails if another node has become the primary by then.",
     "--site also moves the Raft voters and the synchronous standbys. All nodes of that site must be up and " +
     "caught up. The switchover continues even if this command is interrupted.",
   ],
   examples: {
-    "pgraft ctl switchover": "Let the best standby take over",
-    "pgraft ctl switchover node2": "Let node2 take over",
-    "pgraft ctl switchover node2 --at 03:00": "Do it tonight",
+    "pgraft ctl switchover": "Switch over to the best standby",
+    "pgraft ctl switchover node2": "Switch over to node2",
+    "pgraft ctl switchover node2 --at 03:00": "Schedule a switchover for 03:00",
     "pgraft ctl switchover --site west": "Move the primary to the site west",
   },
   options: {
-    site: valueOption(textType("SITE"), "Switch over to this site, as pgraft ctl status names it"),
-    leader: valueOption(NODE_TYPE, "Refuse unless this node is the primary"),
+    site: valueOption(textType("SITE"), "Switch over to this site, as listed by pgraft ctl status"),
+    leader: valueOption(NODE_TYPE, "Fail unless this node is the current primary"),
     ...SCHEDULE_OPTIONS,
     timeout: newPrimaryTimeoutOption("switchover"),
   },
@@ -104,8 +105,8 @@ export const DEMOTE_COMMAND: CliCommand = ctlCommand({
   path: "ctl demote",
   instead: "ctl switchover",
   aliases: ["ctl cluster demote"],
-  summary: "Switch over to the best standby, if a node is the primary",
-  about: ["It fails if another node is the primary. So two operators who run it cause one switchover."],
+  summary: "Demote the primary by switching over to the best standby",
+  about: ["The command fails if NODE is not the primary, so running it twice causes only one switchover."],
   examples: { "pgraft ctl demote node1": "Make node1 a standby" },
   options: { ...SCHEDULE_OPTIONS, timeout: newPrimaryTimeoutOption("switchover") },
   args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },

@@ -47,31 +47,32 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl token",
     summary: "Manage API tokens, join tokens and the cluster secret",
-    examples: { "pgraft ctl token list": "List them" },
+    examples: { "pgraft ctl token list": "List all API tokens" },
   },
   ctlCommand({
     path: "ctl token create",
-    summary: "Create a token for calling the API over TCP",
+    summary: "Create a token for API access over TCP",
     about: [
-      "The token alone goes to standard output, this once: the cluster keeps its hash only. It is valid on " +
-      "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name appears in the " +
-      "audit log and in the history of configuration.",
-      "The right to operate includes that to read, and the right to administer includes both. The right keys is for applications: it allows only keys and watches. The right to route is for pgraft router, and allows nothing else.",
+      "Only the token is written to standard output. It cannot be shown again, because the cluster stores only " +
+      "its hash. The token is valid on every node, with --token-file or in an Authorization: Bearer header. Its " +
+      "name appears in the audit log and the configuration history.",
+      "The operate permission includes read, and administer includes both. The keys permission allows " +
+      "applications to use only the key-value store. The route permission is only for pgraft router.",
     ],
     examples: {
       "(umask 077; pgraft ctl token create deploy --permission operate > deploy.token)":
-        "Put one into a file that nobody else can read",
+        "Save a token to a file that only you can read",
       "pgraft ctl token create grafana --permission read --expires 90d": "Create a token that expires",
     },
     options: {
       permission: requiredOption(
         choiceType("PERMISSION", PERMISSIONS),
-        "What its bearer may do: read, operate, administer, keys, or route",
+        "The token's permission: read, operate, administer, keys or route",
       ),
-      prefix: valueOption(textType("TEXT"), "With the right keys, what every key must begin with"),
+      prefix: valueOption(textType("TEXT"), "With --permission keys: allow only keys with this prefix"),
       expires: valueOption(
         secondsType("TIME", MIN_TOKEN_LIFE_MS, MAX_TOKEN_LIFE_MS),
-        "How long the token is valid, such as 90d; else until it is revoked",
+        "How long the token is valid, such as 90d; by default until it is revoked",
       ),
     },
     args: { name: TOKEN_NAME },
@@ -87,16 +88,15 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
 
       const expiry = isoTime(response.expires_at_ms);
       const until = expiry === null ? "until it is revoked" : `until ${expiry}`;
-      const allowed = permission === "keys" ? "use keys" : permission;
-      await session.note(`${name} may ${allowed} ${until}; the token is not shown again`);
+      await session.note(`Token ${name} has the ${permission} permission ${until}. The token will not be shown again`);
     },
   }),
   ctlCommand({
     path: "ctl token list",
     aliases: ["ctl token ls"],
-    summary: "List the tokens with their rights and expiry",
+    summary: "List API tokens with their permissions and expiration times",
     about: ["Tokens from api.token_file are not listed."],
-    examples: { "pgraft ctl token list": "List them" },
+    examples: { "pgraft ctl token list": "List all API tokens" },
     run: (_call, session) => listTokens(session),
   }),
   ctlCommand({
@@ -108,7 +108,7 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     run: async ({ args }, session) => {
       const { name } = args;
       const body = await session.client.call("DELETE /v1/tokens/:name", { name });
-      await session.printSuccess(body, `The token ${name} is revoked`);
+      await session.printSuccess(body, `Token ${name} was revoked`);
     },
   }),
 ];

@@ -29,20 +29,22 @@ const SETTING = valueType("NAME=VALUE", "NAME=VALUE", (text) => /^(\w+)=(.*)$/.e
 const OPTIONS = {
   to: valueOption(
     textType("VERSION"),
-    "The new major version of PostgreSQL, or the directory of its programs on every member",
+    "The new PostgreSQL major version, or the directory of its binaries on every node",
   ),
-  keepOld: flagOption("Keep a standby on the old version until pgraft ctl upgrade finish, as a way back"),
+  keepOld: flagOption("Keep a standby on the old version for rollback, until pgraft ctl upgrade finish"),
   maxPause: optionWithDefault(
     secondsType("TIME", 1000, DAY_MS),
     "5min",
-    "How long clients may wait before the old version comes back",
+    "Maximum time that clients wait before the upgrade is aborted",
   ),
   set: {
-    ...listOption(SETTING, "A parameter that only the new version knows; can be repeated", { fallback: "none" }),
+    ...listOption(SETTING, "Set a parameter that exists only in the new version; can be repeated", {
+      fallback: "none",
+    }),
     // Unlike other lists, this one is not split at commas, because a value may contain them.
     read: (texts: readonly (string | null)[], name: string) => texts.map((text) => parseValue(SETTING, text, name)),
   },
-  check: flagOption("Instead, show each node's versions, and whether the next may be restarted"),
+  check: flagOption("Only show each node's versions, and whether the next node can be restarted"),
   ...CONFIRM_OPTIONS,
   timeout: waitTimeoutOption(120),
 };
@@ -63,13 +65,15 @@ async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>
     const duration = formatElapsed(rehearsal.rehearsal_ms);
     const expectedPause = formatElapsed(rehearsal.expected_pause_ms);
     const lines = [
-      `PostgreSQL ${rehearsal.from} becomes ${rehearsal.to}. ` +
-      `pg_upgrade took ${duration}, so expect clients to wait about ${expectedPause}.`,
+      `PostgreSQL ${rehearsal.from} will be upgraded to ${rehearsal.to}. A trial run of pg_upgrade took ` +
+      `${duration}, so expect clients to wait about ${expectedPause}.`,
       ...await sessionImpactLines(session, { keepsUnlogged: true }),
       ...rehearsal.notes,
     ];
     if (!options.keepOld) {
-      lines.push("Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.");
+      lines.push(
+        "Without --keep-old, a rollback requires restoring a backup once the new version accepts connections.",
+      );
     }
     if (!await session.mayProceed(options, lines)) return;
   }
@@ -83,11 +87,11 @@ async function raiseFeatureLevel(session: CtlSession, options: ConfirmFlags): Ou
   const planned = await session.client.call("POST /v1/upgrade/level", { body: { dry_run: true } });
   const { from, to } = planned;
   if (from === to) {
-    return await session.printSuccess(planned, `Feature level ${from} is the newest that the members have`);
+    return await session.printSuccess(planned, `Feature level ${from} is already the highest that all nodes support`);
   }
 
   const warning = [
-    `The feature level rises from ${from} to ${to}. The old version of pgraft can't be put back then.`,
+    `The feature level will be raised from ${from} to ${to}. pgraft cannot be downgraded afterward.`,
   ];
   if (!await session.mayProceed(options, warning)) return;
   const response = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
@@ -96,7 +100,7 @@ async function raiseFeatureLevel(session: CtlSession, options: ConfirmFlags): Ou
 
 /** Removes the old version's files, after which no rollback is possible. */
 async function finishUpgrade(session: CtlSession, options: ConfirmFlags): Outcome {
-  const warning = ["All members go over to the new version, and remove the old one's files."];
+  const warning = ["All nodes will switch to the new version and delete the old version's files."];
   if (!await session.mayProceed(options, warning)) return;
   const response = await session.client.call("POST /v1/upgrade/finish", {}, UPGRADE_STATUS_LINE);
   const isDone = response.upgrade?.stage === "finished";
@@ -104,7 +108,7 @@ async function finishUpgrade(session: CtlSession, options: ConfirmFlags): Outcom
     response,
     isDone
       ? "The upgrade is finished"
-      : "No member keeps the old version any more. Run this again when the primary is open",
+      : "No node is kept on the old version anymore. Run this command again when the primary accepts connections",
   );
 }
 
@@ -116,9 +120,10 @@ async function rollBackUpgrade(session: CtlSession, options: ConfirmFlags): Outc
   const count = commits === null ? "" : `: ${commits} so far`;
   const lines = [
     sinceMs === null
-      ? "The new version has taken no commit yet."
-      : `ALL COMMITS SINCE ${formatUtc(sinceMs)} ARE DISCARDED${count}.`,
-    "All sessions end. The other members set their data aside and clone, and writes wait for the first clone.",
+      ? "No transactions have been committed on the new version yet."
+      : `ALL COMMITS SINCE ${formatUtc(sinceMs)} WILL BE DISCARDED${count}.`,
+    "All sessions will be terminated. The other nodes will move their data directories aside and be cloned " +
+    "again. Writes will wait until the first clone is complete.",
   ];
   if (!await session.mayProceed(options, lines)) return;
 
@@ -127,7 +132,7 @@ async function rollBackUpgrade(session: CtlSession, options: ConfirmFlags): Outc
   const unseenWarnings = options.yes ? lines : [];
   await session.printSuccess(response, [
     ...unseenWarnings,
-    "The cluster goes back; pgraft ctl health --wait says when it is whole",
+    "Rollback started. Run pgraft ctl health --wait to wait for completion",
   ]);
 }
 
@@ -136,54 +141,56 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     path: "ctl upgrade",
     summary: "Upgrade PostgreSQL to a new major version",
     about: [
-      "It rehearses on a copy of the schema first. No data is copied, so the pause does not grow with its size. Until the " +
-      "upgrade is committed, any failure brings the old version back. The cluster goes on with it if ctl ends.",
-      "--check is for new releases of pgraft and minor versions, which you install node by node. It names the next node, and exits with 1 until the cluster can spare any node.",
+      "The upgrade starts with a trial run on a copy of the schema. No data is copied, so the downtime does not " +
+      "depend on the data size. Until the upgrade is committed, any failure returns the cluster to the old " +
+      "version. The upgrade continues if this command is interrupted.",
+      "Use --check during a rolling upgrade of pgraft or of the PostgreSQL minor version. It shows which node to " +
+      "upgrade next, and exits with code 1 until any one node can safely be restarted.",
     ],
     examples: {
-      "pgraft ctl upgrade --to 18 --dry-run": "See how long it would take, and what stands in its way",
-      "pgraft ctl upgrade --to 18": "Upgrade",
-      "pgraft ctl upgrade --check": "Before each node of a minor upgrade",
+      "pgraft ctl upgrade --to 18 --dry-run": "Estimate the downtime and list any blockers",
+      "pgraft ctl upgrade --to 18": "Upgrade to PostgreSQL 18",
+      "pgraft ctl upgrade --check": "Check before each node of a rolling upgrade",
     },
     options: OPTIONS,
     run: ({ options }, session) => {
       const { check, to } = options;
       if (check && to === null) return checkUpgrade(session);
       if (!check && to !== null) return upgradeMajor(session, options, to);
-      throw usageFailure("Give --to for a major upgrade, or --check for one node by node");
+      throw usageFailure("Specify either --to for a major upgrade or --check for a rolling upgrade");
     },
   }),
   ctlCommand({
     path: "ctl upgrade level",
-    summary: "Turn on what a new version of pgraft brings, and give up the way back to the old one",
-    about: ["It raises the cluster's feature level. Every member must answer, and run the new version."],
-    examples: { "pgraft ctl upgrade level": "When you trust the new version of pgraft" },
+    summary: "Enable the features of a new pgraft version; prevents a downgrade",
+    about: ["Raises the cluster's feature level. All nodes must be reachable and run the new version."],
+    examples: { "pgraft ctl upgrade level": "Raise the feature level after verifying the new version" },
     options: CONFIRM_OPTIONS,
     run: ({ options }, session) => raiseFeatureLevel(session, options),
   }),
   ctlCommand({
     path: "ctl upgrade status",
     summary: "Show the steps of the latest major upgrade, with their times",
-    examples: { [UPGRADE_STATUS_LINE]: "See how far it is" },
+    examples: { [UPGRADE_STATUS_LINE]: "Show the progress of the upgrade" },
     run: async (_call, session) => await printUpgradeStatus(session, await session.client.call("GET /v1/upgrade")),
   }),
   ctlCommand({
     path: "ctl upgrade cancel",
-    summary: "Give up a major upgrade that is not committed yet",
+    summary: "Cancel a major upgrade that is not yet committed",
     examples: { "pgraft ctl upgrade cancel": "Stay on the old version" },
     run: async (_call, session) =>
       await printUpgradeStatus(session, await session.client.call("POST /v1/upgrade/cancel", {}, UPGRADE_STATUS_LINE)),
   }),
   ctlCommand({
     path: "ctl upgrade finish",
-    summary: "Remove the old version's files, and give up the way back",
-    examples: { "pgraft ctl upgrade finish": "When you trust the new version" },
+    summary: "Delete the old version's files; prevents a rollback",
+    examples: { "pgraft ctl upgrade finish": "Finish the upgrade after verifying the new version" },
     options: CONFIRM_OPTIONS,
     run: ({ options }, session) => finishUpgrade(session, options),
   }),
   ctlCommand({
     path: "ctl upgrade rollback",
-    summary: "Return to the standby that --keep-old has kept, and discard all commits since the upgrade",
+    summary: "Roll back a --keep-old upgrade, discarding all commits made since",
     examples: { "pgraft ctl upgrade rollback --dry-run": "See what would be discarded" },
     options: CONFIRM_OPTIONS,
     run: ({ options }, session) => rollBackUpgrade(session, options),

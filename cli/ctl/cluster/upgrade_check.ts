@@ -64,20 +64,20 @@ export async function checkUpgrade(session: CtlSession): Outcome {
   const primaryLast = nodes.toSorted((a, b) => Number(a.role === "primary") - Number(b.role === "primary"));
   const behind = findBehind(primaryLast).map(({ id }) => id);
   const next = behind[0] ?? primaryLast[0]?.id;
-  if (next === undefined) throw commandFailure("The cluster has no members yet");
+  if (next === undefined) throw commandFailure("The cluster has no nodes yet");
 
   const { level } = await session.client.call("GET /v1/nodes");
   const canRaiseLevel = nodes.every((node) => supportedLevel(node) > level);
   const lines = [...versionLines(nodes, session), "", `The cluster is at feature level ${level}`];
-  if (canRaiseLevel) lines.push("When you trust this version, run pgraft ctl upgrade level");
+  if (canRaiseLevel) lines.push("After verifying this version, run pgraft ctl upgrade level");
   if (behind.length === 0) {
-    lines.push(`All nodes run the same versions. An upgrade begins with ${session.nameOf(next)}`);
+    lines.push(`All nodes run the same versions. Start an upgrade with ${session.nameOf(next)}`);
   } else {
-    lines.push(`Still to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`);
+    lines.push(`Nodes left to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`);
   }
 
   const allowed = blocker === null;
-  lines.push(allowed ? "The cluster may go on" : `Wait: ${escapeLine(blocker)}`);
+  lines.push(allowed ? "The upgrade can proceed" : `Do not restart a node yet: ${escapeLine(blocker)}`);
   await session.printSuccess({ nodes, level, behind, next, allowed, reason: blocker }, lines);
   return allowed ? EXIT.ok : EXIT.failure;
 }

@@ -45,7 +45,7 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
   let printedCount = 0;
   const ended = await followOperation(session, {
     name: "The upgrade",
-    hint: `${UPGRADE_STATUS_LINE} shows it; pgraft ctl upgrade cancel gives it up`,
+    hint: `Check the progress with ${UPGRADE_STATUS_LINE}, or cancel with pgraft ctl upgrade cancel`,
     poll: async () => {
       const { upgrade } = await client.call("GET /v1/upgrade");
       // The contacted node may not have applied the start of the upgrade yet.
@@ -65,16 +65,16 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
   if (ended.stage !== "failed") return ended;
 
   const why = ended.steps.at(-1)?.text.split("\n") ?? [];
-  throw commandFailure("The upgrade did not happen", ...why, ...upgradeSummaryLines(session, ended));
+  throw commandFailure("The upgrade was aborted", ...why, ...upgradeSummaryLines(session, ended));
 }
 
 /** Prints the steps and the outcome of the latest upgrade or rehearsal. */
 export async function printUpgradeStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
   const { upgrade } = body;
-  if (!upgrade) return await session.print(body, "There was no major upgrade");
+  if (!upgrade) return await session.print(body, "No major upgrade has been run");
   const to = upgrade.to ?? "a newer version";
-  const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${to}`;
-  const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
+  const what = `${upgrade.dry_run ? "Trial upgrade" : "Upgrade"} from ${upgrade.from} to ${to}`;
+  const head = `${what}, started by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
   await session.print(body, [head, ...stepLines(upgrade), ...upgradeSummaryLines(session, upgrade)].map(escapeLines));
 }
 
@@ -94,7 +94,7 @@ export function upgradeSummaryLines(
 ): string[] {
   const { stage, from, to, notes } = upgrade;
   if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
-  if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
+  if (stage === "rolled_back") return [`The cluster was rolled back to PostgreSQL ${from}.`];
 
   // The pause is known only once the new version accepts clients. Until then there is no outcome to report.
   const pauseMs = upgrade.pause_ms;
@@ -104,11 +104,13 @@ export function upgradeSummaryLines(
   const rollbackStandby = upgrade.kept;
   if (rollbackStandby !== null) {
     lines.push(
-      `${session.nameOf(rollbackStandby)} keeps PostgreSQL ${from}, and confirms no commits: ` +
-        "pgraft ctl upgrade rollback returns to it.",
+      `${session.nameOf(rollbackStandby)} stays on PostgreSQL ${from} for pgraft ctl upgrade rollback, and ` +
+        "cannot be a synchronous standby.",
     );
   }
   const awaitsFinish = stage === "open";
-  if (awaitsFinish) lines.push("When you trust the new version, pgraft ctl upgrade finish removes the old files.");
+  if (awaitsFinish) {
+    lines.push("After verifying the new version, run pgraft ctl upgrade finish to delete the old files.");
+  }
   return lines;
 }

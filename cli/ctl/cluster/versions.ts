@@ -52,12 +52,12 @@ export function versionLines(nodes: readonly NodeVersions[], { paint }: CtlSessi
 export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   path: "ctl version",
   summary: "Print the versions of this program and of all nodes",
-  examples: { "pgraft ctl version": "See which pgraft and PostgreSQL run where" },
+  examples: { "pgraft ctl version": "Show each node's pgraft and PostgreSQL versions" },
   run: async (_call, session) => {
     // The program's own version is printed even if no node responds.
     const nodes = await fetchNodeVersions(session).catch(async (error) => {
       if (session.signal.aborted) throw error;
-      await session.note(`The members' versions are not known: ${messageOf(error)}`);
+      await session.note(`Could not get the node versions: ${messageOf(error)}`);
       return null;
     });
     const program = versionText().trim();

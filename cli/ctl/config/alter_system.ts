@@ -25,34 +25,36 @@ function requestAdoption(
 }
 
 function describeDiscard({ altered }: AdoptResponse): string[] {
-  return ["These are undone:", ...Object.entries(altered).map(formatSetting)];
+  return ["These ALTER SYSTEM settings will be removed:", ...Object.entries(altered).map(formatSetting)];
 }
 
 function describeAdoption({ altered, parameters, changes }: AdoptResponse): string[] {
-  const lines = ["These are set for all members:"];
+  const lines = ["These settings will be applied to all nodes:"];
   for (const [name, value] of Object.entries(altered)) {
     const setting = formatSetting([name, value]);
     const isAdopted = name in parameters || changes.some((change) => change.name === name);
-    lines.push(isAdopted ? setting : `${setting} (only removed, because pgraft owns it)`);
+    lines.push(isAdopted ? setting : `${setting} (managed by pgraft; will be removed instead)`);
   }
   return lines;
 }
 
 /** Describes the result if the members' values were removed without a change of the cluster's configuration. */
 function describeRemoval(session: CtlSession, response: AdoptResponse): string[] {
-  const failures = (response.missing ?? []).map(({ node, reason }) => escapeLine(`Not undone on ${node}. ${reason}`));
-  let headline = "The cluster's values count again";
-  if (failures.length > 0) headline += " on the other members";
+  const failures = (response.missing ?? []).map(({ node, reason }) =>
+    escapeLine(`Could not remove the settings on ${node}. ${reason}`)
+  );
+  let headline = "Removed the ALTER SYSTEM settings";
+  if (failures.length > 0) headline += " on the other nodes";
   return [headline, ...failures, ...pendingMemberLines(session, response)];
 }
 
 export const CONFIG_ADOPT_COMMAND: CliCommand = ctlCommand({
   path: "ctl config adopt",
-  summary: "Take what ALTER SYSTEM has set on any member over for the whole cluster",
-  about: ["Where members differ, the primary's value counts. The lines are then removed from postgresql.auto.conf."],
-  examples: { "pgraft ctl config adopt": "Show the values, ask, and set them for all members" },
+  summary: "Move ALTER SYSTEM settings into the cluster configuration",
+  about: ["If nodes differ, the primary's value is used. The settings are then removed from postgresql.auto.conf."],
+  examples: { "pgraft ctl config adopt": "Review the settings and apply them to all nodes" },
   options: {
-    discard: flagOption("Remove the lines without taking them over"),
+    discard: flagOption("Remove the settings instead of adopting them"),
     ...CONFIRM_OPTIONS,
     timeout: waitTimeoutOption(1),
   },
@@ -60,7 +62,7 @@ export const CONFIG_ADOPT_COMMAND: CliCommand = ctlCommand({
     const { discard } = options;
     const preview = await requestAdoption(session, { discard, dryRun: true });
     if (Object.keys(preview.altered).length === 0) {
-      return await session.printSuccess(preview, "ALTER SYSTEM has set nothing on the members that are up");
+      return await session.printSuccess(preview, "No ALTER SYSTEM settings found on the running nodes");
     }
 
     const effects = discard ? describeDiscard(preview) : describeAdoption(preview);

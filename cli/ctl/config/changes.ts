@@ -61,10 +61,10 @@ function outcomeHeadline(
   version: number,
   outcome: { readonly hasChanges: boolean; readonly needsRestart: boolean; readonly hasExceptions: boolean },
 ): string {
-  if (!outcome.hasChanges) return "Nothing differs from what is in force";
+  if (!outcome.hasChanges) return "No changes to apply";
   if (outcome.needsRestart) return `Version ${version} is stored`;
-  if (outcome.hasExceptions) return `Version ${version} is in force on the other members`;
-  return `Version ${version} is in force`;
+  if (outcome.hasExceptions) return `Version ${version} is applied on some nodes only`;
+  return `Version ${version} is applied`;
 }
 
 /** Prints where a new version was applied. Returns a failure code if a member has rejected it. */
@@ -73,11 +73,14 @@ export async function printConfigOutcome(session: CtlSession, response: Response
   // A member that still has an older version reports nothing about this one.
   const members = response.members.filter((member) => member.version >= version);
   const refusals = members.filter(({ fault }) => fault !== null).map(({ id, fault }) =>
-    `${session.nameOf(id)} refuses it: ${fault}`
+    `${session.nameOf(id)} rejected the change: ${fault}`
   );
   const pending = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
   const needRestart = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
-  const exceptions = [...missing.map(({ node, reason }) => `${node} gets it later. ${reason}`), ...refusals];
+  const exceptions = [
+    ...missing.map(({ node, reason }) => `${node} will apply the change later. ${reason}`),
+    ...refusals,
+  ];
 
   const headline = outcomeHeadline(version, {
     hasChanges: changes.length > 0,
@@ -86,7 +89,7 @@ export async function printConfigOutcome(session: CtlSession, response: Response
   });
   const lines = [headline, ...changes.map(formatConfigChange), ...exceptions.map(escapeLine)];
   if (needRestart.length > 0) {
-    lines.push(`A restart is needed for ${needRestart.join(", ")}: run pgraft ctl restart --pending`);
+    lines.push(`A restart is required for ${needRestart.join(", ")}: run pgraft ctl restart --pending`);
   }
   await session.printSuccess(response, lines);
 

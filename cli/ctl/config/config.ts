@@ -45,7 +45,7 @@ function readAssignment(text: string): [string, string] {
   const separator = text.indexOf("=");
   if (separator > 0) return [text.slice(0, separator).trim(), text.slice(separator + 1).trim()];
   throw usageFailure(
-    `${quoteInput(text)} sets nothing; write NAME=VALUE`,
+    `Invalid assignment ${quoteInput(text)}; expected NAME=VALUE`,
     "--unset NAME resets a parameter to PostgreSQL's default",
   );
 }
@@ -59,7 +59,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl config show",
     aliases: ["ctl show config"],
-    summary: "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
+    summary: "Show the cluster-wide PostgreSQL parameters and pgraft settings",
     about: [
       "The values in the configuration files apply only at bootstrap.",
     ],
@@ -72,14 +72,14 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const { version } = args;
       const config = await fetchConfig(session, version);
       const lines = listSettings(config).map(formatSetting);
-      if (lines.length === 0) lines.push("Nothing is set");
+      if (lines.length === 0) lines.push("No settings");
       if (version === null) lines.push(...pendingMemberLines(session, config));
       await session.print(config, [formatVersionHeader(config), ...lines]);
     },
   }),
   ctlCommand({
     path: "ctl config get",
-    summary: "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
+    summary: "Show one cluster-wide parameter or setting",
     examples: { "pgraft ctl config get work_mem": "Print the value of work_mem" },
     args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
     run: async ({ args }, session) => {
@@ -90,7 +90,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const value = new Map(listSettings(config)).get(key);
       if (value === undefined) {
         const fallback = isClusterSetting(key)
-          ? "the value in each node's file applies"
+          ? "the value in each node's configuration file applies"
           : "PostgreSQL's default applies";
         throw commandFailure(`${quoteInput(key)} is not set; ${fallback}`);
       }
@@ -99,12 +99,13 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config set",
-    summary: "Set PostgreSQL's parameters, pg_hba rules and pgraft's settings for all nodes",
+    summary: "Set parameters, pg_hba rules or pgraft settings on all nodes",
     about: [
-      `The settings of pgraft are ${SETTABLE_NAMES.join(", ")}. ` +
-      "They apply without a restart, and win over the nodes' files.",
+      `The pgraft settings are ${SETTABLE_NAMES.join(", ")}. ` +
+      "They apply without a restart, and override the nodes' configuration files.",
       "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
-      "Every member tries the values first. The command returns when they are in force, and says if a restart is needed.",
+      "Every node validates the values first. The command waits until they are applied, and reports whether a " +
+      "restart is required.",
     ],
     examples: {
       "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s": "Set two parameters in one version",
@@ -124,7 +125,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
         ...args.parameters.map(readAssignment),
         ...options.unset.map((name): [string, null] => [name, null]),
       ];
-      if (assignments.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
+      if (assignments.length === 0) throw usageFailure("No settings specified", "Use NAME=VALUE, or --unset NAME");
 
       // Only a change that would end the current WAL archive needs a confirmation.
       if (!options.dryRun) {
@@ -137,20 +138,24 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   CONFIG_ADOPT_COMMAND,
   ctlCommand({
     path: "ctl config validate",
-    summary: "Check that every member's PostgreSQL has accepted the configuration",
-    about: ["Each change is validated before it is stored. A node's own file is checked by pgraft serve --check."],
-    examples: { "pgraft ctl config validate": "Exit with 1 if a member is behind or refuses it" },
+    summary: "Check that PostgreSQL accepted the configuration on every node",
+    about: [
+      "Each change is validated before it is stored. Check a node's configuration file with pgraft serve --check.",
+    ],
+    examples: { "pgraft ctl config validate": "Exit with code 1 if a node has rejected or not yet applied it" },
     run: async (_call, session) => {
       const { version, members } = await fetchConfig(session, null);
       const problems: string[] = [];
       for (const member of members) {
         const name = session.nameOf(member.id);
         if (member.fault !== null) problems.push(`${name}: ${member.fault}`);
-        else if (member.version !== version) problems.push(`${name}: has version ${member.version}, not ${version}`);
+        else if (member.version !== version) {
+          problems.push(`${name}: is on version ${member.version}, expected ${version}`);
+        }
       }
       await session.print(
         { version, problems },
-        problems.map(escapeLine).join("\n") || `All members have accepted version ${version}`,
+        problems.map(escapeLine).join("\n") || `All nodes have accepted version ${version}`,
       );
       return problems.length === 0 ? EXIT.ok : EXIT.failure;
     },
@@ -158,7 +163,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   CONFIG_EDIT_COMMAND,
   ctlCommand({
     path: "ctl config diff",
-    summary: "Show what differs between two versions of the configuration",
+    summary: "Compare two versions of the configuration",
     examples: {
       "pgraft ctl config diff 3": "Compare version 3 with the current version",
       "pgraft ctl config diff 3 5": "Compare versions 3 and 5",
@@ -172,7 +177,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const before = new Map(listSettings(await fetchConfig(session, from)));
       const after = new Map(listSettings(await fetchConfig(session, to)));
       const changes = diffSettings(before, after);
-      const text = changes.length === 0 ? "Nothing differs" : changes.map(formatConfigChange).join("\n");
+      const text = changes.length === 0 ? "No differences" : changes.map(formatConfigChange).join("\n");
       await session.print({ changes }, text);
     },
   }),
@@ -195,18 +200,21 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     summary: "Restore an earlier version of the configuration",
     about: [
       "A rollback adds a new version to the history. It leaves backup.repository, backup.s3_*, backup.encrypt and " +
-      "backup.keep_* as they are, so that it never moves the archive or lets backups expire.",
+      "backup.keep_* unchanged, so it never moves the WAL archive or expires backups.",
     ],
     examples: { "pgraft ctl config rollback 3": "Restore version 3" },
     options: CHANGE_OPTIONS,
-    args: { version: requiredArgument(VERSION_TYPE, "The version to go back to") },
+    args: { version: requiredArgument(VERSION_TYPE, "The version to restore") },
     run: ({ options, args: { version } }, session) =>
       submitConfigChange(session, "POST /v1/config/rollback", { version }, options),
   }),
   ctlCommand({
     path: "ctl config export",
     summary: "Print the cluster's configuration as sections of pgraft.conf",
-    about: ["Another tool's backup does not contain it. Keep it beside the backup, to bootstrap a new cluster with."],
+    about: [
+      "Backups taken with other tools do not include this configuration. Store the export with them, so that you " +
+      "can bootstrap a new cluster.",
+    ],
     examples: { "pgraft ctl config export": "Print settings, parameters and pg_hba rules" },
     run: async (_call, session) => {
       const config = await fetchConfig(session, null);

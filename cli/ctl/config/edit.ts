@@ -34,7 +34,10 @@ async function runEditor({ env }: Io, path: string): Promise<void> {
   // A shell is needed because the variable may include arguments. The path is passed as $1, so it needs no escaping.
   const { code } = await new Deno.Command("sh", { args: ["-c", `${editor} "$1"`, "sh", path] }).spawn().status;
   if (code === 0) return;
-  throw commandFailure(`The editor ${editor} exited with ${code}, and nothing was changed`, "EDITOR names another one");
+  throw commandFailure(
+    `The editor ${editor} exited with code ${code}, so nothing was changed`,
+    "Set VISUAL or EDITOR to use another editor",
+  );
 }
 
 /**
@@ -56,7 +59,7 @@ async function replaceConfig(
   const before = parseConfigSections(formatConfigSections(config));
   const changes = diffSettings(before, after).filter(({ name, to }) => to !== null || isRemovable(name));
   const lines = changes.map(formatConfigChange);
-  if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
+  if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "No differences");
 
   const repository = changes.find(({ name }) => name === BACKUP_REPOSITORY_SETTING)?.to;
   await session.confirm({ yes }, [...lines, ...await archiveWarnings(session, repository)]);
@@ -69,7 +72,7 @@ async function replaceConfig(
 async function editConfig(session: CtlSession, config: ConfigJson, options: EditOptions): Outcome {
   const { io } = session;
   if (!io.inIsTerminal) {
-    throw usageFailure("An editor needs a terminal; give --replace FILE, or use pgraft ctl config set");
+    throw usageFailure("The editor requires a terminal; use --replace FILE or pgraft ctl config set");
   }
 
   const original = `${formatConfigSections(config)}\n`;
@@ -83,26 +86,26 @@ async function editConfig(session: CtlSession, config: ConfigJson, options: Edit
     hasUnappliedEdits = false;
     return code;
   } finally {
-    if (hasUnappliedEdits) await session.note(`Your text is kept in ${path}, for --replace`);
+    if (hasUnappliedEdits) await session.note(`Your edits are saved in ${path}, for use with --replace`);
     else await Deno.remove(path);
   }
 }
 
 export const CONFIG_EDIT_COMMAND: CliCommand = ctlCommand({
   path: "ctl config edit",
-  summary: "Change the configuration in an editor, or replace it by a file",
+  summary: "Edit the configuration, or replace it from a file",
   about: [
-    "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
-    "If somebody else changes the configuration meanwhile, the command fails.",
+    "Shows the changes and asks for confirmation. Deleting a line removes that parameter or rule. The command " +
+    "fails if the configuration is changed concurrently.",
   ],
   examples: {
-    "pgraft ctl config edit": "Open it in VISUAL or EDITOR",
-    "pgraft ctl config edit --replace cluster.conf --dry-run": "Compare it with a file from pgraft ctl config export",
+    "pgraft ctl config edit": "Open the configuration in VISUAL or EDITOR",
+    "pgraft ctl config edit --replace cluster.conf --dry-run": "Compare with a file from pgraft ctl config export",
   },
   options: {
-    replace: valueOption(FILE_TYPE, "Take this file instead of an editor; - for standard input"),
-    dryRun: flagOption("Only show what differs", { short: "n" }),
-    comment: valueOption(textType("TEXT"), "The reason, for the history"),
+    replace: valueOption(FILE_TYPE, "Read this file instead of opening an editor; - for standard input"),
+    dryRun: flagOption("Show the changes without applying them", { short: "n" }),
+    comment: valueOption(textType("TEXT"), "The reason for the change, recorded in the history"),
     yes: YES_OPTION,
   },
   run: async ({ options }, session) => {

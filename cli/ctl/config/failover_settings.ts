@@ -25,8 +25,8 @@ function canonicalMode(name: typeof MODES[number]): "quorum" | "strict" | "off" 
 async function pauseOrResume(session: CtlSession, action: "pause" | "resume"): Outcome {
   const response = await session.client.call(`POST /v1/${action}`);
   const text = action === "pause"
-    ? "Paused: a primary that is lost is not replaced until pgraft ctl failover resume"
-    : "Resumed";
+    ? "Paused automatic failover. A failed primary will not be replaced until you run pgraft ctl failover resume"
+    : "Resumed automatic failover";
   await session.printSuccess(response, text);
 }
 
@@ -38,38 +38,38 @@ async function showMode(session: CtlSession): Outcome {
 export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl failover pause",
-    summary: "Suspend failover: replace no primary, change no rule",
+    summary: "Pause automatic failover",
     about: [
-      "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
-      "Switchover and failover by command still work; standbys are still kept streaming.",
+      "While failover is paused, a failed primary is not replaced and the synchronous standbys do not change. " +
+      "Switchover and manual failover still work, and pgraft keeps the standbys streaming.",
     ],
-    examples: { "pgraft ctl failover pause": "Before work on the machines" },
+    examples: { "pgraft ctl failover pause": "Pause before host maintenance" },
     options: { wait: ALWAYS_WAIT_OPTION },
     run: (_call, session) => pauseOrResume(session, "pause"),
   }),
   ctlCommand({
     path: "ctl failover resume",
     summary: "Resume automatic failover after a pause",
-    examples: { "pgraft ctl failover resume": "After work on the machines" },
+    examples: { "pgraft ctl failover resume": "Resume after host maintenance" },
     options: { wait: ALWAYS_WAIT_OPTION },
     run: (_call, session) => pauseOrResume(session, "resume"),
   }),
   ctlCommand({
     path: "ctl replication mode",
     aliases: ["ctl replication set-mode", "ctl set replication-mode"],
-    summary: "Show or set how many standbys must flush a commit before it is acknowledged",
+    summary: "Show or set the synchronous replication mode",
     about: [
       [
-        "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
-        "        a majority. Of two, one may go on alone when the other is lost; it is then degraded",
+        "quorum  Commits wait until a majority of the database nodes, including the primary, has flushed",
+        "        them. With two database nodes, one can continue alone (degraded) if the other fails",
         "strict  Like quorum, but commits wait if no standby is available",
-        "off     Asynchronous: if the primary's machine is lost, failover is manual and may lose commits",
+        "off     Asynchronous: if the primary's host fails, failover is manual and may lose commits",
       ].join("\n"),
-      "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
-      "of the configuration (pgraft ctl config history).",
+      "synchronous_mode in the configuration files applies only at bootstrap. Each change creates a " +
+      "configuration version (see pgraft ctl config history).",
     ],
     examples: {
-      "pgraft ctl replication mode": "Show it",
+      "pgraft ctl replication mode": "Show the current mode",
       "pgraft ctl replication mode strict": "Block commits while no standby is available",
     },
     args: { mode: optionalArgument(choiceType("MODE", MODES), "quorum (or sync), strict, or off (or async)") },
@@ -79,7 +79,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       const response = await session.client.call("PUT /v1/synchronous-mode", {
         body: { mode, author: currentAuthor(session) },
       });
-      await session.printSuccess(response, `The mode is ${mode}`);
+      await session.printSuccess(response, `Set synchronous_mode to ${mode}`);
       if (mode === "off") await session.note(ASYNCHRONOUS_DETAIL);
     },
   }),
@@ -87,7 +87,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
     path: "ctl replication set-lag",
     instead: "ctl config set maximum_lag_on_failover=SIZE",
     aliases: ["ctl set lag-threshold"],
-    summary: "Set how much WAL failover --allow-data-loss may lose in mode off",
+    summary: "Set the maximum WAL loss of failover --allow-data-loss in asynchronous mode",
     examples: { "pgraft ctl replication set-lag 16MB": "Lose at most about 16 MB in a failover" },
     args: { size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit") },
     run: ({ args: { size } }, session) =>

@@ -10,7 +10,7 @@ import type { CtlSession } from "../session.ts";
 import { formatCell } from "../table.ts";
 
 /** Printed for a value that the node reveals only to administrators. */
-export const HIDDEN_VALUE = "(only administrators see it)";
+export const HIDDEN_VALUE = "(visible to administrators only)";
 
 /** Lists the cluster settings, PostgreSQL's parameters and the pg_hba rules as pairs of name and value. */
 export function listSettings(config: Pick<ConfigJson, "cluster" | "parameters" | "hba">): [string, string][] {
@@ -63,10 +63,10 @@ export function pendingMemberLines(session: CtlSession, config: ConfigJson): str
     // PostgreSQL requires limits such as max_connections to be at least as high on a standby as on the primary.
     const needPrimary = member.pending_primary;
     const name = session.nameOf(id);
-    if (version !== config.version) lines.push(`${name} has version ${version} so far`);
-    if (needRestart.length > 0) lines.push(`${name} waits for a restart: ${needRestart.join(", ")}`);
+    if (version !== config.version) lines.push(`${name} is still on configuration version ${version}`);
+    if (needRestart.length > 0) lines.push(`${name} requires a restart to apply: ${needRestart.join(", ")}`);
     if (needPrimary.length > 0) {
-      lines.push(`${name} can lower these only after the primary has lowered them: ${needPrimary.join(", ")}`);
+      lines.push(`${name} cannot lower these parameters until the primary has lowered them: ${needPrimary.join(", ")}`);
     }
     if (fault !== null) lines.push(`${name}: ${fault}`);
   }

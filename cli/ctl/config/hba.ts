@@ -24,7 +24,9 @@ function positionOf(rules: ConfigJson["hba"], name: string): number {
   if (index >= 0) return index;
   const names = rules.map((rule) => rule.name);
   const hint = didYouMean(findNearestWord(name, names));
-  throw commandFailure(`There is no rule ${quoteInput(name)}${hint}; pgraft ctl config hba list shows them`);
+  throw commandFailure(
+    `Rule ${quoteInput(name)} does not exist${hint}; list the rules with pgraft ctl config hba list`,
+  );
 }
 
 /** Finds an earlier rule that matches all clients of `text`. PostgreSQL uses only the first match. */
@@ -38,13 +40,13 @@ function findShadowingRule(earlier: ConfigJson["hba"], text: string): ConfigJson
 export const HBA_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl config hba",
-    summary: "Who may log in: the pg_hba rules of all members",
+    summary: "Manage client authentication (pg_hba) rules on all nodes",
     examples: { "pgraft ctl config hba list": "List the rules" },
   },
   ctlCommand({
     path: "ctl config hba list",
-    summary: "List the rules in order; the first that matches decides",
-    examples: { "pgraft ctl config hba list": "List them" },
+    summary: "List the rules in order; the first match applies",
+    examples: { "pgraft ctl config hba list": "List the rules" },
     run: async (_call, session) => {
       const { hba: rules } = await fetchConfig(session, null);
       const rows = rules.map(({ name, rule }) => [name, rule ?? HIDDEN_VALUE]);
@@ -53,9 +55,9 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config hba add",
-    summary: "Add a rule on all nodes, after PostgreSQL has checked it",
+    summary: "Validate a rule and add it on all nodes",
     examples: { "pgraft ctl config hba add office 'host shop app 10.0.0.0/8 scram-sha-256'": "Add a rule at the end" },
-    options: { before: valueOption(textType("NAME"), "Put it before this rule") },
+    options: { before: valueOption(textType("NAME"), "Insert the new rule before this rule") },
     args: { name: NAME_ARGUMENT, rule: requiredArgument(textType("RULE"), "A line of pg_hba.conf, in quotes") },
     run: async ({ options, args }, session) => {
       const { before } = options;
@@ -63,7 +65,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       const config = await fetchConfig(session, null);
       const rules = config.hba;
       if (rules.some((other) => other.name === name)) {
-        throw commandFailure(`The rule ${quoteInput(name)} exists; pgraft ctl config edit changes it`);
+        throw commandFailure(`Rule ${quoteInput(name)} already exists; change it with pgraft ctl config edit`);
       }
 
       const earlier = before === null ? rules : rules.slice(0, positionOf(rules, before));
@@ -74,7 +76,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       const shadowing = findShadowingRule(earlier, rule);
       if (shadowing) {
         await session.note(
-          `The rule ${name} never applies, because ${shadowing.name} comes first and matches all its clients. ` +
+          `The rule ${name} never applies, because ${shadowing.name} comes first and matches the same connections. ` +
             `Narrow ${shadowing.name}, or remove ${name} and add it again with --before ${shadowing.name}`,
         );
       }
@@ -83,8 +85,8 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config hba remove",
-    summary: "Remove a rule on all nodes; open sessions stay",
-    examples: { "pgraft ctl config hba remove office": "Show the rule, ask, and remove it" },
+    summary: "Remove a rule on all nodes; existing sessions are not affected",
+    examples: { "pgraft ctl config hba remove office": "Remove the rule named office" },
     options: CONFIRM_OPTIONS,
     args: { name: NAME_ARGUMENT },
     run: async ({ options, args }, session) => {
@@ -92,7 +94,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       const config = await fetchConfig(session, null);
       const rules = config.hba;
       const removed = rules[positionOf(rules, name)];
-      const line = `This rule would no longer apply to new sessions: ${removed?.rule ?? HIDDEN_VALUE}`;
+      const line = `This rule will no longer apply to new sessions: ${removed?.rule ?? HIDDEN_VALUE}`;
       if (!await session.mayProceed(options, [line])) return;
       return await submitConfigChange(session, "POST /v1/config", { hba: { [name]: null } }, {
         expect: config.version,

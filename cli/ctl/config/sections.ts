@@ -20,7 +20,7 @@ function formatSection(name: string, entries: readonly (readonly [string, string
   for (const [key, value] of entries) {
     if (value === null) {
       throw commandFailure(
-        "Only an administrator can export the configuration: use the node's socket or another token",
+        "Only an administrator can export the configuration: use the node's socket or an administrator token",
       );
     }
     lines.push(`${key} = ${quoteIniValue(value)}`);
@@ -63,12 +63,14 @@ export function parseConfigSections(text: string): Map<string, string> {
   const problems = errors.map(({ line, message }) => `Line ${line}: ${message}`);
   for (const entry of entries) {
     if (isClusterWide(entry)) continue;
-    problems.push(`Line ${entry.line}: ${entry.key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file`);
+    problems.push(
+      `Line ${entry.line}: ${entry.key} belongs in [${PARAMETERS}], [${HBA}], or a node's configuration file`,
+    );
   }
   // An empty file is more likely an accident than the wish to remove every rule.
-  if (entries.length === 0) problems.push("It holds no setting");
+  if (entries.length === 0) problems.push("The file contains no settings");
   if (problems.length > 0) {
-    throw usageFailure("The new configuration can't be read, and nothing was changed", ...problems);
+    throw usageFailure("The new configuration is invalid, so nothing was changed", ...problems);
   }
 
   const rules = entries.filter(({ section }) => section === HBA).map(({ key, value }) => ({ name: key, rule: value }));

@@ -23,10 +23,10 @@ const BOOLEAN_TAGS: ReadonlySet<string> = new Set(["nofailover", "noloadbalance"
 
 function invalidTag(text: string): CommandFailure {
   return usageFailure(
-    `${quoteInput(text)} is not a valid tag; write KEY=VALUE`,
+    `Invalid tag ${quoteInput(text)}; expected KEY=VALUE`,
     `${[...BOOLEAN_TAGS].join(", ")}: true or false`,
     `${PRIORITY}: 0 to ${MAX_PRIORITY}`,
-    `${CASCADE}: the number or name of a node, or none`,
+    `${CASCADE}: the ID or name of a node, or none`,
   );
 }
 
@@ -65,25 +65,26 @@ async function showTags(session: CtlSession, node: number): Outcome {
 
 export const TAGS_COMMAND: CliCommand = ctlCommand({
   path: "ctl node tags",
-  summary: "Show or set what a node with PostgreSQL may be used for",
+  summary: "Show or set a database node's failover and replication tags",
   about: [
     [
       "nofailover         Is never promoted, but still confirms commits and serves WAL",
-      "noloadbalance      Gets no readers from the routers",
+      "noloadbalance      Receives no read-only sessions from the routers",
       "nosync             Is never a synchronous standby",
-      "clonefrom          While it streams, others copy from it rather than from the primary",
+      "clonefrom          Is preferred to the primary as a clone source, while streaming",
       "cascade_from       The standby to stream from; the node is then not a synchronous standby",
       "failover_priority  0 to 1000, default 100: among nodes with the same data the highest wins",
     ].join("\n"),
-    "Tags that are not named stay as they are.",
+    "Omitted tags are unchanged.",
   ],
   examples: {
     "pgraft ctl node tags 3": "Show the tags of node 3",
-    "pgraft ctl node tags 3 nofailover=true": "Node 3 shall never be the primary",
-    "pgraft ctl node tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
+    "pgraft ctl node tags 3 nofailover=true": "Never promote node 3",
+    "pgraft ctl node tags 2 failover_priority=200 clonefrom=false":
+      "Prefer node 2 for failover, but not as a clone source",
   },
   options: { allowDowntime: ALLOW_DOWNTIME_OPTION },
-  args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },
+  args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "The tags to set; omit to show the current tags") },
   run: async ({ options, args }, session) => {
     const { node, tags } = args;
     if (tags.length === 0) return await showTags(session, node);

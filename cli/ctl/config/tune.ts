@@ -15,22 +15,23 @@ import { formatConfigChange } from "./format.ts";
 type Proposal = ResponseFrom<"GET /v1/tuning">["parameters"][number];
 
 function describeChanged({ name, value, current, reason, by_operator: isSetByOperator }: Proposal): string {
-  const warning = isSetByOperator ? ", which replaces an operator's value" : "";
+  const warning = isSetByOperator ? " (replaces a manually set value)" : "";
   return escapeLine(`${formatConfigChange({ name, from: current, to: value })}: ${reason}${warning}`);
 }
 
 function describeSkipped({ name, value, current }: Proposal): string {
-  return escapeLine(`${name} = ${current} stays, as an operator set it; --all makes it ${value}`);
+  return escapeLine(`${name} = ${current} was set manually and is kept; --all changes it to ${value}`);
 }
 
 export const TUNE_COMMAND: CliCommand = ctlCommand({
   path: "ctl config tune",
-  summary: "Size PostgreSQL's parameters to the smallest member's machine",
+  summary: "Tune PostgreSQL parameters for the smallest node's hardware",
   about: [
-    "It shows what would change and why, and asks. It keeps values that an operator has set, and restarts nothing.",
+    "Shows each proposed change with its reason, and asks for confirmation. Keeps manually set values, and does " +
+    "not restart PostgreSQL.",
   ],
-  examples: { "pgraft ctl config tune --dry-run": "Only show the proposal" },
-  options: { ...CONFIRM_OPTIONS, all: flagOption("Also replace the values that an operator has set") },
+  examples: { "pgraft ctl config tune --dry-run": "Preview the changes" },
+  options: { ...CONFIRM_OPTIONS, all: flagOption("Also replace manually set values") },
   run: async ({ options }, session) => {
     const response = await session.client.call("GET /v1/tuning");
     const differing = response.parameters.filter(({ value, current }) => value !== current);
@@ -38,7 +39,7 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
     const changes = differing.filter((proposal) => !isSkipped(proposal));
     const skipped = differing.filter(isSkipped);
 
-    const heading = escapeLine(`The smallest member has ${response.machine}.`);
+    const heading = escapeLine(`The smallest node has ${response.machine}.`);
     const lines = [heading];
     for (const proposal of differing) {
       lines.push(isSkipped(proposal) ? `  ${describeSkipped(proposal)}` : describeChanged(proposal));

@@ -19,20 +19,23 @@ const WAIT_OPTIONS = { timeout: waitTimeoutOption(1) };
 export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl config webhook",
-    summary: "Get a message in your chat when the primary changes or something is wrong",
-    examples: { [SHOW_LINE]: "See whether messages arrive" },
+    summary: "Manage notifications of primary changes and health problems",
+    examples: { [SHOW_LINE]: "Show the delivery status" },
   },
   ctlCommand({
     path: "ctl config webhook set",
-    summary: "Send a test message to a URL, and use it for the whole cluster if that works",
+    summary: "Test a webhook URL and enable it for the cluster",
     examples: {
-      "pgraft ctl config webhook set https://chat.example.com/hooks/KEY": "Use an incoming webhook of your chat",
+      "pgraft ctl config webhook set https://chat.example.com/hooks/KEY": "Use a chat service's incoming webhook",
     },
     options: {
-      secretFile: valueOption(FILE_TYPE, "The file of the signing secret; by default the present secret, or a new one"),
+      secretFile: valueOption(
+        FILE_TYPE,
+        "Read the signing secret from this file; by default the current secret is kept, or one is generated",
+      ),
       ...WAIT_OPTIONS,
     },
-    args: { url: requiredArgument(textType("URL"), "Where messages are posted; - reads it from standard input") },
+    args: { url: requiredArgument(textType("URL"), "The webhook URL; - reads it from standard input") },
     run: async ({ options, args }, session) => {
       const { secretFile } = options;
       const { url } = args;
@@ -41,42 +44,48 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
       if (secretFile) body.secret = await read(secretFile);
 
       const response = await session.client.call("PUT /v1/webhook", { body }, SHOW_LINE);
-      const lines = [`The test message was delivered. From now on, messages go to ${response.host}.`];
-      if (!secretFile) lines.push(`A receiver of your own can check their signature with ${response.secret}`);
+      const lines = [`The test message was delivered. Notifications will be sent to ${response.host}.`];
+      if (!secretFile) lines.push(`Secret for verifying their signatures: ${response.secret}`);
       await session.printSuccess(response, lines.map(escapeLine));
     },
   }),
   ctlCommand({
     path: "ctl config webhook show",
-    summary: "Say whether there is a webhook, and whether it takes its messages",
-    examples: { [SHOW_LINE]: "The URL and the secret are not shown" },
+    summary: "Show the webhook's delivery status",
+    examples: { [SHOW_LINE]: "Show the status, without the URL or the secret" },
     run: async (_call, session) => {
       const response = await session.client.call("GET /v1/webhook");
       const { enabled, host, waiting, dropped, failure } = response;
       if (!enabled) {
-        return await session.print(response, "There is no webhook; pgraft ctl config webhook set URL sets one.");
+        return await session.print(
+          response,
+          "No webhook is configured. Set one with pgraft ctl config webhook set URL.",
+        );
       }
       const lines = compact([
-        `Messages go to ${host ?? "a webhook"}. Waiting for delivery: ${waiting}.`,
+        `Notifications are sent to ${host ?? "a webhook"}. Queued messages: ${waiting}.`,
         failure !== null && `The last delivery failed: ${failure}.`,
-        dropped > 0 && `Dropped because too many were waiting: ${dropped}.`,
+        dropped > 0 && `Messages dropped because the queue was full: ${dropped}.`,
       ]);
       await session.print(response, lines.map(escapeLine));
     },
   }),
   ctlCommand({
     path: "ctl config webhook test",
-    summary: "Have the contacted node send a test message",
-    examples: { "pgraft ctl config webhook test": "Check that this machine reaches the webhook" },
+    summary: "Send a test message from the contacted node",
+    examples: { "pgraft ctl config webhook test": "Check that the node can reach the webhook" },
     options: WAIT_OPTIONS,
     run: async (_call, session) =>
       await session.printSuccess(await session.client.call("POST /v1/webhook/test"), "The test message was delivered."),
   }),
   ctlCommand({
     path: "ctl config webhook off",
-    summary: "Send no more messages, and forget the URL and the secret",
-    examples: { "pgraft ctl config webhook off": "Turn it off on all nodes" },
+    summary: "Disable the webhook and delete its URL and secret",
+    examples: { "pgraft ctl config webhook off": "Disable notifications on all nodes" },
     run: async (_call, session) =>
-      await session.printSuccess(await session.client.call("DELETE /v1/webhook", {}, SHOW_LINE), "The webhook is off."),
+      await session.printSuccess(
+        await session.client.call("DELETE /v1/webhook", {}, SHOW_LINE),
+        "The webhook is disabled.",
+      ),
   }),
 ];

@@ -16,7 +16,7 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
   summary: "Create a database",
   examples: { "pgraft ctl database create shop --owner app": "Create shop for the user app" },
   options: {
-    owner: valueOption(textType("USER"), "Its owner; by default the superuser"),
+    owner: valueOption(textType("USER"), "The database owner; by default the superuser"),
     timeout: waitTimeoutOption(1),
   },
   args: { name: OBJECT_NAME_ARGUMENT },
@@ -28,7 +28,7 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
       { body: owner === null ? { name } : { name, owner } },
       "pgraft ctl database list",
     );
-    await session.printSuccess(response, escapeLine(`The database ${name} is created`));
+    await session.printSuccess(response, escapeLine(`Created database ${name}`));
   },
 });
 
@@ -42,9 +42,9 @@ export const DATABASE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl database drop",
     summary: "Drop a database with all its data",
-    examples: { "pgraft ctl database drop shop --dry-run": "See what would go" },
+    examples: { "pgraft ctl database drop shop --dry-run": "Show what would be dropped" },
     options: {
-      terminateSessions: flagOption("End its sessions, instead of refusing while there are any"),
+      terminateSessions: flagOption("Terminate the database's open sessions instead of failing"),
       ...DROP_OPTIONS,
     },
     args: { name: OBJECT_NAME_ARGUMENT },
@@ -54,7 +54,7 @@ export const DATABASE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl database list",
     summary: "List the databases, with their sessions on the primary",
-    examples: { "pgraft ctl database list": "See who owns which" },
+    examples: { "pgraft ctl database list": "List the databases and their owners" },
     run: async (_call, session) => {
       const body = await session.client.call("GET /v1/databases");
       const rows = body.databases.map((database) => {

@@ -19,10 +19,10 @@ import type { CtlSession } from "../session.ts";
 
 const OPTIONS = {
   format: valueOption(choiceType("FORM", DSN_FORMATS), "libpq (the default), url, jdbc, or env for a .env file"),
-  user: valueOption(textType("USER"), "By default the only one that is no superuser", { short: "U" }),
-  database: valueOption(textType("NAME"), "By default the only one besides postgres", { short: "d" }),
-  readOnly: flagOption("Name the ports that lead to standbys"),
-  sslrootcert: valueOption(textType("PATH"), "Where the application has its copy of the cluster's CA file"),
+  user: valueOption(textType("USER"), "The user; by default the only non-superuser", { short: "U" }),
+  database: valueOption(textType("NAME"), "The database; by default the only one besides postgres", { short: "d" }),
+  readOnly: flagOption("Use the read-only ports, which route to standbys"),
+  sslrootcert: valueOption(textType("PATH"), "The path of the cluster's CA file on the application host"),
   ...MEMBER_OPTIONS,
 };
 
@@ -59,14 +59,14 @@ function chooseName(
 
   const names = candidates.map(({ name }) => name);
   if (names.includes(requested)) return requested;
-  throw commandFailure(`There is no ${kind} ${requested}${didYouMean(findNearestWord(requested, names))}`);
+  throw commandFailure(`The ${kind} ${requested} does not exist${didYouMean(findNearestWord(requested, names))}`);
 }
 
 /** Prints the direct address of one PostgreSQL server. */
 async function printMemberAddress(session: CtlSession, options: Values<typeof OPTIONS>): Outcome {
   const { format, readOnly, sslrootcert } = options;
   if (format || readOnly || sslrootcert || options.user || options.database) {
-    throw usageFailure("--role and --node print only an address; leave them out to get an application's string");
+    throw usageFailure("--role and --node print only an address; omit them to get a full connection string");
   }
   const { host, port } = await chooseMember(session, options);
   return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
@@ -88,7 +88,10 @@ async function printConnectionString(session: CtlSession, options: Values<typeof
     if (port !== null) routers.push({ host: router.host, port });
   }
   if (routers.length === 0) {
-    throw commandFailure("No member has such a port in [router]", "pgraft ctl dsn --role primary names the primary");
+    throw commandFailure(
+      "No node has the requested port enabled in [router]",
+      "Get the primary's direct address with pgraft ctl dsn --role primary",
+    );
   }
 
   const user = chooseName("user", options.user, users);
@@ -102,23 +105,26 @@ async function printConnectionString(session: CtlSession, options: Values<typeof
     failoverTimeoutMs: routing.failover_timeout_ms,
   });
   await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
-  if (user === null || database === null) await session.note("Give --user and --database to have both in it");
-  if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");
+  if (user === null || database === null) {
+    await session.note("Use --user and --database to include both in the connection string");
+  }
+  if (caFile === null) await session.note("TLS is disabled, so sessions are not encrypted");
 }
 
 export const DSN_COMMAND: CliCommand = ctlCommand({
   path: "ctl dsn",
   summary: "Print the connection string for applications",
   about: [
-    "It names the routers of all members, so it stays right through a failover, and has no password. " +
-    "With --role or --node it prints the direct address of one PostgreSQL instead.",
-    "The forms libpq and url give up an unreachable machine just after failover_timeout. docs/operate/connect.md says what to add to the others, " +
-    "and which option to leave out for a large upload.",
+    "The connection string lists the routers of all nodes, so it remains valid after a failover. It contains no " +
+    "password. With --role or --node, the direct address of one PostgreSQL server is printed instead.",
+    "With the libpq and url formats, connections to an unreachable host time out shortly after failover_timeout. " +
+    "See docs/operate/connect.md for the options to add to other formats, and the option to omit for large " +
+    "uploads.",
   ],
   examples: {
-    "pgraft ctl dsn --user app --database shop": "For psql and whatever uses libpq",
-    "pgraft ctl dsn --format jdbc --read-only": "For reports in Java",
-    "pgraft ctl dsn --role standby": "Name a standby that clients may read from",
+    "pgraft ctl dsn --user app --database shop": "Print a string for psql and other libpq clients",
+    "pgraft ctl dsn --format jdbc --read-only": "Print a read-only JDBC URL",
+    "pgraft ctl dsn --role standby": "Print the address of a readable standby",
   },
   options: OPTIONS,
   run: ({ options }, session) => {

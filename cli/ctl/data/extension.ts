@@ -42,9 +42,9 @@ async function confirmAndPreload(
   await client.call("POST /v1/config", { body: { ...body, dry_run: true } });
   await session.checkAction(job);
   const lines = [
-    `${plan.name} must be loaded at the start, so ${LIBRARIES} becomes ${value}.`,
-    `PostgreSQL restarts on ${session.nameNodes(plan.restart)}, one at a time.`,
-    "The primary switches over before its restart, and sessions that can't move end.",
+    `${plan.name} must be loaded at server start, so ${LIBRARIES} will be set to ${value}.`,
+    `PostgreSQL will restart on ${session.nameNodes(plan.restart)}, one at a time.`,
+    "A switchover will precede the primary's restart. Sessions that cannot be migrated will be terminated.",
     ...await moveRiskLines(session, flags),
     creationEffect,
   ];
@@ -55,7 +55,10 @@ async function confirmAndPreload(
   // A member that has missed or rejected the new value would restart without the libraries.
   const problem = stored.missing?.[0]?.reason ?? stored.members.find(({ fault }) => fault !== null)?.fault;
   if (problem) {
-    throw commandFailure(`Not all members have taken ${LIBRARIES}: ${problem}`, "Mend that, and run this again");
+    throw commandFailure(
+      `Could not apply ${LIBRARIES} on all nodes: ${problem}`,
+      "Fix the problem and run this command again",
+    );
   }
 
   await runJobAsStep(session, job);
@@ -71,8 +74,8 @@ export async function addExtension(
   const { dryRun } = options;
   const plan = await session.client.call("POST /v1/extensions", { body, dry_run: true });
   const effect = plan.created.length === 0
-    ? `The database ${database} has ${name} already.`
-    : `The database ${database} gets ${plan.created.join(", ")}.`;
+    ? `Extension ${name} already exists in database ${database}.`
+    : `Extensions to create in database ${database}: ${plan.created.join(", ")}.`;
 
   // The plan lists the members that have not loaded the extension's libraries. Only their restart needs a prompt.
   const needsRestart = plan.restart.length > 0;
@@ -88,12 +91,15 @@ export async function addExtension(
 const ADD: CliCommand = ctlCommand({
   path: "ctl database extension add",
   aliases: ["ctl database extension create"],
-  summary: "Create an extension, with its preload and rolling restart if it needs them",
-  about: ["Nothing changes unless every member has its files. It asks before a restart, and is safe to run again."],
+  summary: "Create an extension, with a rolling restart if it must be preloaded",
+  about: [
+    "The extension's files must be installed on every database node. The command asks for confirmation before a " +
+    "restart, and is safe to run again.",
+  ],
   examples: { "pgraft ctl database extension add pg_trgm --database shop": "Create pg_trgm in the database shop" },
   options: {
     database: DATABASE,
-    preload: flagOption("Preload its library, although pgraft does not know that it needs this"),
+    preload: flagOption("Preload the library even if the extension is not known to require it"),
     ...CONFIRM_OPTIONS,
     timeout: waitTimeoutOption(30),
   },
@@ -105,16 +111,16 @@ const ADD: CliCommand = ctlCommand({
 export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl database extension",
-    summary: "List, add and drop PostgreSQL's extensions",
+    summary: "List, add and drop PostgreSQL extensions",
     examples: ADD.examples,
   },
   ctlCommand({
     path: "ctl database extension list",
-    summary: "List the extensions of a database, and the members that lack their files",
-    examples: { "pgraft ctl database extension list --all": "See what can be added" },
+    summary: "List a database's extensions and any nodes missing their files",
+    examples: { "pgraft ctl database extension list --all": "List all available extensions" },
     options: {
       database: DATABASE,
-      all: flagOption("Also those that are not installed"),
+      all: flagOption("Include extensions that are not installed"),
       timeout: waitTimeoutOption(1),
     },
     run: async ({ options }, session) => {
@@ -124,7 +130,11 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       const rows = extensions.map(({ name, installed, version, missing_on, comment }) =>
         [name, installed, version, session.nameNodes(missing_on), comment].map(formatCell)
       );
-      await session.printTable({ extensions }, ["EXTENSION", "INSTALLED", "AVAILABLE", "MISSING ON", "ABOUT"], rows);
+      await session.printTable(
+        { extensions },
+        ["EXTENSION", "INSTALLED", "AVAILABLE", "MISSING ON", "DESCRIPTION"],
+        rows,
+      );
       for (const { reason } of response.missing) await session.note(reason);
     },
   }),
@@ -133,7 +143,7 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
     path: "ctl database extension drop",
     summary: "Drop an extension that nothing depends on",
     about: [`A preloaded library stays in ${LIBRARIES}, since other databases may use it.`],
-    examples: { "pgraft ctl database extension drop pg_trgm --database shop": "Say what would go, ask, and drop it" },
+    examples: { "pgraft ctl database extension drop pg_trgm --database shop": "Drop pg_trgm from the database shop" },
     options: { database: DATABASE, ...DROP_OPTIONS },
     args: { name: NAME },
     run: ({ options, args: { name } }, session) =>

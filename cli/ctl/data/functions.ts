@@ -15,18 +15,19 @@ import { ctlCommand } from "../command.ts";
 const DATABASE_TYPE = valueType("DATABASE", "the name of a database", (text) => text || null);
 
 const ACTION_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
-  ["created", "was made"],
-  ["current", "is there already"],
-  ["newer", "is there, of a later version than this node's"],
-  ["standby", "is made on the primary only; this node is a standby"],
+  ["created", "was created"],
+  ["current", "already exists"],
+  ["newer", "already exists (newer than this node's version)"],
+  ["standby", "was not created (this node is a standby; use the primary)"],
 ]);
 
 function describeInstall(response: ExtensionJson): string {
   const { files, action } = response;
   const where = files.directory;
   const filesLine = files.kind === "not_writable"
-    ? `The node may not put its files into ${where}; as root run there: pgraft ctl sql functions files ${where}`
-    : `Its files are in ${where}`;
+    ? `Could not write the extension files to ${where}; ` +
+      `run as root on that node: pgraft ctl sql functions files ${where}`
+    : `The extension files are in ${where}`;
 
   const words = ["The extension pgraft"];
   if (response.version !== null) words.push(response.version);
@@ -44,23 +45,23 @@ async function refuseUntrustedDirectory(directory: string): Promise<void> {
   const resolved = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
   if (resolved.kind !== "untrusted") return;
   throw commandFailure(
-    `The files can't be put into ${directory}: users other than root can change ${resolved.path}; ` +
-      "run this as the directory's owner, or let only root write there",
+    `Could not write the extension files to ${directory}: users other than root can change ${resolved.path}; ` +
+      "run this as the directory's owner, or make it writable by root only",
   );
 }
 
 export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl sql functions",
-    summary: "The SQL functions of pgraft in a database",
+    summary: "Install pgraft's SQL functions in a database",
     examples: { "pgraft ctl sql functions install --database app": "Install the functions in the database app" },
   },
   ctlCommand({
     path: "ctl sql functions install",
     summary: "Install the extension's files, and create the extension",
     about: [
-      "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
-      "extension directory can't be written, the functions are made as plain SQL.",
+      "Run this command against the primary. On a standby, only the files are installed. If PostgreSQL's " +
+      "extension directory is not writable, the functions are created as plain SQL.",
     ],
     examples: {
       "pgraft ctl sql functions install": "Create the extension in the database postgres",
@@ -74,15 +75,17 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "ctl sql functions files",
-    summary: "Put the extension's files where PostgreSQL looks for them",
+    summary: "Write the extension's files to PostgreSQL's extension directory",
     about: [
-      "Run it as root on each machine with PostgreSQL: a node runs as the database's user, who may not write " +
-      "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
+      "Run this command as root on each database node, because the node's OS user cannot write to that " +
+      "directory. Without the files, the functions are created as plain SQL. This command does not contact the " +
+      "cluster.",
     ],
     examples: {
-      'pgraft ctl sql functions files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
+      'pgraft ctl sql functions files "$(pg_config --sharedir)/extension"':
+        "Install the files for the local PostgreSQL",
     },
-    args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
+    args: { directory: requiredArgument(FILE_TYPE, "PostgreSQL's extension directory") },
     run: async ({ args }, { io }) => {
       const { directory } = args;
       await refuseUntrustedDirectory(directory);
@@ -90,9 +93,9 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
       const { writeExtensionFiles } = await import("../../../server/sql/extension_files.ts");
       const result = await writeExtensionFiles(directory);
       if (result.kind === "not_writable") {
-        throw commandFailure(`The files can't be put into ${directory}: ${result.why}`);
+        throw commandFailure(`Could not write the extension files to ${directory}: ${result.why}`);
       }
-      await io.out(`The files of the extension in ${directory} are of version ${result.version}\n`);
+      await io.out(`The extension files in ${directory} are at version ${result.version}\n`);
     },
   }),
   defineCommand({

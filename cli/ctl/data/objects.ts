@@ -11,7 +11,7 @@ import { textType } from "../../framework/value_types.ts";
 import { CONFIRM_OPTIONS, type ConfirmFlags, waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
 
-export const OBJECT_NAME_ARGUMENT = requiredArgument(textType("NAME"), "The name; upper and lower case differ");
+export const OBJECT_NAME_ARGUMENT = requiredArgument(textType("NAME"), "The name (case-sensitive)");
 
 export const DROP_OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(10) };
 
@@ -26,5 +26,5 @@ export async function confirmAndDrop(
 
   const group = body.kind === "database" ? "database" : `database ${body.kind}`;
   const response = await session.client.call("POST /v1/drop", { body }, `pgraft ctl ${group} list`);
-  await session.printSuccess(response, escapeLine(`The ${body.kind} ${body.name} is dropped`));
+  await session.printSuccess(response, escapeLine(`Dropped ${body.kind} ${body.name}`));
 }

@@ -21,8 +21,8 @@ import type { SqlSession } from "./sql_session.ts";
 
 const OPTIONS = { ...LOGIN_OPTIONS, timeout: waitTimeoutOption(60) };
 const ABOUT_LOGIN =
-  "On the machine of any data member, root and the node's OS user are the superuser without a password. " +
-  "Everybody else logs in like any client, by the pg_hba rules, PGSSLMODE and PGSSLROOTCERT.";
+  "On a database node, root and the node's OS user connect as the superuser without a password. Other users " +
+  "connect as regular clients, subject to the pg_hba rules, PGSSLMODE and PGSSLROOTCERT.";
 
 /** Opens a session. The driver is imported lazily, so that other commands start faster. */
 async function connect(session: CtlSession, login: SqlLogin): Promise<SqlSession> {
@@ -33,7 +33,7 @@ async function connect(session: CtlSession, login: SqlLogin): Promise<SqlSession
 async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outcome {
   await using sql = await connect(session, login);
   const outcome = await sql.run(text);
-  if (!outcome.ok) throw commandFailure(`Failed on ${session.nameOf(login.id)}: ${outcome.reason}`);
+  if (!outcome.ok) throw commandFailure(`Query failed on ${session.nameOf(login.id)}: ${outcome.reason}`);
 }
 
 /** Runs psql, and returns its exit code. Throws `NotFound` if it is not installed. */
@@ -57,7 +57,9 @@ async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
   const { io, signal } = session;
   const { endsWithSemicolon } = await import("../../../server/sql/lexer.ts");
   await using sql = await connect(session, login);
-  await session.note(`${session.nameOf(login.id)}, without psql: end statements with ; and leave with \\q`);
+  await session.note(
+    `Connected to ${session.nameOf(login.id)} (psql is not installed). End statements with ; and quit with \\q`,
+  );
 
   let text = "";
   while (true) {
@@ -69,7 +71,7 @@ async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
 
     text = (text + line).trimStart();
     if (text.startsWith("\\")) {
-      await io.err("ERROR: Commands other than \\q need psql\n");
+      await io.err("ERROR: Commands other than \\q require psql\n");
       text = "";
     } else if (endsWithSemicolon(text)) {
       const outcome = await sql.run(text);
@@ -84,8 +86,8 @@ const SQL: CliCommand = ctlCommand({
   summary: "Open psql, run a query, or install pgraft's SQL functions",
   about: [ABOUT_LOGIN],
   examples: {
-    "pgraft ctl sql": "Work on the primary",
-    "pgraft ctl sql --node node2 -- --list": "Pass options on to psql",
+    "pgraft ctl sql": "Open psql on the primary",
+    "pgraft ctl sql --node node2 -- --list": "Pass options to psql",
   },
   options: OPTIONS,
   args: { rest: restArguments("ARGUMENT", "Arguments for psql, after --") },
@@ -97,7 +99,7 @@ const SQL: CliCommand = ctlCommand({
 
     // psql is not installed.
     if (rest.length > 0) {
-      throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl sql query");
+      throw usageFailure("psql is not installed; omit the psql arguments, or use pgraft ctl sql query");
     }
     if (session.io.inIsTerminal) return await runPrompt(session, login);
     return await runOnce(session, login, await readExactText(session.io, "-"));
@@ -108,17 +110,18 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
   SQL,
   ctlCommand({
     path: "ctl sql query",
-    summary: "Run SQL on the primary or another member, and print the result",
+    summary: "Run SQL on the primary or another node, and print the result",
     about: [
-      "Several statements run in one transaction, and the last rows are printed. Values are texts, also in JSON.",
+      "Multiple statements run in one transaction, and only the last result is printed. All values are strings, " +
+      "including in JSON.",
       ABOUT_LOGIN,
     ],
     examples: {
-      "pgraft ctl sql query 'select now()'": "Ask the primary",
+      "pgraft ctl sql query 'select now()'": "Query the primary",
       "pgraft ctl sql query -r standby -U app -d shop -f report.sql -o csv": "Export from a standby",
     },
     options: {
-      command: valueOption(textType("SQL"), "The same as the argument", { short: "c" }),
+      command: valueOption(textType("SQL"), "The statements, as an alternative to the SQL argument", { short: "c" }),
       file: valueOption(FILE_TYPE, "Read the statements from this file; - for standard input", { short: "f" }),
       ...OPTIONS,
     },
@@ -127,7 +130,9 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
       const { sql } = args;
       const { command, file } = options;
       const [source, ...otherSources] = [sql, command, file].filter((value) => value !== null);
-      if (source === undefined || otherSources.length > 0) throw usageFailure("Give one of SQL, --command and --file");
+      if (source === undefined || otherSources.length > 0) {
+        throw usageFailure("Specify exactly one of SQL, --command or --file");
+      }
       const text = file === null ? source : await readExactText(session.io, file);
       return await runOnce(session, await resolveSqlLogin(session, options), text);
     },

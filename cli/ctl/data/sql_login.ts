@@ -26,7 +26,7 @@ export const LOGIN_OPTIONS = {
   ...MEMBER_OPTIONS,
   dbname: valueOption(textType("NAME"), "The database; by default postgres", { short: "d", env: "PGDATABASE" }),
   username: valueOption(textType("USER"), "The user; by default the superuser", { short: "U", env: "PGUSER" }),
-  password: flagOption("Ask for the password, instead of using PGPASSWORD or ~/.pgpass", { short: "W" }),
+  password: flagOption("Prompt for the password, instead of using PGPASSWORD or ~/.pgpass", { short: "W" }),
 };
 
 /** Resolves the login options. On a member's machine the superuser uses a Unix socket, which needs no password. */
@@ -42,7 +42,7 @@ export async function resolveSqlLogin(session: CtlSession, options: Values<typeo
   const login = { id: member.id, host: address.host, port: address.port, user, database: options.dbname ?? "postgres" };
 
   // --password always prompts. Otherwise TCP takes PGPASSWORD, and then the password file, in libpq's order.
-  if (options.password) return { ...login, password: await promptForPassword(io, `Password of ${user}`) };
+  if (options.password) return { ...login, password: await promptForPassword(io, `Password for user ${user}`) };
   if (usesSocket) return { ...login, password: "" };
   const password = io.env["PGPASSWORD"] ||
     findInPgpass(await readPgpass(session), [member.host, String(member.port), login.database, user]);

@@ -77,9 +77,9 @@ export class SqlSession implements AsyncDisposable {
     await session.#send("select", CONNECT_TIMEOUT_MS).catch(async (error) => {
       await session[Symbol.asyncDispose]();
       throw commandFailure(
-        `${login.user} can't log in on ${ctl.nameOf(login.id)}: ${messageOf(error)}`,
-        "Give --username, and --password or PGPASSWORD; pgraft ctl config hba list shows who is admitted",
-        "On the machine of a data member, root needs neither",
+        `Could not connect to ${ctl.nameOf(login.id)} as user ${login.user}: ${messageOf(error)}`,
+        "Use --username with --password or PGPASSWORD, and check the rules with pgraft ctl config hba list",
+        "On a database node, root can connect without a user name or password",
       );
     });
     return session;
@@ -89,7 +89,7 @@ export class SqlSession implements AsyncDisposable {
   async #send(text: string, timeoutMs: number): Promise<unknown> {
     const response = Promise.race([this.#sql.unsafe(text).raw(), untilInterrupted(this.#ctl.signal)]);
     const result = await withTimeout(response, { clock: systemClock(), timeoutMs });
-    if (result === null) throw new Error("No answer in time");
+    if (result === null) throw new Error("Timed out waiting for PostgreSQL");
     return result.value;
   }
 
@@ -100,7 +100,7 @@ export class SqlSession implements AsyncDisposable {
    */
   async run(text: string): Promise<SqlOutcome> {
     const ctl = this.#ctl;
-    if (copiesWithClient(text)) return { ok: false, reason: "COPY from or to the client needs psql" };
+    if (copiesWithClient(text)) return { ok: false, reason: "COPY FROM STDIN and COPY TO STDOUT require psql" };
 
     // An error is examined below, after the notices that preceded it are printed.
     const [response] = await Promise.allSettled([this.#send(text, ctl.timeoutMs)]);
@@ -135,6 +135,6 @@ function unknownOutcome({ signal }: CtlSession, why: string): CommandFailure {
   return new CommandFailure(
     `${why}; it is not known whether the statements took effect`,
     signal.aborted ? EXIT.interrupted : EXIT.unknown,
-    ["Check before you run them again"],
+    ["Check the data before running the statements again"],
   );
 }

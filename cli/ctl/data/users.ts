@@ -24,12 +24,12 @@ const PASSWORD_BYTES = 18;
 const SASLPREP_UNSAFE = /\p{Cc}|(?! )\p{Z}|\p{Default_Ignorable_Code_Point}|\u1806/u;
 
 const PASSWORD_OPTIONS = {
-  password: flagOption("Ask for the password", { short: "W" }),
+  password: flagOption("Prompt for the password", { short: "W" }),
   passwordFile: valueOption(FILE_TYPE, "Read the password from this file; - for standard input"),
   timeout: waitTimeoutOption(1),
 };
 const ABOUT_PASSWORD = [
-  "By default a random password is made and printed, once. Only its SCRAM verifier leaves this machine.",
+  "By default, a random password is generated and printed once. Only its SCRAM verifier is sent to the cluster.",
 ];
 
 /** Reads the password from a file or the terminal. Returns null if the user wants a generated one. */
@@ -40,8 +40,8 @@ async function readPassword(
   if (passwordFile !== null) return (await readExactText(io, passwordFile)).replace(/\r?\n$/, "");
   if (!password) return null;
   const typed = await promptForPassword(io, "New password");
-  const repeated = await promptForPassword(io, "Again");
-  if (typed !== repeated) throw commandFailure("The two passwords differ; nothing was changed");
+  const repeated = await promptForPassword(io, "Repeat password");
+  if (typed !== repeated) throw commandFailure("The passwords do not match; nothing was changed");
   return typed;
 }
 
@@ -50,7 +50,8 @@ export function requireUsablePassword(password: string, user: string): void {
   const survivesNormalization = !SASLPREP_UNSAFE.test(password) && password === password.normalize("NFKC");
   if (password !== "" && survivesNormalization) return;
   throw usageFailure(
-    `The password of ${user} is empty, or has characters that clients treat differently; choose another`,
+    `The password for ${user} is empty or contains characters that clients handle inconsistently; choose another ` +
+      "password",
   );
 }
 
@@ -74,10 +75,10 @@ async function sendWithPassword(
   const response = await session.client.call(route, { body }, adviceIfOutcomeUnknown);
 
   if (supplied !== null) {
-    return await session.printSuccess(response, escapeLine(`The user ${response.name} has that password`));
+    return await session.printSuccess(response, escapeLine(`Set the password for user ${response.name}`));
   }
   await session.print({ ...response, password }, password);
-  await session.note(`That is the password of ${response.name}; it is not shown again`);
+  await session.note(`Save this password for user ${response.name}; it will not be shown again`);
 }
 
 const CREATE_USER: CliCommand = ctlCommand({
@@ -87,42 +88,42 @@ const CREATE_USER: CliCommand = ctlCommand({
   about: ABOUT_PASSWORD,
   examples: { "pgraft ctl database user create app": "Create app, and print its password" },
   options: {
-    superuser: flagOption("It may do everything"),
-    createdb: flagOption("It may create databases"),
+    superuser: flagOption("Make the user a superuser"),
+    createdb: flagOption("Allow the user to create databases"),
     ...PASSWORD_OPTIONS,
   },
   args: { name: OBJECT_NAME_ARGUMENT },
   run: async ({ options, args: { name } }, session) => {
     const { superuser, createdb } = options;
     await sendWithPassword(session, options, "POST /v1/users", { name, superuser, createdb });
-    await session.note("It can log in where a rule of pgraft ctl config hba list admits it");
+    await session.note("To log in, the user needs a matching pg_hba rule; see pgraft ctl config hba list");
   },
 });
 
 export const USER_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl database user",
-    summary: "Create, list and drop PostgreSQL's users, and set their passwords",
+    summary: "Manage PostgreSQL users and their passwords",
     examples: CREATE_USER.examples,
   },
   CREATE_USER,
   ctlCommand({
     path: "ctl database user password",
-    summary: "Give a user a new password",
+    summary: "Change a user's password",
     about: ABOUT_PASSWORD,
-    examples: { "pgraft ctl database user password postgres --password": "Type the superuser's new password" },
+    examples: { "pgraft ctl database user password postgres --password": "Prompt for the superuser's new password" },
     options: { ...PASSWORD_OPTIONS, ...CONFIRM_OPTIONS },
     args: { name: OBJECT_NAME_ARGUMENT },
     run: async ({ options, args: { name } }, session) => {
-      if (await session.mayProceed(options, [`New sessions of ${name} can't log in with the old password.`])) {
+      if (await session.mayProceed(options, [`User ${name} will no longer be able to log in with the old password.`])) {
         await sendWithPassword(session, options, "POST /v1/users/password", { name });
       }
     },
   }),
   ctlCommand({
     path: "ctl database user list",
-    summary: "List the roles that may log in",
-    examples: { "pgraft ctl database user list": "See who is a superuser" },
+    summary: "List the roles that can log in",
+    examples: { "pgraft ctl database user list": "List the users and their attributes" },
     run: async (_call, session) => {
       const body = await session.client.call("GET /v1/users");
       const rows = body.users.map((user) => [
@@ -135,8 +136,8 @@ export const USER_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl database user drop",
-    summary: "Drop a user that owns nothing, and end its sessions",
-    examples: { "pgraft ctl database user drop ann": "Say what would go, ask, and drop ann" },
+    summary: "Drop a user that owns no objects, and terminate its sessions",
+    examples: { "pgraft ctl database user drop ann": "Drop the user ann" },
     options: DROP_OPTIONS,
     args: { name: OBJECT_NAME_ARGUMENT },
     run: ({ options, args: { name } }, session) => confirmAndDrop(session, options, { kind: "user", name }),

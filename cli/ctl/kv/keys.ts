@@ -32,7 +32,7 @@ import {
 
 const REVISION_TYPE = wholeNumberType("N", 0);
 
-const KEY_TYPE = valueType("KEY", "a text that is not empty", (text) => text || null);
+const KEY_TYPE = valueType("KEY", "a non-empty string", (text) => text || null);
 
 /** Returns the parameters that address a key. `.` and `..` go into the query, because a URL drops such segments. */
 function keyParameters(key: string): { key: string; exact_key?: string } {
@@ -55,18 +55,18 @@ export const KV_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl kv",
     summary: "Read and change the replicated key-value store",
-    examples: { "pgraft ctl kv put greeting hello": "Store a value", "pgraft ctl kv get greeting": "Print it" },
+    examples: { "pgraft ctl kv put greeting hello": "Store a value", "pgraft ctl kv get greeting": "Print the value" },
   },
   ctlCommand({
     path: "ctl kv get",
     summary: "Print the value of a key",
     about: [
-      "To a program the value goes byte for byte, with nothing added; a terminal gets a line feed " +
-      "and no control characters. Exits 1 where there is no such key.",
+      "Redirected output is the exact value. On a terminal, control characters are escaped and a newline is " +
+      "added. Exits with code 1 if the key does not exist.",
     ],
     examples: {
       "pgraft ctl kv get greeting": "Print a value",
-      "pgraft ctl kv get greeting --json": "Print it with its revisions",
+      "pgraft ctl kv get greeting --json": "Print a value with its revisions",
     },
     options: { stale: STALE_OPTION, base64: BASE64_OUTPUT_OPTION },
     args: { key: requiredArgument(KEY_TYPE, "The key") },
@@ -83,16 +83,19 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl kv set"],
     summary: "Store a value under a key",
     examples: {
-      "pgraft ctl kv put greeting hello": "Store a text",
+      "pgraft ctl kv put greeting hello": "Store a string",
       "pgraft ctl kv put app/config --file config.json": "Store a file",
-      "date | pgraft ctl kv put now -": "Store what comes from standard input",
-      "pgraft ctl kv put lock me --if-revision 0": "Only if there is no such key yet",
+      "date | pgraft ctl kv put now -": "Store a value from standard input",
+      "pgraft ctl kv put lock me --if-revision 0": "Store only if the key does not exist",
       "pgraft ctl kv put -- -key -value": "Store a key and a value that start with a hyphen",
     },
     options: {
       file: FILE_OPTION,
       base64: BASE64_INPUT_OPTION,
-      ifRevision: valueOption(REVISION_TYPE, "Only if the key's mod_revision is this; 0: if there is no such key"),
+      ifRevision: valueOption(
+        REVISION_TYPE,
+        "Store only if the key's mod_revision is N; 0 means that the key must not exist",
+      ),
     },
     args: {
       key: requiredArgument(KEY_TYPE, "The key"),
@@ -108,12 +111,12 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     path: "ctl kv delete",
     aliases: ["ctl kv del", "ctl kv rm"],
     summary: "Delete a key",
-    about: ["Exits 0 also where there was no such key."],
+    about: ["Exits with code 0 even if the key does not exist."],
     examples: {
-      "pgraft ctl kv delete greeting": "Delete it",
-      "pgraft ctl kv delete greeting --if-revision 12": "Only if nobody has changed it since",
+      "pgraft ctl kv delete greeting": "Delete a key",
+      "pgraft ctl kv delete greeting --if-revision 12": "Delete only if the key was last changed at revision 12",
     },
-    options: { ifRevision: valueOption(REVISION_TYPE, "Only if the key's mod_revision is this") },
+    options: { ifRevision: valueOption(REVISION_TYPE, "Delete only if the key's mod_revision is N") },
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
       const { ifRevision } = options;
@@ -122,7 +125,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
         if_revision: ifRevision,
       });
       const wasAbsent = response.deleted === 0;
-      const message = wasAbsent ? "There was no such key" : `Deleted at revision ${response.revision}`;
+      const message = wasAbsent ? "The key does not exist" : `Deleted at revision ${response.revision}`;
       await session.printSuccess(response, message);
     },
   }),
@@ -131,13 +134,13 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl kv ls"],
     summary: "List keys with their values",
     examples: {
-      "pgraft ctl kv list": "List the first 100",
-      "pgraft ctl kv list app/ --limit 1000": "List those that begin with app/",
-      "pgraft ctl kv list app/ --keys": "Print the keys alone, one a line",
+      "pgraft ctl kv list": "List the first 100 keys",
+      "pgraft ctl kv list app/ --limit 1000": "List the keys that begin with app/",
+      "pgraft ctl kv list app/ --keys": "Print only the keys, one per line",
     },
     options: {
       limit: optionWithDefault(wholeNumberType("N", 1), "100", "The maximum number of keys", { short: "n" }),
-      keys: flagOption("Print the keys alone, one a line"),
+      keys: flagOption("Print only the keys, one per line"),
       stale: STALE_OPTION,
       base64: BASE64_OUTPUT_OPTION,
     },
@@ -152,21 +155,21 @@ export const KV_COMMANDS: readonly CliCommand[] = [
       // An empty list must not print a blank line, which a script would read as a key.
       const isEmptyText = session.output === "table" && lines.length === 0;
       if (!isEmptyText) await session.print(response, lines);
-      if (response.more) await session.note(`There are more than ${limit}; raise --limit`);
+      if (response.more) await session.note(`There are more than ${limit} keys; increase --limit`);
     },
   }),
   ctlCommand({
     path: "ctl kv cas",
-    summary: "Change the value of a key if it is what is expected (compare and set)",
+    summary: "Set a key only if it has the expected value (compare and set)",
     about: [
-      "If the value differs, prints the current one and exits 1. To compare revisions, see " +
+      "If the value differs, prints the current one and exits with code 1. To compare revisions, see " +
       "--if-revision of pgraft ctl kv put.",
     ],
-    examples: { "pgraft ctl kv cas greeting hello goodbye": "Change hello to goodbye, and nothing else" },
+    examples: { "pgraft ctl kv cas greeting hello goodbye": "Set greeting to goodbye if its value is hello" },
     options: { file: FILE_OPTION },
     args: {
       key: requiredArgument(KEY_TYPE, "The key"),
-      expected: requiredArgument(textType("EXPECTED"), "The value that it must have"),
+      expected: requiredArgument(textType("EXPECTED"), "The expected current value"),
       value: optionalArgument(textType("VALUE"), "The new value; - for standard input"),
     },
     run: async ({ options, args }, session) => {
@@ -178,15 +181,15 @@ export const KV_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl kv compact",
-    summary: "Forget all changes up to a revision, on all members",
+    summary: "Discard the change history up to a revision, on all nodes",
     about: ["Watchers that are behind this revision must read the keys again. Current values do not change."],
-    examples: { "pgraft ctl kv compact 1200": "Forget revision 1200 and all before it" },
+    examples: { "pgraft ctl kv compact 1200": "Discard the history up to and including revision 1200" },
     args: { revision: requiredArgument(wholeNumberType("REVISION", 1), "The revision") },
     run: async ({ args }, session) => {
       const response = await session.client.call("POST /v3/kv/compaction", {
         body: { revision: String(args.revision) },
       });
-      const message = `Changes up to revision ${args.revision} are forgotten`;
+      const message = `Compacted the history up to revision ${args.revision}`;
       await session.printSuccess(response, message);
     },
   }),

@@ -99,10 +99,10 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     path: "ctl raft log append",
     summary: "Append an entry to the log, and print its index once it is committed",
     examples: {
-      "pgraft ctl raft log append 'order 1 paid'": "Append a text",
+      "pgraft ctl raft log append 'order 1 paid'": "Append a string",
       "pgraft ctl raft log append --file event.bin": "Append a file",
       "index=$(pgraft ctl raft log append hello) && pgraft ctl raft log wait $index":
-        "Append, then wait until the contacted node has it",
+        "Append, then wait until the contacted node has applied the entry",
     },
     options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
     args: { data: optionalArgument(textType("DATA"), "The data; - for standard input") },
@@ -115,10 +115,10 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl raft log read",
-    summary: "Print an entry of the log, or many",
+    summary: "Print one log entry or a range of entries",
     about: [
-      "One entry goes to a program byte for byte; many are lines of index and data, with control " +
-      "characters escaped.",
+      "When output is redirected, a single entry is written byte for byte. A range is printed as one line per " +
+      "entry (index and data), with control characters escaped.",
     ],
     examples: {
       "pgraft ctl raft log read 7": "Print the data of entry 7",
@@ -132,7 +132,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       stale: STALE_OPTION,
       base64: BASE64_OUTPUT_OPTION,
     },
-    args: { index: optionalArgument(INDEX_TYPE, "The entry; else many are printed") },
+    args: { index: optionalArgument(INDEX_TYPE, "The entry's index; omit to print a range") },
     run: async ({ options, args }, session) => {
       const { from, limit, stale } = options;
       if (args.index !== null) {
@@ -147,13 +147,13 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl raft log tail",
     summary: "Print the last entries of the log, and optionally follow it",
-    about: ["With --json: a line of JSON for each entry."],
+    about: ["With --json, each entry is one line of JSON."],
     examples: {
-      "pgraft ctl raft log tail": "Print the last 10",
-      "pgraft ctl raft log tail -n 1 --follow": "Print the last, then each new one until Ctrl-C",
+      "pgraft ctl raft log tail": "Print the last 10 entries",
+      "pgraft ctl raft log tail -n 1 --follow": "Print the last entry, then each new one until Ctrl-C",
     },
     options: {
-      lines: optionWithDefault(wholeNumberType("N", 0), "10", "How many of the last entries", { short: "n" }),
+      lines: optionWithDefault(wholeNumberType("N", 0), "10", "The number of entries to print", { short: "n" }),
       follow: flagOption("Keep printing new entries", { short: "f" }),
       base64: BASE64_OUTPUT_OPTION,
     },
@@ -171,9 +171,9 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl raft log wait",
     summary: "Wait until an entry is committed and applied on the contacted node",
-    about: ["Exits 4 if the entry is not applied within --timeout."],
+    about: ["Exits with code 4 if the entry is not applied within --timeout."],
     examples: { "pgraft ctl raft log wait 42 --timeout 1min": "Wait for entry 42 for up to a minute" },
-    args: { index: requiredArgument(INDEX_TYPE, "The entry") },
+    args: { index: requiredArgument(INDEX_TYPE, "The entry's index") },
     run: async ({ args }, session) => {
       const { client, timeoutMs } = session;
       const { clock } = session.io;
@@ -185,7 +185,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       throw new CommandFailure(
         `Entry ${args.index} was not applied within ${formatDuration(timeoutMs)}`,
         EXIT.unknown,
-        ["Allow more with --timeout"],
+        ["Increase --timeout to wait longer"],
       );
     },
   }),

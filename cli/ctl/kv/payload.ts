@@ -20,7 +20,7 @@ export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption("Decode the i
 export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption("Print the data as base64");
 
 export const STALE_OPTION: OptionSpec<boolean> = flagOption(
-  "Read the contacted node's local state, which may be behind",
+  "Read the contacted node's local state, which may be stale",
 );
 
 export const FILE_OPTION: OptionSpec<string | null> = valueOption(
@@ -41,11 +41,11 @@ type PayloadFields = { readonly [K in PayloadName | `${PayloadName}_base64`]?: s
 
 /** Reads from exactly one source: the argument `text`, or `file`. `name` is the argument's name in error messages. */
 async function payloadBytes(io: Io, name: string, text: string | null, file: string | null): Promise<Uint8Array> {
-  if (text !== null && file !== null) throw usageFailure(`Both ${name} and --file are given`);
+  if (text !== null && file !== null) throw usageFailure(`Cannot use both ${name} and --file`);
   if (file !== null) return await readNamedFile(io, file);
   if (text === STANDARD_INPUT) return await io.readInput();
   if (text !== null) return Buffer.from(text);
-  throw usageFailure(`${name} is missing; write it, or - for standard input, or --file FILE`);
+  throw usageFailure(`${name} is missing; specify a value, - for standard input, or --file FILE`);
 }
 
 function decodeBase64(text: string, name: string): Buffer {

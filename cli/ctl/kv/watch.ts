@@ -29,7 +29,7 @@ function formatChange(change: KvChangeJson, format: PayloadFormat): string {
 function compactedFailure(detail: string): CommandFailure {
   return commandFailure(
     `${detail} (compacted)`,
-    "List the keys with pgraft ctl kv list --json, and watch --from the revision of that answer plus one",
+    "List the keys with pgraft ctl kv list --json, then watch with --from set to the returned revision plus one",
   );
 }
 
@@ -64,17 +64,17 @@ export async function watchKeys(
 
 export const WATCH_KEYS_COMMAND: CliCommand = ctlCommand({
   path: "ctl kv watch",
-  summary: "Print changes of keys as they come, each once and in order",
+  summary: "Stream key changes, in order and without duplicates",
   about: [
-    "A line is revision, put or delete, key and value; with --json, all that a revision changed is " +
-    "a line of JSON. If a node fails, the watch resumes on the next node. " +
-    "Exits 1 when changes were missed because they were compacted.",
+    "Each line shows the revision, the operation (put or delete), the key and the value. With --json, each " +
+    "revision is one line. If a node fails, the watch resumes on the next node. Exits with code 1 if changes " +
+    "were missed because of compaction.",
   ],
   examples: {
     "pgraft ctl kv watch": "Watch all keys from now on",
     "pgraft ctl --api 10.0.0.1,10.0.0.2,10.0.0.3 kv watch app/":
-      "Watch keys that begin with app/, over changes of leader",
-    "pgraft ctl kv watch lock --exact --from 1200 --json": "Watch one key from revision 1200 on, for a program",
+      "Watch keys that begin with app/, across Raft leader changes",
+    "pgraft ctl kv watch lock --exact --from 1200 --json": "Watch one key from revision 1200, as JSON",
   },
   options: KEY_WATCH_OPTIONS,
   args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },

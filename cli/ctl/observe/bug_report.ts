@@ -18,23 +18,24 @@ async function writeNewFile(file: string, text: string): Promise<void> {
     await Deno.writeTextFile(file, text, { createNew: true, mode: 0o600 });
   } catch (error) {
     throw commandFailure(
-      `The report can't be written: ${messageOf(error)}`,
-      "Name a file that does not exist yet, or - for standard output",
+      `Could not write the report: ${messageOf(error)}`,
+      "Specify a file that does not exist yet, or - for standard output",
     );
   }
 }
 
 export const BUG_REPORT_COMMAND: CliCommand = ctlCommand({
   path: "ctl health report",
-  summary: "Write one file for a bug report, with secrets redacted",
+  summary: "Write a diagnostics file for a bug report, with secrets redacted",
   about: [
-    "The file is JSON. It holds the cluster's state and history, the doctor's findings, and each member's settings " +
-    "and last log lines. One running node is enough; the file names the members that did not answer.",
-    "Passwords, tokens, statements and shell commands are redacted. Addresses, paths, the names of roles and databases, " +
-    "and what your own functions RAISE are not: read the file before you publish it.",
+    "The JSON file contains the cluster state and history, the findings of pgraft ctl health doctor, and each " +
+    "node's settings and recent log lines. Only one node has to be running; unreachable nodes are listed in " +
+    "the file.",
+    "Passwords, tokens, statements and shell commands are redacted. Addresses, paths, role and database names, " +
+    "and RAISE messages from your functions are not. Review the file before sharing it.",
   ],
   examples: { "pgraft ctl health report": "Write pgraft-report-TIME.json" },
-  options: { noLogs: flagOption("Leave the logs out") },
+  options: { noLogs: flagOption("Omit the logs") },
   args: { file: optionalArgument(FILE_TYPE, "A new file, or - for standard output") },
   run: async ({ options, args }, session) => {
     const { io, output } = session;
@@ -50,6 +51,6 @@ export const BUG_REPORT_COMMAND: CliCommand = ctlCommand({
     const time = io.now().toISOString().replaceAll(/[-:]|\.\d+/g, "");
     const file = args.file ?? `pgraft-report-${time}.json`;
     await writeNewFile(file, await formatData("json", report));
-    await session.printSuccess({ file, missing }, `Wrote ${escapeLine(file)}; read it before you publish it`);
+    await session.printSuccess({ file, missing }, `Wrote ${escapeLine(file)}; review the file before sharing it`);
   },
 });

@@ -35,14 +35,14 @@ function groupedLines(findings: readonly FindingJson[], io: Io): string[] {
 export const DOCTOR_COMMAND: CliCommand = ctlCommand({
   path: "ctl health doctor",
   aliases: ["ctl bootstrap validate"],
-  summary: "Find what will cause trouble later, and say how to mend it",
+  summary: "Check for potential problems and suggest fixes",
   about: [
-    "It checks versions, disks, clocks, limits, pg_hba rules, certificates, slots, settings, and whether each member " +
-    "reaches each other. It changes nothing, and exits with 1 if it finds a problem.",
-    "Run a suggested command on the machine of the member that the finding names, and fill in the words in capitals.",
+    "Checks versions, disks, clocks, limits, pg_hba rules, certificates, replication slots, settings, and " +
+    "connectivity between nodes. Makes no changes, and exits with code 1 if a problem is found.",
+    "Run each suggested command on the node named in the finding, and replace the uppercase placeholders.",
   ],
-  examples: { "pgraft ctl health doctor": "Check all members" },
-  options: { strict: flagOption("Exit with 1 unless every check is ok") },
+  examples: { "pgraft ctl health doctor": "Check all nodes" },
+  options: { strict: flagOption("Exit with code 1 unless every check passes") },
   run: async ({ options }, session) => {
     const { checks } = await session.client.call("GET /v1/doctor");
     const lines = checks.flatMap(({ name, status, findings }) => [

@@ -43,7 +43,7 @@ function formatNotice(session: CtlSession, event: StreamEvent): string | null {
   const leader = nameOrNone(now.leader_id);
   const primary = nameOrNone(now.primary);
   return `Following ${session.nameOf(now.node)}, which is ${now.stage}: ` +
-    `leader ${leader} in term ${now.term}, primary ${primary}`;
+    `Raft leader ${leader} in term ${now.term}, primary ${primary}`;
 }
 
 async function printEvent(session: CtlSession, event: StreamEvent): Promise<void> {
@@ -57,26 +57,25 @@ async function printEvent(session: CtlSession, event: StreamEvent): Promise<void
 
 export const EVENTS_COMMAND: CliCommand = ctlCommand({
   path: "ctl logs events",
-  summary: "Follow what happens on a node and in its cluster",
+  summary: "Follow node and cluster events",
   about: [
-    "Each node reports events as it observes them. If the stream breaks, it is " +
-    "resumed after the last event; events that the next node does not have are reported as lost. " +
-    "With --json: a line of JSON for each event.",
+    "Each node reports events as it observes them. After a lost connection, the stream resumes from the last " +
+    "event; events that the next node does not have are reported as lost. --json prints one line per event.",
     `Kinds: ${EVENT_KINDS.join(", ")}.`,
   ],
   examples: {
-    "pgraft ctl logs events": "Print the last 10, then each new one",
-    "pgraft ctl logs events --kind leader --kind primary --json": "Follow changes of leader and primary, for a program",
+    "pgraft ctl logs events": "Print the last 10 events, then follow new ones",
+    "pgraft ctl logs events --kind leader --kind primary --json": "Follow Raft leader and primary changes as JSON",
     "pgraft ctl logs events --last 1000 --once": "Print the stored events and exit",
   },
   options: {
     last: optionWithDefault(wholeNumberType("N", 0, MAX_EVENTS), "10", "How many past events to print first", {
       short: "n",
     }),
-    kind: listOption(choiceType("KIND", EVENT_KINDS), "Only events of this kind; may be given more than once", {
+    kind: listOption(choiceType("KIND", EVENT_KINDS), "Show only events of this kind; can be repeated", {
       fallback: "default all",
     }),
-    once: flagOption("Exit after the past events"),
+    once: flagOption("Exit after printing past events"),
   },
   run: ({ options: { last, kind, once } }, session) => {
     const { path } = requestTo("GET /v1/events", { last, kinds: kind.join(",") || null, once });

@@ -20,11 +20,25 @@ import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
  * - `open`: clients can connect.
  */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
-  ["unformed", "there is no database yet"],
-  ["bootstrapping", "a member creates the database"],
-  ["sealing", "all members seal, then one is chosen"],
-  ["granted", "the chosen member promotes and commits its barrier"],
-  ["open", "a primary was chosen and opened"],
+  ["unformed", "waiting for bootstrap"],
+  ["bootstrapping", "creating the database"],
+  ["sealing", "stopping replication to select a new primary"],
+  ["granted", "promoting the new primary"],
+  ["open", "primary established"],
+]);
+
+/** The commands that the Raft leader proposes, by type. */
+const ACTION_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
+  ["appoint", "Select a node to create the database"],
+  ["attempt", "Start a primary change"],
+  ["cancel_switchover", "Cancel the switchover"],
+  ["catch_up", "Copy missing WAL to the preferred standby"],
+  ["count", "Record that a standby has caught up"],
+  ["forget", "Finish removing a node"],
+  ["grant", "Promote the selected node"],
+  ["leave", "Start removing a node"],
+  ["propose_rule", "Change the synchronous standbys"],
+  ["upgrade", "Run the next step of the major upgrade"],
 ]);
 
 /** Describes whether clients can write now. Returns no line for a cluster without PostgreSQL. */
@@ -36,13 +50,9 @@ export function serviceLines(answer: ClusterJson | ExplainJson, paint: Paint): s
 }
 
 function phaseLine(response: ExplainJson): string {
-  const { phase, epoch } = response;
-  const description = PHASE_DESCRIPTIONS.get(phase);
-  let line = `Phase ${phase}`;
-  if (epoch !== 0) line += ` of epoch ${epoch}`;
-  if (description !== undefined) line += `: ${description}`;
-  line += `; mode ${response.mode}`;
-  if (response.paused) line += "; paused: a primary that is lost is not replaced";
+  const { phase, mode } = response;
+  let line = `State: ${PHASE_DESCRIPTIONS.get(phase) ?? phase}; synchronous mode: ${mode}`;
+  if (response.paused) line += "; automatic failover is paused";
   return escapeLine(line);
 }
 
@@ -55,17 +65,18 @@ function isLeaderless({ service }: ExplainJson): boolean {
 }
 
 function formatExplanation(response: ExplainJson, session: CtlSession): string {
+  const { next } = response;
   // Recording how far the standbys have flushed is routine, and explains nothing.
-  const nextSteps = response.next === null || response.next === "flushed" ? [] : [response.next];
+  const nextSteps = next === null || next === "flushed" ? [] : [ACTION_DESCRIPTIONS.get(next) ?? next];
   return [
     ...serviceLines(response, session.paint),
     isLeaderless(response)
-      ? "Without a leader nothing is decided. This is what this node knew last."
+      ? "Failover is not possible without a Raft leader. Showing this node's last known state."
       : phaseLine(response),
-    ...section("Members", response.members.map(({ text }) => escapeLine(text))),
-    ...section("Rules in force", response.rules.map(escapeLine)),
+    ...section("Nodes", response.members.map(({ text }) => escapeLine(text))),
+    ...section("Synchronous replication", response.rules.map(escapeLine)),
     ...section("Findings", response.findings.map(({ text }) => escapeLine(text))),
-    ...section("The leader's next step", nextSteps),
+    ...section("Next action", nextSteps),
   ].join("\n");
 }
 
@@ -88,14 +99,14 @@ async function fetchExplanation(session: CtlSession, node: number | null): Promi
 
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
   path: "ctl failover status",
-  summary: "Explain the cluster's state, and why a node is not the primary",
+  summary: "Show the failover state, and which nodes can be promoted",
   about: [
-    "Shows what the contacted node knows, and what it would do next as the leader. With NODE: only what " +
-    "concerns that node.",
+    "Shows the state known to the contacted node, and the action it would take next as the Raft leader. With " +
+    "NODE, shows only that node.",
   ],
   examples: {
-    "pgraft ctl failover status": "Why is there no primary?",
-    "pgraft ctl failover status 3": "Why is node 3 not the primary?",
+    "pgraft ctl failover status": "Find out why there is no primary",
+    "pgraft ctl failover status 3": "Find out why node 3 is not the primary",
   },
   options: { watch: WATCH_OPTION },
   args: { node: OPTIONAL_NODE_ARGUMENT },

@@ -14,7 +14,7 @@ const BEFORE_PGRAFT = /(?<=^|&& )(?=pgraft )/g;
 
 /** Formats a finding as one unescaped line. */
 export function describeFinding({ severity, is_work, title, text }: FindingJson): string {
-  return `${is_work ? "work" : severity}: ${title}. ${text}`;
+  return `${is_work ? "in progress" : severity}: ${title}. ${text}`;
 }
 
 /** Formats a finding's command. A user who ran ctl with sudo needs sudo for that command too. */

@@ -23,8 +23,8 @@ function healthProblems({ findings }: ClusterJson): string[] {
 /** Waits until the cluster is healthy, and prints its problems meanwhile. */
 async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
   return await followOperation(session, {
-    name: "The cluster's recovery",
-    hint: "pgraft ctl failover status says what it waits for",
+    name: "Cluster startup or recovery",
+    hint: "Run pgraft ctl failover status to see what the cluster is waiting for",
     poll: async () => {
       try {
         const cluster = await session.client.cluster();
@@ -51,10 +51,12 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl cluster health", "ctl node health"],
     summary: "Check health, run diagnostics, or write a bug report",
     about: [
-      "It exits with 0 only if no finding is a problem: clients can write, every member serves, failover is not paused, backups work if they are set up, and nothing has run out. It prints warnings too.",
+      "Exits with code 0 only if there are no problems: the cluster is writable, every node is in service, " +
+      "failover is not paused, backups work if configured, and nothing is exhausted or expired. Warnings are " +
+      "also printed.",
     ],
-    examples: { "pgraft ctl health": "Check the cluster, in a script or by hand" },
-    options: { wait: flagOption("Wait until all is well, at most for --timeout") },
+    examples: { "pgraft ctl health": "Check the health of the cluster" },
+    options: { wait: flagOption("Wait until the cluster is healthy, up to --timeout") },
     run: async ({ options: { wait } }, session) => {
       const cluster = wait ? await waitUntilHealthy(session) : await session.client.cluster();
       const problems = healthProblems(cluster);
@@ -73,7 +75,7 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl leader",
     instead: "ctl status",
-    summary: "Name the primary and the Raft leader, which may be different nodes",
+    summary: "Show the primary and the Raft leader, which may be different nodes",
     examples: { "pgraft ctl leader --json": "Print their IDs and names" },
     run: async (_call, session) => {
       const cluster = await fetchCurrentCluster(session);
@@ -86,9 +88,9 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl bootstrap run",
     instead: "ctl health --wait",
-    summary: "Follow a new cluster until it has a primary and all standbys stream",
-    about: ["Started nodes create and copy the database by themselves, so this changes nothing."],
-    examples: { "pgraft ctl bootstrap run": "In a script, after the nodes were started" },
+    summary: "Wait until a new cluster has a primary and all standbys are streaming",
+    about: ["Nodes bootstrap and clone the database automatically, so this command only waits."],
+    examples: { "pgraft ctl bootstrap run": "Wait for the cluster after starting its nodes" },
     options: { timeout: waitTimeoutOption(30) },
     run: async (_call, session) => {
       const { primary } = await waitUntilHealthy(session);

@@ -15,20 +15,20 @@ import { ctlCommand } from "../command.ts";
 import { WIDE_OPTION } from "../options.ts";
 import { FAILOVER_PHASES } from "../phases.ts";
 import type { CtlSession } from "../session.ts";
-import { formatCell, formatUtc, type TableCell, tableLinesWithout } from "../table.ts";
+import { formatCell, formatElapsed, formatUtc, type TableCell, tableLinesWithout } from "../table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
 /** The number of history records that a node keeps. */
 const MAX_LIMIT = 100;
 
-const PHASE_COLUMNS = FAILOVER_PHASES.map((phase) => phase.toUpperCase());
-const COLUMNS = ["EPOCH", "WHEN", "KIND", "FROM", "TO", "REASON", "GAP", ...PHASE_COLUMNS];
+const WIDE_COLUMNS = ["EPOCH", ...FAILOVER_PHASES.map((phase) => phase.toUpperCase())];
+const COLUMNS = ["TIME", "KIND", "FROM", "TO", "TIMELINE", "DOWNTIME", "REASON", ...WIDE_COLUMNS];
 
 function describeDiscardedWal(
   session: CtlSession,
   { id, bytes, commits }: HistoryRecordJson["given_up"][number],
 ): string {
-  if (bytes === null || commits === null) return `${session.nameOf(id)}: not counted`;
+  if (bytes === null || commits === null) return `${session.nameOf(id)}: amount unknown`;
   return `${session.nameOf(id)}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`;
 }
 
@@ -40,7 +40,7 @@ function discardedLines(session: CtlSession, record: HistoryRecordJson): string[
   // The WAL that each member discarded in order to follow the new primary.
   const discardedWal = record.given_up;
 
-  const possiblyLost = waivedSyncRules.map((rule) => `rule: ${rule}`);
+  const possiblyLost = waivedSyncRules.map((rule) => `commits under synchronous replication setting: ${rule}`);
   if (record.possible_loss) possiblyLost.unshift(`commits, because ${record.possible_loss}`);
   const unacknowledged: string[] = [];
   for (const wal of discardedWal) {
@@ -52,24 +52,25 @@ function discardedLines(session: CtlSession, record: HistoryRecordJson): string[
   }
 
   const format = (title: string, items: readonly string[]): string =>
-    escapeLine(`${title} in epoch ${record.epoch}: ${items.join("; ")}`);
+    escapeLine(`${title} (primary change at ${formatUtc(record.lost_at_ms)}): ${items.join("; ")}`);
   const lines: string[] = [];
   if (possiblyLost.length > 0) lines.push(session.paint("red", format("Possibly lost", possiblyLost)));
-  if (record.damage) lines.push(session.paint("red", format("Damage", [record.damage])));
-  if (unacknowledged.length > 0) lines.push(format("Discarded, never acknowledged,", unacknowledged));
+  if (record.damage) lines.push(session.paint("red", format("Corruption", [record.damage])));
+  if (unacknowledged.length > 0) lines.push(format("Unacknowledged WAL discarded", unacknowledged));
   return lines;
 }
 
 function recordRow(record: HistoryRecordJson, session: CtlSession): TableCell[] {
   const phases = record.phases_ms;
   return [
-    formatCell(record.epoch),
     formatUtc(record.lost_at_ms),
     record.kind,
     ...[record.from, record.to].map((id) => formatCell(id ? session.nameOf(id) : null)),
+    formatCell(record.timeline || null),
+    formatElapsed(record.downtime_ms),
     record.reason,
-    formatCell(record.downtime_ms),
-    ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
+    formatCell(record.epoch),
+    ...FAILOVER_PHASES.map((phase) => formatElapsed(phases[phase])),
   ];
 }
 
@@ -82,7 +83,7 @@ async function fetchHistory(
   const history = response.history.slice(0, limit);
 
   const rows = history.map((record) => recordRow(record, session));
-  const hiddenColumns = wide ? [] : PHASE_COLUMNS;
+  const hiddenColumns = wide ? [] : WIDE_COLUMNS;
   const lines = tableLinesWithout(hiddenColumns, COLUMNS, rows, paint);
   for (const record of history) lines.push(...discardedLines(session, record));
   for (const { epoch, why } of history) {
@@ -94,20 +95,22 @@ async function fetchHistory(
 export const HISTORY_COMMAND: CliCommand = ctlCommand({
   path: "ctl history",
   aliases: ["ctl show history", "ctl cluster history", "ctl failover history"],
-  summary: "List the changes of primary, newest first",
+  summary: "List failovers and switchovers, newest first",
   about: [
-    "GAP is how long no write was acknowledged, as the nodes' own probes saw it; with --wide, the columns " +
-    "from DETECT to OPEN are its phases, and a line says why each member won or lost. All in milliseconds. TO is empty while nobody was " +
-    "granted the epoch. Lines below the table show the WAL that members discarded to follow the new " +
-    'primary. "Discarded, never acknowledged" is harmless: no client was told that it had committed. ' +
-    '"Possibly lost" is not.',
+    "DOWNTIME is how long no write was acknowledged, as measured by the nodes' probes. TO and TIMELINE are " +
+    "empty if no new primary was selected. --wide adds the duration of each phase, and why each node was or " +
+    "was not selected. Lines below the table show the WAL that nodes discarded to follow the new primary. " +
+    "Discarding unacknowledged WAL is harmless: no client was told that those transactions committed. " +
+    '"Possibly lost" means that acknowledged commits may be missing.',
   ],
   examples: {
     "pgraft ctl history": "List the latest changes",
     "pgraft ctl history --limit 1 --json": "Print all details of the latest change",
   },
   options: {
-    limit: optionWithDefault(wholeNumberType("N", 1, MAX_LIMIT), "20", "How many to list", { short: "n" }),
+    limit: optionWithDefault(wholeNumberType("N", 1, MAX_LIMIT), "20", "Maximum number of entries to list", {
+      short: "n",
+    }),
     watch: WATCH_OPTION,
     wide: WIDE_OPTION,
   },

@@ -44,7 +44,9 @@ async function followLog(session: CtlSession, start: string, read: (after: strin
       const page = await read(cursor);
       hasReportedOutage = false;
       if (page.gap) {
-        await session.note("Lines may be missing here: the node restarted, or logged faster than this could read");
+        await session.note(
+          "Lines may be missing here: the node restarted, or logged faster than the log could be read",
+        );
       }
       lines = page.lines;
       cursor = page.cursor;
@@ -65,21 +67,22 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
   aliases: ["ctl show logs", "ctl node logs"],
   summary: "Show a node's logs and events, or set its log level",
   about: [
-    "An agent remembers its last 1000 lines since its start; older ones are in its journal or log file. " +
-    "Of PostgreSQL's log, the last megabyte is at hand. Logs may hold statements, so this needs the right to administer.",
+    "Shows up to 1000 lines that pgraft has logged since it started; older lines are in the node's journal or " +
+    "log file. The last 1 MB of the PostgreSQL log is available. Logs can contain SQL statements, so this " +
+    "command requires the administer permission.",
   ],
   examples: {
-    "pgraft ctl logs 2": "Print the last lines of node 2's agent",
-    "pgraft ctl logs 2 --postgresql --follow": "Follow its PostgreSQL",
+    "pgraft ctl logs 2": "Print the recent pgraft log of node 2",
+    "pgraft ctl logs 2 --postgresql --follow": "Follow the PostgreSQL log of node 2",
   },
   options: {
-    postgresql: flagOption("PostgreSQL's log instead of the agent's", { short: "p" }),
+    postgresql: flagOption("Show the PostgreSQL log instead of the pgraft log", { short: "p" }),
     lines: optionWithDefault(wholeNumberType("N", 0, MAX_LOG_PAGE_LINES), "50", "How many past lines to print", {
       short: "n",
     }),
-    follow: flagOption("Print new lines until Ctrl-C, also across the node's restarts", { short: "f" }),
+    follow: flagOption("Print new lines until Ctrl-C, even across node restarts", { short: "f" }),
   },
-  args: { node: optionalArgument(NODE_TYPE, "The node; default the contacted one") },
+  args: { node: optionalArgument(NODE_TYPE, "The node's ID or name; by default the contacted node") },
   run: async ({ options, args }, session) => {
     const { client, output } = session;
     const id = args.node ?? (await client.call("GET /v1/status")).id;
@@ -93,7 +96,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
       });
 
     const { lines, cursor, gap } = await read(null);
-    if (gap) await session.note("Older lines can be read only on the node's machine");
+    if (gap) await session.note("Older lines can be read only on the node's host");
     const printsLineByLine = options.follow || output === "table";
     if (printsLineByLine) await printLines(session, lines);
     else await session.print({ lines });
@@ -105,21 +108,20 @@ export const LOG_LEVEL_COMMAND: CliCommand = ctlCommand({
   path: "ctl logs level",
   summary: "Show or set the contacted node's log level",
   about: [
-    "The level applies until the node's process ends, whatever the configuration says; " +
-    "`configured` goes back to that.",
+    'The level overrides the configuration until pgraft restarts. Use "configured" to remove the override.',
   ],
   examples: {
-    "pgraft ctl logs level debug": "Log what helps to find a fault",
-    "pgraft ctl logs level configured": "Log as configured again",
+    "pgraft ctl logs level debug": "Enable debug logging",
+    "pgraft ctl logs level configured": "Restore the configured log level",
   },
-  args: { level: optionalArgument(LEVEL_TYPE, "The level; else it is shown") },
+  args: { level: optionalArgument(LEVEL_TYPE, "The new log level; omit to show the current level") },
   run: async ({ args: { level } }, session) => {
     // To the API, a null level removes the override. A null argument means that the level is only shown.
     const body = { level: level === "configured" ? null : level };
     const response = level === null
       ? await session.client.call("GET /v1/log-level")
       : await session.client.call("PUT /v1/log-level", { body });
-    const message = `The node logs at level ${response.level}; configured is ${response.configured}`;
+    const message = `Log level: ${response.level} (configured: ${response.configured})`;
     await session.printSuccess(response, message);
   },
 });

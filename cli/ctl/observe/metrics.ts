@@ -29,8 +29,8 @@ async function fetchMetrics(session: CtlSession): Promise<string> {
 export const METRICS_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl metrics",
-    summary: "Print the contacted node's metrics in Prometheus's format",
-    examples: { "pgraft ctl metrics --json": "Print them as a list of samples" },
+    summary: "Print the contacted node's metrics in Prometheus format",
+    examples: { "pgraft ctl metrics --json": "Print the metrics as a list of samples" },
     run: async (_call, session) => {
       const text = await fetchMetrics(session);
       const samples = parseSamples(text);
@@ -41,10 +41,9 @@ export const METRICS_COMMANDS: readonly CliCommand[] = [
     path: "ctl metrics reset",
     summary: "Reset the node's counters and histograms to 0",
     about: [
-      "Gauges are not reset, nor are the values of other components: Raft's indexes, " +
-      "the router's sessions, the process.",
+      "Gauges, Raft indexes, router session counts and process metrics are not reset.",
     ],
-    examples: { "pgraft ctl metrics reset": "Before something is measured" },
+    examples: { "pgraft ctl metrics reset": "Reset the metrics before a benchmark" },
     run: async (_call, session) => {
       const response = await session.client.call("POST /v1/metrics/reset");
       await session.printSuccess(response, "The node's counters were reset");

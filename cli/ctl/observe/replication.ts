@@ -70,7 +70,7 @@ export async function fetchReplication({ client, paint }: CtlSession): Promise<W
   return {
     body: { members: cluster.members },
     text: tableLines(
-      ["MEMBER", "STATE", "UPSTREAM", "LSN", "TO RECEIVE", "TO REPLAY"],
+      ["NODE", "STATE", "UPSTREAM", "LSN", "RECEIVE LAG", "REPLAY LAG"],
       replicationRows(cluster),
       paint,
     ),
@@ -92,8 +92,8 @@ export const REPLICATION_COMMANDS: readonly CliCommand[] = [
       "ctl replica list",
       "ctl replica status",
     ],
-    summary: "Show who streams from whom, and how much WAL each has yet to receive and to replay",
-    about: ["It exits with 3 if the contacted node has no majority, because its view may then be out of date."],
+    summary: "Show the replication topology and each standby's lag",
+    about: ["Exits with code 3 if the contacted node has no quorum, because its information may be out of date."],
     examples: { "pgraft ctl replication status --watch": "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
     run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchReplication(session)),

@@ -12,7 +12,7 @@ import type { CtlSession } from "../session.ts";
 import { formatCell, tableLines } from "../table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
-const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
+const COLUMNS = ["PORT", "NODE", "ROLE", "SESSIONS"];
 
 /** Formats counts by reason, omitting zeros. */
 function reasonsText(counts: Readonly<Record<string, number>>): string {
@@ -22,23 +22,20 @@ function reasonsText(counts: Readonly<Record<string, number>>): string {
 }
 
 function stateText(router: RouterJson): string {
-  if (router.drained) return "Drained: the router accepts no new sessions";
+  if (router.drained) return "Drained: the router is not accepting new sessions";
   const why = router.waiting_reason;
-  return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
+  return why === null ? "The router is accepting sessions" : `Read-write clients are waiting: ${why}`;
 }
 
 function routerText(router: RouterJson, paint: Paint): string {
-  // An epoch is the tenure of one primary. The API sends 0 for none, which is shown as an empty cell.
-  const rows = router.sessions.map(({ port, node, role, epoch, count }) =>
-    [port, node, role, epoch || null, count].map(formatCell)
-  );
+  const rows = router.sessions.map(({ port, node, role, count }) => [port, node, role, count].map(formatCell));
   const lines = [
     stateText(router),
-    `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; ` +
-    `opening: ${router.opening}; cancel requests: ${router.cancels}`,
-    `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ` +
-    `ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
-    `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +
+    `Waiting clients: ${router.waiting}; longest wait: ${router.longest_wait_ms} ms; ` +
+    `connecting: ${router.opening}; cancel requests: ${router.cancels}`,
+    `Since startup: ${router.accepted} accepted; rejected: ${reasonsText(router.refused)}; ` +
+    `terminated: ${reasonsText(router.ended)}; moved: ${router.moved}`,
+    `Traffic: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +
     `${formatRoundedBytes(router.bytes_from_servers)} from servers`,
   ];
   if (rows.length > 0) lines.push("", ...tableLines(COLUMNS, rows, paint));
@@ -58,15 +55,15 @@ async function drainOrResume(session: CtlSession, action: "drain" | "resume"): O
 export const ROUTER_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl node router",
-    summary: "See and drain the router of the contacted node",
+    summary: "Show, drain or resume the contacted node's router",
     examples: {
-      "pgraft ctl node router status": "See where this machine's sessions are routed",
-      "pgraft ctl --api 10.0.0.2:8008 node router drain": "Have the node at 10.0.0.2 take no new sessions",
+      "pgraft ctl node router status": "Show where the local router sends its sessions",
+      "pgraft ctl --api 10.0.0.2:8008 node router drain": "Stop accepting new sessions on 10.0.0.2",
     },
   },
   ctlCommand({
     path: "ctl node router status",
-    summary: "Show sessions by node and epoch, and waiting and refused clients",
+    summary: "Show sessions by node, and waiting and rejected clients",
     examples: { "pgraft ctl node router status --watch": "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
     run: ({ options: { watch } }, session) => printOrWatch(session, watch, () => fetchRouterStatus(session)),
@@ -75,16 +72,16 @@ export const ROUTER_COMMANDS: readonly CliCommand[] = [
     path: "ctl node router drain",
     summary: "Stop accepting sessions on this node; existing sessions continue",
     about: [
-      "Its ports refuse connections until it is resumed or the node restarts, so that clients and " +
-      "balancers go to other nodes.",
+      "The router refuses connections until it is resumed or the node restarts, so that clients and load " +
+      "balancers use other nodes.",
     ],
-    examples: { "pgraft ctl node router drain": "Before this machine is serviced" },
+    examples: { "pgraft ctl node router drain": "Drain the local router before maintenance" },
     run: (_call, session) => drainOrResume(session, "drain"),
   }),
   ctlCommand({
     path: "ctl node router resume",
     summary: "Accept sessions on this node again",
-    examples: { "pgraft ctl node router resume": "When the machine is back" },
+    examples: { "pgraft ctl node router resume": "Resume the local router after maintenance" },
     run: (_call, session) => drainOrResume(session, "resume"),
   }),
 ];

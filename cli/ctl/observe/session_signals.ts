@@ -23,22 +23,22 @@ interface SessionRequest {
 }
 
 const NOT_ROLLED_BACK: readonly string[] = [
-  "Its commit is not rolled back: others can read it, and a failover may lose it.",
-  "Its client sees a broken connection, and no success.",
+  "The commit is not rolled back: it becomes visible, but a failover may lose it.",
+  "The client is disconnected without an acknowledgment of the commit.",
 ];
 
 function terminateConsequences(target: SessionJson): readonly string[] {
   // A session that waits for synchronous replication has already committed locally.
   if (target.waits_for_standbys) return NOT_ROLLED_BACK;
-  return ["Its client is disconnected, and what it has not committed is rolled back."];
+  return ["The client will be disconnected, and any open transaction will be rolled back."];
 }
 
 /** Predicts the node's response. The node, not this command, enforces the refusals. */
 function cancelConsequences(target: SessionJson): readonly string[] {
   // If this wait were cancelled, PostgreSQL would report success for a commit that no standby has confirmed.
-  if (target.waits_for_standbys) return ["This is refused while it waits for its standbys."];
-  if (target.state !== "active") return ["This is refused, because it runs no statement."];
-  return ["Its client gets an error, and stays connected."];
+  if (target.waits_for_standbys) return ["Cannot cancel while the session is waiting for synchronous replication."];
+  if (target.state !== "active") return ["Cannot cancel: the session is not running a statement."];
+  return ["The client will receive an error and stay connected."];
 }
 
 /** Describes the request's effect, in lines that are safe to print. */
@@ -66,7 +66,7 @@ async function sendSessionRequest(
   );
 
   const subject = kind === "cancel" ? `The statement of session ${pid}` : `Session ${pid}`;
-  const outcome = body.ended ? "has ended" : "got the signal, but has not ended yet";
+  const outcome = body.ended ? "has ended" : "was signaled, but has not ended yet";
   const lines = [`${subject} ${outcome}`];
   if (body.waited_for_standbys) lines.push(...NOT_ROLLED_BACK);
   return { body, lines };
@@ -78,8 +78,8 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
   if (backend) return backend;
   // `missing` has an entry if the node could not be queried, in which case the session may well exist.
   throw commandFailure(
-    missing[0]?.reason ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
-    "Nothing was done; pgraft ctl database session list --view all shows the sessions",
+    missing[0]?.reason ?? `No session with PID ${pid} exists on ${session.nameOf(node)}`,
+    "No signal was sent. List the sessions with pgraft ctl database session list --view all",
   );
 }
 
@@ -88,12 +88,12 @@ export function signalCommand(kind: SessionRequest["kind"], summary: string, abo
   return ctlCommand({
     path: `ctl database session ${kind}`,
     summary,
-    about: [about, "It exits with 4 if the signal has had no effect after 2 s."],
-    examples: { [`pgraft ctl database session ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
-    options: { yes: YES_OPTION, dryRun: flagOption("Only say what would happen") },
+    about: [about, "Exits with code 4 if the signal has had no effect after 2 s."],
+    examples: { [`pgraft ctl database session ${kind} 2 4711 --yes`]: "Signal PID 4711 on node 2" },
+    options: { yes: YES_OPTION, dryRun: flagOption("Show what would happen without making changes") },
     args: {
       node: requiredArgument(NODE_TYPE, "The node that runs the session"),
-      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl database session list shows it"),
+      pid: requiredArgument(wholeNumberType("PID", 1), "The process ID, from pgraft ctl database session list"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
       const request = { kind, target: await findSession(session, node, pid) };

@@ -52,14 +52,14 @@ function sessionStateOf(backend: SessionJson): string {
 
 function sessionLines(sessions: readonly SessionJson[], paint: Paint): string[] {
   const [header = "", ...rows] = tableLines(
-    ["MEMBER", "PID", "USER", "TIME", "STATE", "STATEMENT"],
+    ["NODE", "PID", "USER", "TIME", "STATE", "STATEMENT"],
     sessions.map((backend) => [
       backend.node,
       String(backend.pid),
       fitColumns(formatCell(backend.user), USER_COLUMNS),
       formatAge(backend.state_ms),
       sessionStateOf(backend),
-      backend.statement?.trim().replaceAll(/\s+/g, " ") ?? "(for administrators)",
+      backend.statement?.trim().replaceAll(/\s+/g, " ") ?? "(permission denied)",
     ]),
     paint,
   );
@@ -70,15 +70,16 @@ const LIST_COMMAND: CliCommand = ctlCommand({
   path: "ctl database session list",
   summary: "List the sessions and their statements",
   about: [
-    "The view busy leaves out idle sessions that block nobody. Only administrators see the statements. " +
-    "--json adds each session's database and client. It exits with 1 if a member could not be asked.",
+    "The busy view omits idle sessions unless they block others. Viewing statements requires the administer " +
+    "permission. --json adds each session's database and client. Exits with code 1 if a node could not be " +
+    "queried.",
   ],
   examples: {
-    "pgraft ctl database session list": "List the busy sessions of all members",
-    "pgraft ctl database session list --view blocking": "See who blocks others",
+    "pgraft ctl database session list": "List the busy sessions on all nodes",
+    "pgraft ctl database session list --view blocking": "List sessions that block others",
   },
   options: { view: optionWithDefault(choiceType("VIEW", VIEWS), "busy", `What to list: ${VIEWS.join(", ")}`) },
-  args: { node: optionalArgument(NODE_TYPE, "Only this node's sessions") },
+  args: { node: optionalArgument(NODE_TYPE, "List only this node's sessions") },
   run: async ({ options: { view }, args: { node } }, session) => {
     const { sessions: listed, totals, missing } = await session.client.call("GET /v1/sessions", { node });
     const sessions = listed.filter(IS_IN_VIEW[view]);
@@ -95,21 +96,23 @@ const LIST_COMMAND: CliCommand = ctlCommand({
 export const SESSION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl database session",
-    summary: "List the sessions, cancel a statement, or end a session",
+    summary: "List sessions, cancel a statement, or terminate a session",
     examples: {
-      "pgraft ctl database session list": "See what runs",
-      "pgraft ctl database session cancel 2 4711": "Cancel what the PID 4711 runs on node 2",
+      "pgraft ctl database session list": "List the busy sessions",
+      "pgraft ctl database session cancel 2 4711": "Cancel the statement of PID 4711 on node 2",
     },
   },
   LIST_COMMAND,
   signalCommand(
     "cancel",
-    "Cancel the statement that a session runs",
-    "The node refuses if the session waits for its standbys, because PostgreSQL would then report a commit that no standby holds. It also refuses one that may be about to commit.",
+    "Cancel a session's current statement",
+    "The request is rejected if the session is waiting for synchronous replication or may be about to commit, " +
+      "because PostgreSQL could then acknowledge a commit that no standby has received.",
   ),
   signalCommand(
     "terminate",
-    "End a session",
-    "Its client sees a broken connection. A commit that already waits for standbys is not rolled back, and not acknowledged either.",
+    "Terminate a session",
+    "The client is disconnected. A commit that is already waiting for synchronous replication is neither " +
+      "rolled back nor acknowledged.",
   ),
 ];

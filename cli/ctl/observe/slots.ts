@@ -25,10 +25,10 @@ function slotStateOf({ wal_status: status, active }: SlotJson): string {
 
 /** Formats slots as a table. */
 function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
-  const longest = Math.max("MEMBER".length, ...slots.map(({ node }) => node.length));
+  const longest = Math.max("NODE".length, ...slots.map(({ node }) => node.length));
   const memberColumns = Math.min(MEMBER_COLUMNS, longest);
   return tableLines(
-    ["MEMBER", "SLOT", "TYPE", "STATE", "KEEPS", "SAFE FOR"],
+    ["NODE", "SLOT", "TYPE", "STATE", "RETAINED", "SAFE WAL"],
     slots.map((slot) => [
       fitColumns(slot.node, memberColumns),
       fitColumns(slot.name, NAME_COLUMNS - memberColumns),
@@ -44,13 +44,14 @@ function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
 
 export const SLOTS_COMMAND: CliCommand = ctlCommand({
   path: "ctl replication slots",
-  summary: "List the replication slots, and the WAL that they keep",
+  summary: "List replication slots and the WAL they retain",
   about: [
-    "pgraft_N is the slot for node N. Standbys hold such slots ready for a failover, so these are inactive. " +
-    "SAFE FOR is how much more WAL may be written before a slot is lost. It exits with 1 if a member could not be asked.",
+    "pgraft_N is the slot for node N. On standbys, these slots are inactive and reserved for a failover. SAFE " +
+    "WAL is how much more WAL can be written before the slot is lost. Exits with code 1 if a node could not be " +
+    "queried.",
   ],
-  examples: { "pgraft ctl replication slots": "List those of all members" },
-  args: { node: optionalArgument(NODE_TYPE, "Only this node's slots") },
+  examples: { "pgraft ctl replication slots": "List the slots on all nodes" },
+  args: { node: optionalArgument(NODE_TYPE, "List only this node's slots") },
   run: async ({ args: { node } }, session) => {
     const { slots, missing } = await session.client.call("GET /v1/slots", { node });
     await session.print({ slots }, slotLines(slots, session.paint));

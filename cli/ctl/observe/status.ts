@@ -36,9 +36,9 @@ const COLUMNS = [
 const WIDE_COLUMNS = ["TIMELINE", "RAFT", "LAST CONTACT"];
 
 const VERDICTS = {
-  healthy: { prefix: "All is well. ", style: "green" },
+  healthy: { prefix: "Healthy. ", style: "green" },
   unknown: { prefix: "", style: "green" },
-  in_progress: { prefix: "Work is under way. ", style: "yellow" },
+  in_progress: { prefix: "Operation in progress. ", style: "yellow" },
   degraded: { prefix: "Needs attention. ", style: "yellow" },
 } as const;
 
@@ -87,7 +87,7 @@ function assessHealth({ service, findings }: ClusterJson): keyof typeof VERDICTS
 
 function describeService(cluster: ClusterJson): string {
   if (cluster.service) return cluster.service.text;
-  return cluster.has_quorum ? "The key-value store is writable" : "Not writable: no leader is known";
+  return cluster.has_quorum ? "The key-value store is writable" : "Not writable: no Raft leader";
 }
 
 /** Formats the first line: whether the cluster is healthy, and whether clients can write. */
@@ -132,11 +132,11 @@ function detailLines(cluster: ClusterJson, node: StatusJson): string[] {
 /** The lines that `--wide` adds. */
 function protocolLines(cluster: ClusterJson, node: StatusJson): string[] {
   const { primary, sync } = cluster;
-  const applied = `applied ${formatCell(node.raft?.applied_index)} of ${formatCell(node.raft?.commit_index)}`;
+  const applied = `applied entry ${formatCell(node.raft?.applied_index)} of ${formatCell(node.raft?.commit_index)}`;
   return compact([
     primary && `PostgreSQL: epoch ${primary.epoch}, timeline ${primary.timeline}, mode ${sync?.mode}`,
     `Raft: leader ${memberName(cluster, cluster.leader_id)}, term ${cluster.term}`,
-    `Asked ${node.name}: ${node.state}, ${applied}, up ${formatElapsed(node.uptime_ms)}, version ${node.version}`,
+    `Contacted ${node.name}: ${node.state}, ${applied}, up ${formatElapsed(node.uptime_ms)}, version ${node.version}`,
   ]).map(escapeLine);
 }
 
@@ -169,16 +169,16 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
   aliases: ["ctl show status", "ctl show cluster", "ctl cluster status", "ctl cluster info"],
   summary: "Show the state of the cluster and its nodes",
   about: [
-    "The verdict comes first, then each finding with the command that mends it, then the members. " +
-    "SYNC shows whether a standby confirms commits. Exits 3 while the cluster has no leader or no " +
-    "quorum, whether or not there is a primary; a script that wants more uses pgraft ctl health. With --json: the answers of " +
-    "/v1/cluster and /v1/status as cluster and node.",
+    "Shows the overall health, each finding with a suggested command, and a table of nodes. SYNC marks the " +
+    "synchronous standbys. Exits with code 3 if there is no Raft leader or no quorum, even if there is a " +
+    "primary; use pgraft ctl health for a full check in scripts. --json prints the responses of /v1/cluster " +
+    "and /v1/status in the fields cluster and node.",
   ],
   examples: {
-    "pgraft ctl status": "Ask the node on this machine",
-    "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Ask the first of two nodes that answers",
+    "pgraft ctl status": "Query the local node",
+    "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Query the first node that responds",
     "pgraft ctl status --watch": "Refresh until Ctrl-C",
   },
-  options: { watch: WATCH_OPTION, wide: flagOption("Show timelines, epochs and Raft's roles and terms too") },
+  options: { watch: WATCH_OPTION, wide: flagOption("Also show timelines, Raft roles and protocol details") },
   run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options)),
 });

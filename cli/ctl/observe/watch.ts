@@ -27,16 +27,17 @@ export const WATCH_COMMAND: CliCommand = ctlCommand({
   path: "ctl watch",
   instead: "ctl status --watch",
   aliases: ["ctl monitor"],
-  summary: "Watch the leader, the term and the members as the contacted node sees them",
+  summary: "Watch the cluster status, nodes or replication",
   about: [
-    "Without a terminal, each frame is a line of JSON. With a key prefix or an option for keys, it is pgraft ctl kv watch.",
+    "If the output is not a terminal, each update is one line of JSON. With a key prefix or a key option, this " +
+    "command is the same as pgraft ctl kv watch.",
   ],
   examples: {
     "pgraft ctl watch": "Refresh until Ctrl-C",
     "pgraft ctl watch replication --count 10 --interval 1": "Sample the lag ten times",
   },
   options: {
-    count: valueOption(wholeNumberType("N", 1), "End after this many frames"),
+    count: valueOption(wholeNumberType("N", 1), "Exit after this many updates"),
     interval: WATCH_INTERVAL_OPTION,
     ...KEY_WATCH_OPTIONS,
   },

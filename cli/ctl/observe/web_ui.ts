@@ -26,12 +26,13 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
   path: "ctl ui",
   summary: "Print a sign-in link for the web UI",
   about: [
-    "The link signs one browser in, once, within ten minutes. The browser stays signed in for 12 hours, or for 7 days " +
-    "if it can only read. pgraft ctl token list shows it, and pgraft ctl token revoke signs it out.",
+    "The link can be used once and expires after 10 minutes. The browser stays signed in for 12 hours, or for " +
+    "7 days with the read permission. Use pgraft ctl token list to see its token, and pgraft ctl token revoke " +
+    "to sign it out.",
   ],
   examples: {
-    "pgraft ctl ui": "Get a link with all rights",
-    "pgraft ctl ui --permission read --url https://localhost:8008": "Only to look, through an SSH tunnel",
+    "pgraft ctl ui": "Create a link with the administer permission",
+    "pgraft ctl ui --permission read --url https://localhost:8008": "Create a read-only link for an SSH tunnel",
   },
   options: {
     permission: optionWithDefault(
@@ -39,8 +40,8 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
       "administer",
       "read, operate or administer",
     ),
-    name: valueOption(textType("NAME"), "Who it is for, as the history will say; by default your login"),
-    url: valueOption(WEB_UI_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
+    name: valueOption(textType("NAME"), "The user name to record in the history; by default your login name"),
+    url: valueOption(WEB_UI_URL_TYPE, "The base URL of the web UI, if different from the node's address"),
   },
   run: async ({ options }, session) => {
     const link = await session.client.call("POST /v1/ui/links", {
@@ -49,7 +50,7 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
     const url = options.url === null ? link.url : withBaseUrl(link.url, options.url);
     await session.print({ ...link, url }, url);
     await session.note(
-      `It works once, within ten minutes. To sign that browser out: pgraft ctl token revoke ${link.name}`,
+      `The link can be used once and expires in 10 minutes. To revoke access: pgraft ctl token revoke ${link.name}`,
     );
   },
 });

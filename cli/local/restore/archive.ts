@@ -30,19 +30,19 @@ import { RECOVERY_TARGET_TYPE, RESTORE_OPTIONS } from "./options.ts";
 const WAL_GET_EXIT = { noSuchFile: 1, abort: 255 };
 
 const REPOSITORY_OPTIONS = {
-  repository: valueOption(textType("REPOSITORY"), "Where the backups are; by default repository in [backup]"),
-  archive: valueOption(textType("ID"), "Which of the target's archives, if it has several"),
+  repository: valueOption(textType("REPOSITORY"), "Backup repository; defaults to the setting backup.repository"),
+  archive: valueOption(textType("ID"), "Archive to use if the repository contains more than one"),
   oldKeys: RESTORE_OPTIONS.oldKeys,
   unverified: RESTORE_OPTIONS.unverified,
 };
-const SETTINGS_ARGUMENT = restArguments("SETTING", "Settings of [backup] as flags, after the other arguments");
+const SETTINGS_ARGUMENT = restArguments("SETTING", "Backup settings as flags, after the other arguments");
 const BACKUP_FLAGS: SettingFlags = {
   names: NODE_FLAGS.names.filter((name) => /^--(?:backup-.*|config|set|node-data-dir)$/.test(name)),
   help: () =>
     [
       "Settings:",
-      "  Those of [backup] in pgraft serve --help, such as --backup-key-file and",
-      "  --backup-s3-endpoint. They also come from variables and from a node's file.",
+      "  See [backup] in pgraft serve --help. Examples: --backup-key-file, --backup-s3-endpoint.",
+      "  Environment variables and the node's configuration file are also read.",
     ].join("\n"),
 };
 
@@ -51,7 +51,7 @@ const WAL_NAME_TYPE = valueType(
   "the name of a WAL segment or history file, such as 000000020000000000000003",
   (text) => /^[0-9A-F]{8}(?:[0-9A-F]{16}|\.history)$/.test(text) ? text : null,
 );
-const MAPPING_TYPE = valueType("OLD=NEW", "two absolute paths with = between them", (text) => {
+const MAPPING_TYPE = valueType("OLD=NEW", "two absolute paths separated by =", (text) => {
   const [, from, to] = /^(\/[^=]*)=(\/.*)$/.exec(text) ?? [];
   return from && to ? [resolve(from), resolve(to)] as const : null;
 });
@@ -60,7 +60,7 @@ const MAPPING_TYPE = valueType("OLD=NEW", "two absolute paths with = between the
 function pathType(placeholder: string): ValueType<string> {
   return valueType(
     placeholder,
-    "a path, before any setting",
+    "a path, placed before any settings",
     (text) => /^[^-]/.test(text) ? resolve(text) : null,
     "files",
   );
@@ -71,18 +71,22 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
     path: "archive",
     summary: "List or export backups. Use it to read a backup repository without a cluster",
     about: [
-      "These commands need only the target and the key: no cluster, no configuration and no PostgreSQL. " +
-      "They never change the target. On a node's machine they use its settings and its key, and root becomes its user.",
+      "Use these commands to inspect backups, or to extract them for standalone PostgreSQL. " +
+      "To create a pgraft cluster from a backup, use pgraft restore instead.",
+      "They require only the backup repository and the backup key, and never modify the repository. No cluster, " +
+      "configuration file or PostgreSQL installation is required. " +
+      "On a host with a node, they use its settings and key, and switch from root to its OS user.",
     ],
     examples: {
-      "pgraft archive list --repository /mnt/shop --backup-key-file /safe/backup_keys": "See what a target holds",
+      "pgraft archive list --repository /mnt/shop --backup-key-file /safe/backup_keys":
+        "List the contents of a backup repository",
     },
   },
   defineCommand({
     path: "archive list",
-    summary: "List the archives of a target, their backups, and the times that can be restored",
-    about: ["It fails if an archive can't be read, after it has listed the others."],
-    examples: { "pgraft archive list --repository s3://backups/shop --json": "List them for a script" },
+    summary: "List the archives in a repository, with their base backups and recovery windows",
+    about: ["If an archive cannot be read, the command lists the others and exits with an error."],
+    examples: { "pgraft archive list --repository s3://backups/shop --json": "List the archives as JSON" },
     options: { ...REPOSITORY_OPTIONS, json: flagOption("Print JSON", { short: "j" }) },
     args: { settings: SETTINGS_ARGUMENT },
     settingFlags: BACKUP_FLAGS,
@@ -99,23 +103,24 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "archive export",
-    summary: "Write a backup as a plain data directory, on which stock PostgreSQL starts",
+    summary: "Export a backup as a standard PostgreSQL data directory",
     about: [
-      "Incremental backups are merged. The directory has the WAL that makes it consistent, and a backup_manifest for " +
-      "pg_verifybackup. With --to it has all WAL up to that state, and PostgreSQL replays it at its first start.",
+      "Incremental backups are merged. The directory includes the WAL required for consistency, and a " +
+      "backup_manifest for pg_verifybackup. " +
+      "With --to, it includes all WAL up to the recovery target, which PostgreSQL replays at its first start.",
     ],
     examples: {
-      "pgraft archive export /srv/copy": "Write the newest backup",
-      "pgraft archive export /srv/copy --to 14:05:30": "Write the database of that second",
+      "pgraft archive export /srv/copy": "Export the latest backup",
+      "pgraft archive export /srv/copy --to 14:05:30": "Export a backup with the WAL for point-in-time recovery",
     },
     options: {
       ...RESTORE_OPTIONS,
       ...REPOSITORY_OPTIONS,
-      from: valueOption(textType("BACKUP"), "The backup's ID or name; by default the newest that fits"),
-      to: valueOption(RECOVERY_TARGET_TYPE, `Add the WAL up to this state: ${RECOVERY_TARGET_TYPE.allowed}`),
-      tablespaceMapping: listOption(MAPPING_TYPE, "Put the tablespace of the directory OLD into NEW", {
+      from: valueOption(textType("BACKUP"), "ID or name of the base backup; defaults to the latest suitable one"),
+      to: valueOption(RECOVERY_TARGET_TYPE, `Include WAL up to this recovery target: ${RECOVERY_TARGET_TYPE.allowed}`),
+      tablespaceMapping: listOption(MAPPING_TYPE, "Relocate the tablespace in directory OLD to NEW", {
         short: "T",
-        fallback: "default where it was",
+        fallback: "defaults to the original location",
       }),
     },
     args: { directory: requiredArgument(pathType("DIR"), "A new or empty directory"), settings: SETTINGS_ARGUMENT },
@@ -141,19 +146,20 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "archive wal-get",
-    summary: "Write one WAL segment or history file, for restore_command or pg_waldump",
+    summary: "Fetch a WAL segment or timeline history file, for restore_command or pg_waldump",
     about: [
-      `The unfinished last segment is filled up with zeros. The exit code is ${WAL_GET_EXIT.noSuchFile} if there is ` +
-      `no such file, which ends a recovery. It is ${WAL_GET_EXIT.abort} for all else, such as damage, a hole, a wrong ` +
-      "key or a target that is away, so that PostgreSQL stops instead of opening with a part of the data.",
+      `A partial last segment is padded with zeros. The exit code is ${WAL_GET_EXIT.noSuchFile} if the file does not ` +
+      `exist, which PostgreSQL treats as the end of the archive. It is ${WAL_GET_EXIT.abort} for any other error, ` +
+      "such as corruption, missing WAL, a wrong key or an unreachable repository, so that PostgreSQL aborts " +
+      "recovery instead of starting with incomplete data.",
     ],
     examples: {
       "pgraft archive wal-get 000000020000000000000003 000000020000000000000003": "Fetch a segment for pg_waldump",
     },
     options: REPOSITORY_OPTIONS,
     args: {
-      name: requiredArgument(WAL_NAME_TYPE, "The file's name; %f in restore_command"),
-      path: requiredArgument(pathType("PATH"), "The file to write; %p in restore_command"),
+      name: requiredArgument(WAL_NAME_TYPE, "WAL file name; %f in restore_command"),
+      path: requiredArgument(pathType("PATH"), "Destination path; %p in restore_command"),
       settings: SETTINGS_ARGUMENT,
     },
     settingFlags: BACKUP_FLAGS,
@@ -163,7 +169,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       const source = await loadArchiveSource(context, settings, options.repository);
       const bytes = await readWalFile(source, options, name);
       if (bytes === null) {
-        await context.io.err(`pgraft: The archive has no ${name}\n`);
+        await context.io.err(`pgraft: File ${name} does not exist in the WAL archive\n`);
         return WAL_GET_EXIT.noSuchFile;
       }
       await Deno.writeFile(path, bytes, { mode: 0o600 });

@@ -26,10 +26,10 @@ function archiveLines(
     formatCell(backup.name),
   ]);
 
-  const title = cluster === null ? `Archive ${id}` : `Archive ${id} of the cluster ${cluster}`;
+  const title = cluster === null ? `Archive ${id}` : `Archive ${id} of cluster ${cluster}`;
   const lines = [paint("bold", escapeLine(title))];
-  if (restorable.length > 0) lines.push("It can restore:", ...restorable.map((range) => escapeLine(`  ${range}`)));
-  else lines.push(is_readable ? "Nothing in it can be restored" : "It can't be read");
+  if (restorable.length > 0) lines.push("Recovery window:", ...restorable.map((range) => escapeLine(`  ${range}`)));
+  else lines.push(is_readable ? "This archive has no restorable backup" : "Could not read this archive");
   lines.push(...problems.map(escapeLine));
   if (rows.length > 0) {
     lines.push("", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME"], rows, paint));

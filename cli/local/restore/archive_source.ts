@@ -50,8 +50,8 @@ async function switchToNodeUser(context: CliContext, args: readonly string[]): P
   if (!node.ok) {
     const problems = node.errors.map(formatConfigProblem).join("; ");
     throw usageFailure(
-      `Root obeys this node's files only as the node's user, and its settings are not valid: ${problems}. ` +
-        "Correct them, or run this as that user, such as with sudo -u postgres",
+      `Could not switch from root to the node's OS user, because the node's configuration is invalid: ${problems}. ` +
+        "Fix the configuration, or run the command as that user, for example with sudo -u postgres",
     );
   }
   const { dropRootPrivileges } = await import("../../../server/mod.ts");

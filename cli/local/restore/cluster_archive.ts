@@ -48,7 +48,7 @@ export async function waitForUpload(
     return null;
   }, { clock: systemClock(), timeoutMs: intervalMs + UPLOAD_SLACK_MS, everyMs: UPLOAD_POLL_MS, signal });
   signal.throwIfAborted();
-  if (!isArchived) print("Warning: the archive is behind, so the latest commits are not searched or restored");
+  if (!isArchived) print("Warning: WAL archiving is lagging, so the latest commits will not be searched or restored");
 }
 
 /**

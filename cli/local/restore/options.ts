@@ -12,13 +12,16 @@ import { textType, valueType, wholeNumberType } from "../../framework/value_type
 
 /** The options that select an archive and a backup, and relax their checks. */
 export const RESTORE_OPTIONS = {
-  archive: valueOption(textType("ID"), "Which archive to use, if the repository has several"),
-  from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
-  timeline: valueOption(wholeNumberType("N", 1), "Follow this timeline, which a failover has abandoned"),
-  allowShort: flagOption("With latest, stop at a hole or a damaged object instead of failing"),
-  oldKeys: flagOption("Trust objects with a replaced key, which whoever knew it could forge"),
+  archive: valueOption(textType("ID"), "Archive to use if the repository contains more than one"),
+  from: valueOption(textType("BACKUP"), "Base backup to start from, for example if a newer one is corrupted"),
+  timeline: valueOption(wholeNumberType("N", 1), "Recover along this timeline, even though a failover abandoned it"),
+  allowShort: flagOption("With the recovery target latest: stop at missing or corrupted WAL instead of failing"),
+  oldKeys: flagOption(
+    "Accept files authenticated with a rotated backup key; anyone who had that key could have forged them",
+  ),
   unverified: flagOption(
-    "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
+    "Read an unencrypted archive without its key; " +
+      "anyone with write access to the archive could then run code on this host",
   ),
   dryRun: CONFIRM_OPTIONS.dryRun,
 };

@@ -22,14 +22,18 @@ import { previewText } from "./restore.ts";
 import { TABLE_TYPE } from "./table_name.ts";
 
 const RESCUE_OPTIONS = {
-  database: valueOption(textType("DATABASE"), "Restore only this database, which needs less room"),
-  dir: valueOption(textType("DIRECTORY"), "Where the copy is kept; by default scratch_dir in [backup]"),
+  database: valueOption(textType("DATABASE"), "Restore only this database, to save disk space"),
+  dir: valueOption(
+    textType("DIRECTORY"),
+    "Directory for the temporary instance; defaults to the setting backup.scratch_dir",
+  ),
   ...CTL_OPTIONS,
   ...RESTORE_OPTIONS,
 };
 
-const ABOUT_INSTANCE = "Run it on a data member's machine that has room for a second copy. " +
-  "The copy has only a socket, and Ctrl-C removes it. pgraft restore bootstraps a new cluster instead.";
+const ABOUT_INSTANCE = "Run it on a database node with enough disk space for a second data directory. The temporary " +
+  "instance listens only on a Unix socket, and is deleted when you press Ctrl-C. " +
+  "To create a new cluster from a backup, use pgraft restore instead.";
 
 interface RescueRequest extends Values<typeof RESCUE_OPTIONS> {
   readonly to: RestoreTarget;
@@ -42,7 +46,8 @@ function rejectUnsupportedOptions({ api, cluster, json, output }: RescueRequest)
   const selectsFormat = json || output !== null;
   if (selectsOtherNode || selectsFormat) {
     throw usageFailure(
-      "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
+      "This command supports only the local node and text output. " +
+        "Remove --api, PGRAFT_API, --cluster, --json and --output",
     );
   }
 }
@@ -93,20 +98,22 @@ export const BACKUP_RESTORE_COMMAND: CliCommand = defineCommand({
   path: "ctl backup restore",
   summary: "Restore to a point in time in a temporary instance",
   about: [
-    "The past state is opened read-only, and the cluster is not changed. Copy back with pg_dump.",
+    "Use this command to recover dropped or modified data while the cluster keeps running. " +
+    "The temporary instance is read-only, and the cluster is not changed. Copy the data back with pg_dump.",
     ABOUT_INSTANCE,
   ],
   examples: {
-    "pgraft ctl backup restore --before-drop orders": "See all databases just before the DROP TABLE",
-    "pgraft ctl backup restore --time 14:05:30 --database shop": "See one database as it was before a wrong UPDATE",
-    "pgraft ctl backup restore before-migration": "See all databases as of that backup",
+    "pgraft ctl backup restore --before-drop orders": "Restore all databases to just before the table was dropped",
+    "pgraft ctl backup restore --time 14:05:30 --database shop":
+      "Restore one database to a time before an accidental UPDATE",
+    "pgraft ctl backup restore before-migration": "Restore all databases from a named backup",
   },
   options: {
     time: valueOption(
       RECOVERY_TARGET_TYPE,
-      `The state: ${RECOVERY_TARGET_TYPE.allowed}; without a zone, this machine's applies`,
+      `Recovery target: ${RECOVERY_TARGET_TYPE.allowed}; times default to the local time zone`,
     ),
-    beforeDrop: valueOption(TABLE_TYPE, "The state just before the last commit that dropped this table"),
+    beforeDrop: valueOption(TABLE_TYPE, "Restore to just before this table was last dropped"),
     ...RESCUE_OPTIONS,
   },
   args: { backup: optionalArgument(textType("BACKUP"), "The ID or name of a base backup") },

@@ -23,7 +23,7 @@ import type { NodeRequest } from "./restore_node.ts";
 
 const WHEN_OPTION = requiredOption(
   RECOVERY_TARGET_TYPE,
-  `The state: ${RECOVERY_TARGET_TYPE.allowed}; without a zone, this machine's applies`,
+  `Recovery target: ${RECOVERY_TARGET_TYPE.allowed}; times default to the local time zone`,
 );
 
 interface RestoreRequest extends Values<typeof RESTORE_OPTIONS>, NodeRequest {
@@ -38,7 +38,8 @@ export function previewText({ text, socketDir, port, superuser }: OpenPreview): 
   const login = `-h ${socketDir} -p ${port} -U ${superuser}`;
   return [
     text,
-    "It is open for reading until Ctrl-C. As root or as the node's user:",
+    "The temporary instance is accepting read-only connections until you press Ctrl-C. " +
+    "Connect as root or as the node's OS user:",
     `  psql ${login} DATABASE`,
     `  pg_dump ${login} -t TABLE DATABASE`,
   ].join("\n");
@@ -103,28 +104,34 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
   summary: "Create a cluster from a backup (point-in-time recovery). Use it when all nodes are lost; " +
     "to recover a table in a running cluster, use pgraft ctl backup restore",
   about: [
-    "On an empty machine it sets a node up as pgraft init does, and prints the lines with which the others join. " +
-    "On nodes that have their configuration, run it on the member with the lowest ID or on all. " +
-    "It overwrites nothing. docs/runbooks/point-in-time-recovery.md has the steps.",
+    "If the quorum is lost but a node still has its data, use pgraft recover instead. " +
+    "To extract a backup for standalone PostgreSQL, use pgraft archive export.",
+    "On a new host, the command sets up a node like pgraft init, and prints the join commands for the other nodes. " +
+    "If the nodes are already configured, run it on the node with the lowest ID, or on all nodes. " +
+    "Existing data is never overwritten. See docs/runbooks/point-in-time-recovery.md.",
   ],
   examples: {
     "pgraft restore --repository s3://backups/shop --to latest --backup-key-file backup_keys":
-      "Restore all that the archive has",
-    "pgraft restore --to 14:05:30 --preview": "Look at that second beside the running cluster",
+      "Restore to the end of the WAL archive",
+    "pgraft restore --to 14:05:30 --preview":
+      "Inspect a point in time in a temporary instance while the cluster keeps running",
   },
   options: {
     to: WHEN_OPTION,
-    repository: valueOption(textType("REPOSITORY"), "Where the backups are; by default repository in [backup]"),
-    here: flagOption("Restore on this node, whatever its ID; never on two, which would make two clusters"),
-    address: valueOption(MACHINE_TYPE, "On an empty machine: where other nodes and clients reach it"),
+    repository: valueOption(textType("REPOSITORY"), "Backup repository; defaults to the setting backup.repository"),
+    here: flagOption(
+      "Restore on this node even if it does not have the lowest ID; " +
+        "never use on two nodes, which would create two clusters",
+    ),
+    address: valueOption(MACHINE_TYPE, "On a new host: the address that other nodes and clients connect to"),
     dir: valueOption(
       DIRECTORY_TYPE,
-      "Keep the node there, not in /etc/pgraft and /var/lib/pgraft",
+      "Directory for the node's files, instead of /etc/pgraft and /var/lib/pgraft",
     ),
     ifEmpty: flagOption(
-      "Before each start, as in the image: leave a node with data alone, and wait for the one that restores",
+      "For startup scripts: do nothing if this node has data, and wait if another node performs the restore",
     ),
-    preview: flagOption("Open the state read-only until Ctrl-C, and found nothing"),
+    preview: flagOption("Run a temporary read-only instance until Ctrl-C instead of creating a cluster"),
     ...RESTORE_OPTIONS,
   },
   ...NODE_ARGUMENTS,

@@ -34,7 +34,8 @@ import { createPrompt, promptForAddress } from "../setup/questions.ts";
 
 const EXISTING_CONFIG_NOTES = [
   CA_NOT_REPLACED,
-  "Backups go to the repository in this node's configuration, or else to this one if the cluster has kept its name: check that with pgraft ctl backup list",
+  "New backups will be written to the repository in this node's configuration. If none is set and the cluster name " +
+  "is unchanged, the source repository is used. Verify this with pgraft ctl backup list",
 ];
 
 const COPY_SECRET_NOTE = "Before you start another node with its previous configuration, " +
@@ -72,7 +73,7 @@ interface NodeRestore extends NodeLocation {
 async function locateNodeConfig({ dir, settings }: NodeRequest, { env }: Io): Promise<NodeLocation> {
   const flags = readFlagLayer(settings);
   if (dir !== null && flags.configFile !== null) {
-    throw usageFailure("--dir and --config both name a node: leave one out");
+    throw usageFailure("--dir and --config cannot be used together");
   }
 
   const namedFile = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
@@ -164,5 +165,6 @@ async function createJoinInstructions(
     const tokens = await firstJoinTokens(config);
     if (tokens.length > 0) return formatNextSteps({ config, configFile, tokens }, context.io).trimEnd();
   }
-  return `Start ${config.node.name}, and it bootstraps the cluster. Start the others with empty directories, and they join`;
+  return `Start ${config.node.name} to bootstrap the cluster. ` +
+    "Then start the other nodes with empty data directories; they will join automatically";
 }

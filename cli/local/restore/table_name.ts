@@ -14,7 +14,7 @@ const TABLE_PATTERN = new RegExp(`^(?:(${IDENTIFIER})\\.)?(${IDENTIFIER})$`);
 /** A table, optionally qualified with its schema. */
 export const TABLE_TYPE: ValueType<TableName> = valueType(
   "TABLE",
-  `a table as in SQL, such as orders, sales.orders or '"Open Orders"'`,
+  `a table name in SQL syntax, such as orders, sales.orders or '"Open Orders"'`,
   (text) => {
     const [, schema, name] = TABLE_PATTERN.exec(text) ?? [];
     if (name === undefined) return null;

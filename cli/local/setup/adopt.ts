@@ -15,20 +15,20 @@ import { ADOPT_OPTIONS, readAdoptionRequest, selectAdoptAction } from "./adopt_o
 
 export const ADOPT_COMMAND: CliCommand = defineCommand({
   path: "adopt",
-  summary: "Take a running PostgreSQL over: on this machine, elsewhere, or under Patroni",
+  summary: "Migrate a running PostgreSQL server or Patroni cluster to pgraft",
   about: [
-    "Without --from it adopts the Patroni cluster or the single server that runs on this machine, with the data in " +
-    "place and one restart. With --from, new machines copy a server elsewhere, and --cut-over opens them.",
-    "Parameters and pg_hba rules are carried over. What changes answers, or who may log in, is an obstacle until " +
-    "--accept names it. It needs root or sudo without a password, and reaches other members with SSH. " +
-    "docs/start/migrate.md has the details.",
+    "Without --from, the command adopts the Patroni cluster or standalone server on this host in place, with one " +
+    "restart. With --from, the new nodes replicate a remote server until you run --cut-over.",
+    "Parameters and pg_hba rules are migrated. Any change that affects query results or client access blocks the " +
+    "adoption until you list it in --accept. The command requires root or passwordless sudo, and connects to the " +
+    "other nodes with SSH. See docs/start/migrate.md.",
   ],
   examples: {
-    "pgraft adopt --dry-run": "See what will differ, and what is in the way",
-    "pgraft adopt": "Ask, and take over what runs on this machine",
+    "pgraft adopt --dry-run": "List configuration changes and blockers",
+    "pgraft adopt": "Adopt the server on this host after confirmation",
     "pgraft adopt --from postgresql://10.0.0.9 --password --standbys 10.0.0.2,10.0.0.3":
-      "Copy a server to this machine and two others",
-    "pgraft adopt --cut-over": "Wait for that server's shutdown, and open the copies",
+      "Replicate a remote server to this host and two others",
+    "pgraft adopt --cut-over": "Wait for the source server to shut down, then start the new cluster",
   },
   options: ADOPT_OPTIONS,
   args: { settings: restArguments("SETTING", "Settings for all nodes, as flags") },
@@ -54,10 +54,10 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
 export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   path: "adopt-step",
   hidden: true,
-  summary: "Do one step on this member; pgraft adopt runs this",
+  summary: "Run one adoption step on this node (used internally by pgraft adopt)",
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
-    if (io.inIsTerminal) throw usageFailure("This is a part of pgraft adopt: run that");
+    if (io.inIsTerminal) throw usageFailure("This command is internal. Run pgraft adopt instead");
     const { handleStepRequest } = await import("../../../server/adopt/member/step_request.ts");
     const request = new TextDecoder().decode(await io.readInput());
     const loadStateParts = async () => (await import("../../../server/mod.ts")).STATE_PARTS;

@@ -61,7 +61,7 @@ export async function runAdoptAction(action: AdoptAction, context: AdoptContext)
       if (options.at !== null) return describe(await cutOverAt(attempt, options.at));
 
       const draft = await runPreflightChecks(ports, io, () => redraft(attempt, record, request));
-      if (options.dryRun) return "Nothing is in the way of the cut-over. Nothing was changed.";
+      if (options.dryRun) return "Preflight checks passed: the cutover can proceed. Nothing was changed.";
       return describe(await cutOver(attempt, draft));
     }
   }
@@ -69,7 +69,7 @@ export async function runAdoptAction(action: AdoptAction, context: AdoptContext)
 
 async function beginAdoption(ports: AdoptionPorts, { options, request, io, signal }: AdoptContext): Promise<string> {
   const draft = await runPreflightChecks(ports, io, () => draftAdoption(ports.runStep, request));
-  if (options.dryRun) return "It can be adopted. Nothing was changed.";
+  if (options.dryRun) return "Preflight checks passed: the server can be adopted. Nothing was changed.";
   if (!options.yes) await confirmAction(io, ADOPTION_CONSEQUENCES[draft.plan.source], signal);
 
   const outcome = await PROCEDURES[draft.plan.source].adopt(new Attempt(ports, draft.plan), draft, request.password);
@@ -82,7 +82,7 @@ async function runPreflightChecks(
   io: Io,
   check: () => Promise<AdoptionDraft>,
 ): Promise<AdoptionDraft> {
-  await ports.say("Checking each member");
+  await ports.say("Running preflight checks on all nodes");
   const draft = await check().catch((cause) => {
     if (cause instanceof CommandFailure) throw cause;
     throw new Error(`${messageOf(cause)}\nNothing was changed`, { cause });

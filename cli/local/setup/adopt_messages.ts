@@ -13,38 +13,49 @@ import { formatJoinLines } from "./join_commands.ts";
 
 /** The barrier is the synchronous commit that a new primary makes before it admits clients. */
 const DURABILITY_NOTE =
-  "pgraft's promise that no acknowledged commit is lost begins at the first barrier, unless synchronous_mode is off.";
+  "pgraft protects acknowledged commits from the moment that its primary first accepts writes, unless " +
+  "synchronous_mode is off.";
 
 /** What the operator confirms, by the kind of source. */
 export const ADOPTION_CONSEQUENCES = {
   patroni: [
-    "Check that these are all members: Patroni lists none that is down.",
-    "Patroni will be disabled, and PostgreSQL will restart once on all members at the same time.",
+    "Verify that the list of nodes is complete: Patroni does not list members that are down.",
+    "Patroni will be disabled, and PostgreSQL will restart once on all nodes at the same time.",
     DURABILITY_NOTE,
   ],
-  local: ["PostgreSQL's service will be disabled, and PostgreSQL will restart once, under pgraft."],
-  remote: ["Each member will copy the source, and stream from it through a slot. The source keeps running."],
+  local: ["The PostgreSQL service will be disabled, and PostgreSQL will restart once under pgraft."],
+  remote: [
+    "Each node will clone the source server and stream from it using a replication slot. " +
+    "The source server keeps running.",
+  ],
 };
 
 /** What the operator must know afterwards, by the kind of source. */
 const FINAL_NOTES = {
-  patroni: `Patroni is disabled and must stay so.\n${DURABILITY_NOTE}`,
-  local: "The former service is disabled and must stay so. Until another member joins, pgraft adopt --undo goes back.",
-  remote: "The source must never start again: pgraft can't fence it.",
+  patroni: `Patroni is disabled and must remain disabled.\n${DURABILITY_NOTE}`,
+  local: "The previous PostgreSQL service is disabled and must remain disabled. " +
+    "You can roll back with pgraft adopt --undo until another node joins.",
+  remote: "Never start the source server again: pgraft cannot fence it.",
 };
 
 /** Describes the result and the next steps. `directory` holds the configuration of this node. */
 export function formatAdoptionOutcome(outcome: AdoptionOutcome, directory: string, io: Io): string {
   if (outcome.kind === "streaming") {
-    return "All copies stream from the source. pgraft adopt --status shows their lag, --cut-over opens the cluster, and --undo calls it off.";
+    return "All nodes are streaming from the source server. Run pgraft adopt with --status to show the replication " +
+      "lag, --cut-over to switch to the new cluster, or --undo to roll back.";
   }
   const { plan, tokens, isService } = outcome;
   const configFile = join(directory, basename(DEFAULT_CONFIG_FILE));
   const configFlag = directory === DEFAULT_CONFIG_DIRECTORY ? "" : ` --config ${quoteShellWord(configFile)}`;
-  const lines = [`pgraft runs the cluster: see pgraft ctl${configFlag} status. ${FINAL_NOTES[plan.source]}`];
+  const lines = [
+    `pgraft now manages the cluster. Check it with pgraft ctl${configFlag} status.\n${FINAL_NOTES[plan.source]}`,
+  ];
   if (!isService) {
     const logFile = join(directory, "pgraft.log");
-    lines.push(`Nothing starts it at boot: run pgraft serve${configFlag} from a service. Its log is ${logFile}.`);
+    lines.push(
+      `pgraft will not start at boot until you create a service that runs pgraft serve${configFlag}. ` +
+        `The log file is ${logFile}.`,
+    );
   }
 
   const failureDomain = { zone: plan.given["node.zone"], site: plan.given["node.site"] };

@@ -17,35 +17,39 @@ import { DEFAULT_CONFIG_DIRECTORY, withDataDirectory } from "../node_flags.ts";
 import { createPrompt, MACHINE_TYPE, promptForAddress } from "./questions.ts";
 import { parseSourceUrl } from "./source_url.ts";
 
-const STANDBYS_TYPE = valueType("HOSTS", "addresses or host names, with commas", (text) => {
+const STANDBYS_TYPE = valueType("HOSTS", "a comma-separated list of IP addresses or host names", (text) => {
   const hosts = text.split(",").map((host) => parseHost(host.trim()));
   return hosts.every((host) => host !== null) ? hosts : null;
 });
 
 export const ADOPT_OPTIONS = {
-  dryRun: flagOption("List what will differ and what is in the way; change nothing"),
-  accept: valueOption(textType("NAMES"), "The differences of the dry run that are no obstacles, with commas"),
+  dryRun: flagOption("List configuration changes and blockers without changing anything"),
+  accept: valueOption(textType("NAMES"), "Comma-separated names of the changes to accept, as reported by --dry-run"),
   yes: YES_OPTION,
-  address: valueOption(MACHINE_TYPE, "Where other nodes and clients reach this machine"),
-  from: valueOption(textType("URL"), "Copy this server, and stream from it until --cut-over"),
-  password: flagOption("Ask for the superuser's password; else it is in PGPASSWORD or in the URL"),
-  standbys: valueOption(STANDBYS_TYPE, "With --from: the other machines that copy it"),
-  status: flagOption("After --from: show how far each copy is"),
-  cutOver: flagOption("After --from: wait for the source's shutdown, and open the cluster"),
+  address: valueOption(MACHINE_TYPE, "Address of this host that other nodes and clients connect to"),
+  from: valueOption(textType("URL"), "Clone this remote server and stream from it until --cut-over"),
+  password: flagOption("Prompt for the superuser password instead of reading it from the URL or PGPASSWORD"),
+  standbys: valueOption(STANDBYS_TYPE, "With --from: the other hosts of the new cluster"),
+  status: flagOption("After --from: show the replication progress of each node"),
+  cutOver: flagOption("After --from: wait for the source server to shut down, then start the new cluster"),
   at: valueOption(
-    valueType<Lsn>("LSN", "a position such as 0/3000028", parseLsn),
-    'With --cut-over or --finish, if the source is down: its "Latest checkpoint location" by pg_controldata',
+    valueType<Lsn>("LSN", "an LSN such as 0/3000028", parseLsn),
+    "With --cut-over or --finish: " +
+      'the "Latest checkpoint location" that pg_controldata reports for the stopped source server',
   ),
-  undo: flagOption("Go back to the source"),
-  finish: flagOption("Complete an attempt that was cut off"),
-  ssh: valueOption(textType("COMMAND"), "The command that reaches the other members, such as 'ssh -l admin'; else ssh"),
+  undo: flagOption("Roll back the adoption"),
+  finish: flagOption("Resume an interrupted adoption"),
+  ssh: valueOption(
+    textType("COMMAND"),
+    "SSH command for connecting to the other nodes, such as 'ssh -l admin'; defaults to ssh",
+  ),
   patroniService: valueOption(
     textType("UNIT"),
-    "Patroni's systemd unit; else the running one with patroni in its name",
+    "Patroni's systemd unit; defaults to the running unit whose name contains patroni",
   ),
   dir: valueOption(
     DIRECTORY_TYPE,
-    "Keep the node's files there, and run it without root and systemd",
+    "Store the node's files in this directory, and run without root or systemd",
   ),
 };
 
@@ -67,18 +71,19 @@ export function selectAdoptAction(options: AdoptOptions, settings: readonly stri
   const supportsDryRun = (action === "begin" || action === "cutOver") && options.at === null;
   if (selected.length > 1 || (options.dryRun && !supportsDryRun)) {
     throw usageFailure(
-      "Give only one of --from, --status, --cut-over, --undo and --finish. --dry-run goes with the first and with --cut-over",
+      "Specify only one of --from, --status, --cut-over, --undo and --finish. " +
+        "--dry-run cannot be used with --status, --undo, --finish or --at",
     );
   }
   const supportsAt = action === "cutOver" || action === "finish";
   if (options.at !== null && !supportsAt) {
-    throw usageFailure("--at needs --cut-over or --finish");
+    throw usageFailure("--at requires --cut-over or --finish");
   }
   if (options.standbys !== null && options.from === null) {
-    throw usageFailure("--standbys needs --from. Other machines join a server here afterwards");
+    throw usageFailure("--standbys requires --from. When adopting a local server, add the other nodes afterward");
   }
   if (settings.length > 0 && action !== "begin") {
-    throw usageFailure("The settings were given when the attempt began: leave them out");
+    throw usageFailure("Settings cannot be changed after the adoption has started. Remove them from the command line");
   }
   return action;
 }

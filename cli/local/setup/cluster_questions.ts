@@ -40,15 +40,15 @@ export async function promptForClusterSettings(prompt: Prompt, flags: SettingTex
   const { name } = CLUSTER_SETTINGS;
   const { firstUser, firstDatabase } = POSTGRESQL_SETTINGS;
   const settings = { ...flags };
-  settings["cluster.name"] ??= await prompt("Name of the cluster", name.type, name.default ?? "");
+  settings["cluster.name"] ??= await prompt("Cluster name", name.type, name.default ?? "");
   if (isWitness(settings)) return settings;
 
-  settings["postgresql.first_user"] ??= await prompt("First user", firstUser.type, "app");
+  settings["postgresql.first_user"] ??= await prompt("Application user", firstUser.type, "app");
   const user = settings["postgresql.first_user"];
-  settings["postgresql.first_database"] ??= await prompt("First database", firstDatabase.type, user);
+  settings["postgresql.first_database"] ??= await prompt("Application database", firstDatabase.type, user);
 
   if (settings["backup.repository"] === undefined) {
-    const question = "Backup target (a shared directory or s3://BUCKET/PREFIX; empty for later)";
+    const question = "Backup repository (shared directory or s3://BUCKET/PREFIX; leave empty to skip)";
     const repository = await prompt(question, BACKUP_SETTINGS.repository.type, "");
     if (repository !== "") settings["backup.repository"] = repository;
   }
@@ -57,5 +57,5 @@ export async function promptForClusterSettings(prompt: Prompt, flags: SettingTex
 
 /** Prompts for the networks that may log in, as a comma-separated list. */
 export function promptForNetworks(prompt: Prompt): Promise<string> {
-  return prompt("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
+  return prompt("Networks allowed to connect (clients and nodes)", NETWORKS_TYPE, "all");
 }

@@ -19,26 +19,26 @@ function isPatroniFile(path: string, text: string): boolean {
 
 export const IMPORT_COMMAND: CliCommand = defineCommand({
   path: "import",
-  summary: "Translate a file of Patroni, ramd or the old extension",
+  summary: "Convert a Patroni, ramd or pgraft extension configuration file",
   about: [
-    "It prints a pgraft.conf. Comments at its end name each thing that has no equal, and what is still missing. " +
-    "For a Patroni cluster that runs, pgraft adopt does this and the rest.",
+    "Prints a pgraft.conf. Comments at the end list the settings that have no equivalent and those that you must " +
+    "add. To migrate a running Patroni cluster, use pgraft adopt, which includes this conversion.",
   ],
   examples: {
-    "pgraft import patroni.yml --node-id 1": "Translate Patroni's file, and add a setting",
-    "pgraft import ramd.conf": "Translate ramd's file",
+    "pgraft import patroni.yml --node-id 1": "Convert a Patroni configuration and add a setting",
+    "pgraft import ramd.conf": "Convert a ramd configuration",
   },
   args: {
     file: requiredArgument(FILE_TYPE, "A patroni.yml, a ramd.conf or the old extension's pgraft.conf"),
-    settings: restArguments("SETTING", "Further settings, as flags after the file"),
+    settings: restArguments("SETTING", "Additional settings, as flags after the file name"),
   },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ args: { file, settings } }, { io }) => {
     // The flags of settings arrive as arguments too, so one that comes first would be taken for the file.
-    if (file.startsWith("-")) throw usageFailure("Name the file first, then the settings");
+    if (file.startsWith("-")) throw usageFailure("The file name must come before the settings");
     const overrides = { settings: readWrittenFlags(settings), notes: [] };
     const bytes = await io.readFile(file).catch((error) => {
-      throw usageFailure(`${file} cannot be read: ${messageOf(error)}`);
+      throw usageFailure(`Could not read ${file}: ${messageOf(error)}`);
     });
     const text = new TextDecoder().decode(bytes);
 
@@ -51,8 +51,8 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
     await io.out(server.formatImported(imported, problems));
 
     const lines = [
-      `Settings: ${Object.keys(imported.settings).length}. ` +
-      `Not carried over: ${imported.notes.length}, listed at the end.`,
+      `Settings converted: ${Object.keys(imported.settings).length}. Not converted: ` +
+      `${imported.notes.length} (listed at the end of the output).`,
       ...problems.map((problem) => `To do: ${problem}`),
     ];
     await io.err(formatLines(...lines));

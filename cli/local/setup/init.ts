@@ -28,23 +28,26 @@ import { printInitSummary } from "./init_summary.ts";
 import { createPrompt, MACHINE_TYPE, type Prompt, promptForAddress } from "./questions.ts";
 
 const OPTIONS = {
-  join: valueOption(textType("TOKEN"), "Join the cluster that made this token", { env: "PGRAFT_JOIN_TOKEN" }),
-  replace: valueOption(textType("NAME"), "With --join: take the name and the place of this dead or removed node"),
+  join: valueOption(textType("TOKEN"), "Join an existing cluster using this join token", { env: "PGRAFT_JOIN_TOKEN" }),
+  replace: valueOption(
+    textType("NAME"),
+    "With --join: replace this failed or removed node, reusing its name and failure domain",
+  ),
   rewind: REWIND_OPTION,
-  address: valueOption(MACHINE_TYPE, "Where other nodes and clients reach this machine"),
+  address: valueOption(MACHINE_TYPE, "Address of this host that other nodes and clients connect to"),
   dir: valueOption(
     DIRECTORY_TYPE,
-    "Keep everything there, not in /etc/pgraft and /var/lib/pgraft",
+    "Directory for the node's files, instead of /etc/pgraft and /var/lib/pgraft",
   ),
   allow: valueOption(
     NETWORKS_TYPE,
-    "The networks of clients and nodes, which may log in with TLS and a password; else all",
+    "Client and node networks allowed to connect with TLS and a password; defaults to all",
   ),
   domain: valueOption(
     { ...HOSTS_TYPE, placeholder: "DOMAINS" },
-    "The domains of the nodes' names; the certificate authority signs for no others",
+    "DNS domains of the nodes; the cluster CA issues certificates only for these domains",
   ),
-  yes: flagOption("Take the defaults without a question"),
+  yes: flagOption("Use the defaults without prompting"),
 };
 
 type InitOptions = Values<typeof OPTIONS>;
@@ -54,10 +57,12 @@ async function readJoinToken(options: InitOptions, prompt: Prompt): Promise<stri
   // An empty --join, as from an unset variable in a script, is passed on so that it fails as an invalid token.
   if (options.join !== null) return options.join;
 
-  const answer = await prompt("Join token (empty for a new cluster)", textType("TOKEN"), "");
+  const answer = await prompt("Join token (leave empty to create a cluster)", textType("TOKEN"), "");
   if (answer !== "") return answer;
   if (options.replace !== null) {
-    throw usageFailure("--replace needs --join TOKEN: pgraft ctl token join prints one on a member");
+    throw usageFailure(
+      "--replace requires --join TOKEN. To create a token, run pgraft ctl token join on a node in the cluster",
+    );
   }
   return null;
 }
@@ -80,7 +85,7 @@ async function setUpJoiningNode(
 ): Promise<InitializedNode> {
   if (options.allow !== null || options.domain !== null) {
     throw usageFailure(
-      "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
+      "--allow and --domain cannot be used with --join. A joining node inherits the cluster's pg_hba rules and CA",
     );
   }
 
@@ -110,26 +115,27 @@ async function setUpNode(options: InitOptions, flags: SettingTexts, io: Io): Pro
 export const INIT_COMMAND: CliCommand = defineCommand({
   path: "init",
   aliases: ["ctl bootstrap init", "ctl cluster create"],
-  summary: "Write the configuration, secrets and certificates of a new node",
+  summary: "Create the configuration, secrets and certificates for a new node",
   about: [
-    "Without --join the node is the first of a new cluster, and the command prints the lines for two more. " +
-    "On a terminal it asks for what the flags leave open. It overwrites nothing and starts nothing.",
-    "--replace is refused while that node runs or is the primary. On its own machine, its files are moved aside. " +
-    "The new node inherits its zone and site. Any other node needs --node-zone and --node-site where the members have them.",
+    "Without --join, the command sets up the first node of a new cluster and prints join commands for two more. " +
+    "On a terminal, it prompts for missing values. It does not overwrite files or start the node.",
+    "--replace fails if the old node is running or is the primary. If the old node's files are on this host, they " +
+    "are moved aside. A replacement inherits the zone and site. " +
+    "Other new nodes require --node-zone and --node-site if the cluster uses zones and sites.",
   ],
   examples: {
-    "pgraft init": "Ask, and write /etc/pgraft; run it as root",
-    "pgraft init --join TOKEN": "Set up a further node",
-    "pgraft init --join TOKEN --replace node2": "Set up a node that takes the place of node2",
+    "pgraft init": "Set up a node interactively in /etc/pgraft (requires root)",
+    "pgraft init --join TOKEN": "Set up an additional node",
+    "pgraft init --join TOKEN --replace node2": "Set up a replacement for node2",
     "pgraft init --dir node1 --address 127.0.0.1 --yes": "Set up a node in a directory, without root",
   },
   options: OPTIONS,
-  args: { settings: restArguments("SETTING", "Settings for the file, as flags") },
+  args: { settings: restArguments("SETTING", "Settings to write to the configuration file, as flags") },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
     const flags = readWrittenFlags(args.settings);
     const isReplacement = options.replace !== null;
-    if (options.rewind && !isReplacement) throw usageFailure("--rewind needs --replace with this node's name");
+    if (options.rewind && !isReplacement) throw usageFailure("--rewind requires --replace with this node's name");
 
     const node = await setUpNode(options, flags, io);
     await printInitSummary(io, node, { isReplacement });

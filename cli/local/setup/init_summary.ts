@@ -10,8 +10,8 @@ import { CA_NOT_REPLACED } from "../../ctl/secret_notes.ts";
 import type { Io } from "../../framework/io.ts";
 import { formatNextSteps } from "./next_steps.ts";
 
-const REPLACEMENT_NOTE = "Replacing a member invalidates the cluster secret, unless you supplied it: " +
-  "start this node before you create another join token";
+const REPLACEMENT_NOTE = "Replacing a node invalidates the cluster secret, unless you supplied your own. " +
+  "Start this node before you create another join token";
 
 /** Prints what was written, how PostgreSQL will be tuned for this machine, and the next steps. */
 export async function printInitSummary(
@@ -52,10 +52,10 @@ function formatFailureDomain(config: NodeConfig): string {
 function formatTuning(config: NodeConfig, machine: Machine): string {
   const { parameters, nodesPerMachine } = config.postgresql;
   let resources = describeMachine(machine);
-  if (nodesPerMachine > 1) resources += `, as one of ${nodesPerMachine} nodes here`;
+  if (nodesPerMachine > 1) resources += `, as one of ${nodesPerMachine} nodes on this host`;
   return [
-    `\nPostgreSQL will be sized to ${resources}:`,
+    `\nPostgreSQL will be tuned for ${resources}:`,
     ...tuneUnsetParameters(machine, parameters).map((parameter) => `  ${formatTuned(parameter)}`),
-    "Your own values in [postgresql.parameters] win. Later, pgraft ctl config tune sizes it anew.\n",
+    "Values in [postgresql.parameters] take precedence. To tune again later, run pgraft ctl config tune.\n",
   ].join("\n");
 }

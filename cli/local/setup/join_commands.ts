@@ -39,9 +39,9 @@ export function formatJoinLines(
   if (tokens.length === 0) return [];
 
   const instruction = isSingleMachine(host)
-    ? "Then run these on this machine"
-    : "Then run one of these on each other machine";
-  const lines = ["", `${instruction}. Each works once, within an hour:`];
+    ? "To add nodes, run these commands on this host"
+    : "To add nodes, run one of these commands on each additional host";
+  const lines = ["", `${instruction}. Each token can be used once and expires in 1 hour:`];
 
   // A suggested address or directory must not be that of the first node.
   const directoryName = basename(dirname(configFile));
@@ -56,8 +56,10 @@ export function formatJoinLines(
   const flags: string[] = [];
   if (failureDomain.zone) flags.push("--node-zone NAME");
   if (failureDomain.site) flags.push("--node-site NAME");
-  if (flags.length > 0) lines.push(`Add ${flags.join(" and ")} to each, to say where that machine is.`);
+  if (flags.length > 0) {
+    lines.push(`Add ${flags.join(" and ")} to each command to specify the failure domain of that host.`);
+  }
 
-  lines.push("pgraft ctl token join makes more.");
+  lines.push("To create more tokens, run pgraft ctl token join.");
   return lines;
 }

@@ -26,7 +26,7 @@ function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): 
   });
   return [
     "",
-    "Log in:",
+    "Connect to the database:",
     `  PGPASSWORD=$(${sudo}cat ${quoteShellWord(firstUserPasswordFile)}) psql ${quoteShellWord(url)}`,
   ];
 }
@@ -35,14 +35,16 @@ function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): 
 function backupLines({ backup, postgresql }: NodeConfig, ctl: string): string[] {
   const { repository } = backup;
   if (!postgresql.managed) return [];
-  if (repository === null) return ["", `There are no backups yet: ${ctl} backup setup REPOSITORY turns them on.`];
+  if (repository === null) {
+    return ["", `Backups are not configured. To enable them, run ${ctl} backup setup REPOSITORY.`];
+  }
   const setup = `${ctl} backup setup ${quoteShellWord(repository)}`;
   const s3Hint = repository.startsWith("s3:")
-    ? "; --s3-credentials FILE gives all of them the bucket's credentials"
+    ? ". Add --s3-credentials FILE to distribute the S3 credentials to all nodes"
     : "";
   return [
     "",
-    `Nodes that join get the backup repository. ${setup} checks it from each${s3Hint}.`,
+    `Joining nodes inherit the backup repository. To verify access from every node, run ${setup}${s3Hint}.`,
   ];
 }
 
@@ -59,7 +61,7 @@ export function formatNextSteps(
 
   const lines = [
     "",
-    "Start the node, and see the cluster:",
+    "Start the node and check the cluster status:",
     `  ${sudo}${start}`,
     `  ${ctl} status`,
     ...formatJoinLines({ host: config.raft.advertise.host, configFile, tokens }, config.node, sudo),

@@ -13,7 +13,7 @@ const MAX_ATTEMPTS = 5;
 /** The address of one machine. */
 export const MACHINE_TYPE: ValueType<string> = valueType(
   "HOST",
-  "an IP address or a host name that others can reach, without a port",
+  "an IP address or host name that other hosts can reach, without a port",
   (text) => {
     const host = parseHost(text);
     return host === null || isUnspecified(host) ? null : host;
@@ -41,9 +41,9 @@ function terminalPrompt(io: Io): Prompt {
       if (line === null) break;
       const answer = line.trim() || fallback;
       if (type.parse(answer).ok) return answer;
-      await io.err(`Allowed: ${type.allowed}\n`);
+      await io.err(`Invalid value: expected ${type.allowed}\n`);
     }
-    throw usageFailure("Nothing was written");
+    throw usageFailure("No valid value was entered. Nothing was written");
   };
 }
 
@@ -55,8 +55,8 @@ export async function promptForAddress(prompt: Prompt): Promise<string> {
   const choices = addresses.length > 1 ? ` (${addresses.join(", ")})` : "";
   const fallback = addresses.length === 1 ? addresses.join() : "";
 
-  const host = parseHost(await prompt(`Address of this machine${choices}`, MACHINE_TYPE, fallback));
+  const host = parseHost(await prompt(`Address of this host${choices}`, MACHINE_TYPE, fallback));
   if (host !== null) return host;
   // A non-interactive prompt returns the default without validating it, and that default may be empty.
-  throw usageFailure(`It is unclear at which address others reach this machine${choices}: give --address HOST`);
+  throw usageFailure(`Could not determine the address of this host${choices}. Specify --address HOST`);
 }

@@ -14,12 +14,12 @@ const UNSUPPORTED_OPTIONS = ["host", "hostaddr", "port", "service", "passfile", 
 export function parseSourceUrl(text: string): { connection: SettingTexts; password: string | null } {
   const url = URL.parse(text);
   if (!url || !/^postgres(?:ql)?:$/.test(url.protocol) || url.hostname === "" || url.hostname.includes(",")) {
-    throw usageFailure("--from needs the URL of one server, such as postgresql://postgres@10.0.0.9:5432");
+    throw usageFailure("--from requires the URL of a single server, such as postgresql://postgres@10.0.0.9:5432");
   }
 
   const { password = decodeURIComponent(url.password), ...options } = Object.fromEntries(url.searchParams);
   const refused = Object.keys(options).find((name) => UNSUPPORTED_OPTIONS.includes(name));
-  if (refused) throw usageFailure(`--from takes no ${refused} among the URL's options: leave it out`);
+  if (refused) throw usageFailure(`The URL parameter ${refused} is not supported in --from. Remove it`);
 
   const connection = {
     host: url.hostname.replace(/^\[(.*)\]$/, "$1"),

@@ -57,7 +57,7 @@ Helm checks that itself, but not for hooks, which it deletes first, nor for the 
 {{- with lookup (index . 1) $kind $.Release.Namespace $name }}
 {{- $labels := .metadata.labels | default dict }}
 {{- range $key, $value := $own }}{{ if ne (get $labels $key) $value }}
-{{- fail (printf "The %s %s exists and does not belong to the release %s, so nothing was changed. %s, or choose another name for the release. To hand it over to the chart instead, give it the labels %s." $kind $name $.Release.Name $advice (toJson $own)) }}
+{{- fail (printf "The %s %s exists and does not belong to the release %s, so nothing was changed. %s, or choose another name for the release. To let the chart manage the object instead, add the labels %s." $kind $name $.Release.Name $advice (toJson $own)) }}
 {{- end }}{{ end }}
 {{- end }}
 {{- end }}
@@ -72,7 +72,7 @@ annotations: {{ toJson (first .).Values.podAnnotations }}
 {{- define "pgraft.pod" -}}
 {{- $v := (first .).Values -}}
 automountServiceAccountToken: false
-enableServiceLinks: false # They would add variables named PGRAFT_….
+enableServiceLinks: false # Service links would add environment variables named PGRAFT_….
 securityContext: {{ toJson $v.podSecurityContext }}
 {{- range $key, $value := pick $v "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}{{ if $value }}
 {{ $key }}: {{ toJson $value }}

@@ -48,13 +48,13 @@ containers:
     envFrom: [{ secretRef: { name: {{ . }} } }]
     {{- end }}
     ports: [{ name: api, containerPort: 8008 }]
-    # A restore takes as long as it takes, and the node answers only afterwards.
+    # A restore can take a long time, and the node does not respond until it completes.
     startupProbe:
       httpGet: { path: /livez, port: api, scheme: HTTPS }
       periodSeconds: 1
       timeoutSeconds: 5
       failureThreshold: {{ empty $v.restore.to | ternary 600 604800 }}
-    # The cluster replaces a hung node within seconds. A restart of a pod that is only short of CPU makes things worse.
+    # Failover handles a hung node within seconds. This probe is lenient, so that a CPU-starved pod is not restarted.
     livenessProbe:
       httpGet: { path: /livez, port: api, scheme: HTTPS }
       timeoutSeconds: 10

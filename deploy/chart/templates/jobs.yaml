@@ -11,7 +11,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  # A refusal would only be repeated. A pod that is evicted begins again.
+  # A rejected change is not retried. An evicted pod is restarted.
   backoffLimit: 0
   podFailurePolicy:
     rules: [{ action: Ignore, onPodConditions: [{ type: DisruptionTarget, status: "True" }] }]

@@ -8,7 +8,7 @@ spec:
   selector:
     matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: {{ quote .Release.Name }} }
   podMetricsEndpoints:
-    # The alert rules take each job that begins with "pgraft" for the nodes of one cluster.
+    # The alert rules treat each job whose name starts with "pgraft" as one cluster.
     - port: api
       scheme: https
       tlsConfig:

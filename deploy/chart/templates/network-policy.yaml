@@ -1,6 +1,6 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $release := dict "matchLabels" (dict "app.kubernetes.io/name" "pgraft" "app.kubernetes.io/instance" .Release.Name) }}
-# Raft and PostgreSQL's own port are for the pods of this release only.
+# Only the pods of this release can connect directly to the Raft and PostgreSQL ports.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

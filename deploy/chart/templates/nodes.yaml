@@ -13,7 +13,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ .Release.Name }}-nodes
-  podManagementPolicy: Parallel # The initial members wait for each other.
+  podManagementPolicy: Parallel # The initial nodes wait for each other.
   minReadySeconds: 5
   selector: { matchLabels: {{ include "pgraft.selector" (list . "node") }} }
   template:
@@ -35,7 +35,7 @@ spec:
 ---
 {{ include "pgraft.disruptionBudget" (list . "" "node") }}
 ---
-# Gives each pod a name, also before it is ready.
+# Provides a DNS name for each pod, even before the pod is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -46,7 +46,7 @@ spec:
   selector: {{ include "pgraft.selector" (list . "node") }}
   ports: [{ name: api, port: 8008 }]
 ---
-# Lists the ready pods of this revision. So the job sees the end of an update without a right in Kubernetes' API.
+# Lists the ready pods of this revision, so the job can detect a completed rollout without Kubernetes API permissions.
 apiVersion: v1
 kind: Service
 metadata:

@@ -40,7 +40,7 @@ spec:
             httpGet: { path: /readyz, port: health }
             periodSeconds: 1
             timeoutSeconds: 5
-          # Services send new connections here for a moment longer, and nothing says when they have stopped.
+          # Services keep routing new connections to a terminating pod briefly, and do not signal when they stop.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           volumeMounts:
             - { name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }

@@ -37,7 +37,7 @@ data: {{ toJson $data }}
 {{- end }}
 {{- /* This one is never written again, so one that was made by hand needs no labels. */}}
 {{- range $key, $_ := $cluster }}{{ if and $kept (not (dig "data" $key "" $kept)) }}
-{{- fail (printf "The Secret %s exists and has no key %s, so nothing was changed. If it is this cluster's, add the key from your copy. Otherwise set existingSecret, or choose another name for the release." $kept.metadata.name $key) }}
+{{- fail (printf "The Secret %s exists and has no key %s, so nothing was changed. If the Secret belongs to this cluster, add the key from your saved copy. Otherwise set existingSecret, or choose another name for the release." $kept.metadata.name $key) }}
 {{- end }}{{ end }}
 {{- include "pgraft.readBack" (list . (include "pgraft.secret" .) $cluster) }}
 {{- $authority := get $cluster "ca.crt" }}
@@ -52,12 +52,12 @@ data: {{ toJson $data }}
 {{- $found := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- /* cert-manager writes into a Secret that exists, and leaves our labels on it. */}}
 {{- with dig "metadata" "annotations" "cert-manager.io/certificate-name" "" $found }}
-{{- fail (printf "The Secret %s belongs to the Certificate %s, so nothing was changed. Name a certificate of your own in tls.secretName, or choose another name for the release." $name .) }}
+{{- fail (printf "The Secret %s belongs to the Certificate %s, so nothing was changed. Specify your own certificate in tls.secretName, or choose another name for the release." $name .) }}
 {{- end }}
 {{- if eq (dig "data" "ca.crt" "" $found) (b64enc $authority) }}
 {{- include "pgraft.readBack" (list . $name $tls) }}
 {{- end }}
-{{ include "pgraft.keptSecret" (list . $name "Name a certificate of your own in tls.secretName" $tls) }}
+{{ include "pgraft.keptSecret" (list . $name "Specify your own certificate in tls.secretName" $tls) }}
 {{- end }}
 
 {{- range $user, $wanted := .Values.users }}{{ if and $wanted (not $wanted.passwordSecret) }}
@@ -81,6 +81,6 @@ data: {{ toJson $data }}
 {{- end }}
 {{- $_ := merge $login (dict "username" $user "dbname" $database "port" "5432") }}
 {{- if not $.Values.tls.secretName }}{{ $_ := set $login "ca.crt" $authority }}{{ end }}
-{{ include "pgraft.keptSecret" (list $ $name (printf "Name a Secret of your own in users.%s.passwordSecret" $user) $login) }}
+{{ include "pgraft.keptSecret" (list $ $name (printf "Specify your own Secret in users.%s.passwordSecret" $user) $login) }}
 {{- end }}{{ end }}
 {{- end }}

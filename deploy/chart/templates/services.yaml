@@ -1,6 +1,6 @@
 {{- range $name, $port := dict "-rw" 7432 "-ro" 7433 }}
 ---
-# Every router leads to the right server, so no label has to change at a failover.
+# Every router tracks the current primary, so no labels change during a failover.
 apiVersion: v1
 kind: Service
 metadata:

@@ -136,14 +136,14 @@ export class ClientRules {
   /** What is wrong with this node's rules, or null. */
   get fault(): string | null {
     const { parseError } = this.files.loginCheck.status;
-    return this.#refusal?.why ?? (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+    return this.#refusal?.why ?? (parseError && `PostgreSQL could not parse pg_hba.conf: ${parseError}`);
   }
 
   /** Why no client can log in on this node; null if no cause is known. The most specific cause comes first. */
   whyLoginsFail(): string | null {
     const { parseError, result } = this.files.loginCheck.status;
     if (this.#refusal?.blocksAllClients) return this.#refusal.why;
-    if (this.#applied?.rules.length === 0) return "there is no pg_hba rule";
+    if (this.#applied?.rules.length === 0) return "no pg_hba rules are configured";
     if (result.kind === "refused") return this.fault ?? result.why;
     // A standby runs no test login. If it cannot parse its file, it may still have the rules with which it started,
     // and those reject all clients.

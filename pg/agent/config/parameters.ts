@@ -172,8 +172,8 @@ export class ClusterParameters {
     if (!hasOtherVersion || this.#fault !== null) return false;
 
     await this.ctx.pg.files.configure(new Map(Object.entries(fallback.parameters)));
-    this.#fault =
-      `PostgreSQL does not start with configuration ${this.#version} and has that of ${fallback.version}: ${why}`;
+    this.#fault = `PostgreSQL failed to start with configuration version ${this.#version} and is using version ` +
+      `${fallback.version}: ${why}`;
     this.#recordFatalValues(this.#fault);
     this.ctx.log("warning", "config_fallback", "Could not start PostgreSQL, falling back to an earlier configuration", {
       version: this.#version,

@@ -136,14 +136,14 @@ export class Context {
   /** Where a member's PostgreSQL listens. Throws for a witness or an unknown member. */
   addressOf(id: MemberId): HostPort {
     const member = this.state.members.get(id);
-    if (!member) throw new Error(`Node ${id} is no data member`);
+    if (!member) throw new Error(`Node ${id} is not a database node`);
     return { host: member.host, port: member.port };
   }
 
   /** Proposes a command, and rejects if the cluster refuses it. */
   async commit(command: ClusterCommand): Promise<void> {
     const result = await this.ports.propose(command);
-    if (result.kind === "refused") throw new Error(`The cluster refused "${command.type}": ${result.why}`);
+    if (result.kind === "refused") throw new Error(`The cluster rejected "${command.type}": ${result.why}`);
   }
 
   /** Invalidates a running observation, and triggers a new one. */

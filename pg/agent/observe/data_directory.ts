@@ -18,8 +18,8 @@ import type { Context } from "../core/context.ts";
 const FOREIGN_DATA: DataView = {
   kind: "unusable",
   barsClone: true,
-  why:
-    "The data directory holds a database of another cluster or version: correct data_dir in [postgresql], or move it away to have this node cloned",
+  why: "The data directory belongs to another cluster or PostgreSQL version. Correct data_dir in [postgresql], or " +
+    "move the directory away so that this node is cloned",
 };
 
 /** Inspects the data directory. The last result is reused while a server runs on it, or a job may be changing it. */
@@ -64,7 +64,9 @@ async function inspectData(ctx: Context, server: ServerView): Promise<DataView> 
   if (await pg.data.readMark() === String(saved.incarnation)) return data;
   // Another directory of this cluster may lack those commits, and a clone may replace it. Foreign data is protected.
   const isOfThisCluster = data.kind === "present" && data.systemId === ctx.state.systemId;
-  return isOfThisCluster ? { kind: "unusable", why: "The data directory holds another copy" } : FOREIGN_DATA;
+  return isOfThisCluster
+    ? { kind: "unusable", why: "The data directory is not the one registered for this node" }
+    : FOREIGN_DATA;
 }
 
 /** The view of data that cannot be examined. It may be intact, so only an operator's reinit replaces it. */

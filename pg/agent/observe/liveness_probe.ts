@@ -64,7 +64,7 @@ export class LivenessProbe {
     const limitMs = this.ctx.deadlines.standbyPingMs;
     return this.#unresponsiveMs < limitMs
       ? null
-      : `The postmaster has answered no new connection for ${limitMs} ms or more`;
+      : `The postmaster has not responded to new connections for at least ${limitMs} ms`;
   }
 
   /**

@@ -30,9 +30,10 @@ import { SystemCheck } from "./system_check.ts";
 /** SQLSTATE cannot_connect_now: the server starts, stops or has crashed. */
 const CANNOT_CONNECT_NOW = "57P03";
 
-const WARM_STANDBY = "PostgreSQL admits no sessions: it runs without hot standby, because it has failed with it";
-const SNAPSHOT_PENDING =
-  "PostgreSQL admits no sessions yet: it waits for the end of a transaction with more than 64 subtransactions";
+const WARM_STANDBY = "PostgreSQL is not accepting connections: hot standby was disabled after " +
+  "repeated startup failures";
+const SNAPSHOT_PENDING = "PostgreSQL is not accepting connections yet: waiting for a transaction with more than 64 " +
+  "subtransactions to finish";
 
 /** What is known about a server that does not respond. A successful query or a stop resets all of it. */
 interface Symptoms {
@@ -195,7 +196,8 @@ export class Observer {
       // A server started outside pgraft is a standby that rejects clients (R25). Reporting it as hung restarts it.
       return {
         kind: "hung",
-        detail: "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect",
+        detail: "pgraft cannot connect because PostgreSQL was started with a port or socket that " +
+          "differs from [postgresql]",
       };
     }
     if (!(error instanceof InstanceError)) throw error;
@@ -213,7 +215,7 @@ export class Observer {
 
     const unresponsiveMs = this.#recordFailedStandbyQuery(error);
     if (unresponsiveMs >= this.#standbyLimitMs()) {
-      return { kind: "hung", detail: `PostgreSQL has not answered for ${unresponsiveMs} ms` };
+      return { kind: "hung", detail: `PostgreSQL has not responded for ${unresponsiveMs} ms` };
     }
     return await this.#standbyFromOutside(pid, outside, error.message);
   }

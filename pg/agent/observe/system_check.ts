@@ -14,7 +14,7 @@ import type { DiskMonitor } from "./disk_monitor.ts";
 
 /** How often a node checks for system errors within `failover_timeout`. Each check costs a login. */
 const CHECKS_PER_TIMEOUT = { primary: 5, standby: 2 };
-const FULL_DISK: SystemError = { reason: "disk_full", detail: "The disk of the data or of its WAL is full" };
+const FULL_DISK: SystemError = { reason: "disk_full", detail: "The data or WAL disk is full" };
 
 /** The bounds of the interval between checks. */
 const MIN_INTERVAL_MS = 500;

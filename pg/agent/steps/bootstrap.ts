@@ -23,7 +23,7 @@ export class DatabaseBootstrap {
   async initialize(bootstrapAttempt: number, signal: AbortSignal): Promise<void> {
     const { pg, log, store, options } = this.ctx;
     if (options.adopt) {
-      throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
+      throw new Error("This node has no database to adopt. Set adopt in [cluster] to the same value on all nodes");
     }
 
     log("info", "initdb_started", "Creating the database with initdb");

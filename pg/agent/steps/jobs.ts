@@ -156,7 +156,7 @@ export class Jobs {
     if (hasBegunCopying) {
       // The backoff after such a clone can reach minutes, so tell the operator how to skip it.
       const node = argumentFor(this.ctx.state, options.id);
-      message += `. The next source is tried after a pause, or at once after pgraft ctl node reinit ${node}`;
+      message += `. The next source will be tried after a delay. To retry now, run pgraft ctl node reinit ${node}`;
     }
     failures.record(message, kind);
     this.rejoin.apply({ kind: "job_failed", error: message });

@@ -124,7 +124,8 @@ export class Rebuild {
     // Check the plan's precondition again, because stopping the server may have taken long.
     if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
       throw new Error(
-        `${this.ctx.nameOf(primary)} is not open as the primary, so the old copy is kept until one is`,
+        `${this.ctx.nameOf(primary)} is not accepting writes. The old data directory is kept ` +
+          "until a primary is available",
       );
     }
 

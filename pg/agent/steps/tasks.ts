@@ -112,7 +112,7 @@ export class OperatorTasks {
       case "restart":
         this.parts.jobs.cancelClone();
         this.parts.starts.forgetCrashes();
-        await this.parts.server.stop("fast", "An operator asks for a restart");
+        await this.parts.server.stop("fast", "An operator requested a restart");
         waker.wake();
         return "pending";
       case "reinit": {

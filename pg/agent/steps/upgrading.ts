@@ -146,11 +146,11 @@ export class Upgrading {
     const { to, end } = upgrade;
     // If the end of WAL is already committed, an earlier run was interrupted. It cannot be repeated, because pg_upgrade
     // may have written WAL to the old directory that no standby has.
-    if (end !== null) throw new Error("It was interrupted during pg_upgrade");
+    if (end !== null) throw new Error("pg_upgrade was interrupted");
     const data = await pg.data.inspect();
     this.#throwIfShutdownWasBlocked();
     if (data.kind !== "present" || data.controlState !== "shut down") {
-      throw new Error("It has not shut down cleanly");
+      throw new Error("PostgreSQL did not shut down cleanly");
     }
 
     const cleanEnd = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
@@ -165,7 +165,8 @@ export class Upgrading {
     const [blocker] = this.server.blockers;
     if (blocker === undefined) return;
     throw new Error(
-      `It has not shut down cleanly, because this process did not end: ${blocker}. End what that waits for, and try again`,
+      `PostgreSQL did not shut down cleanly because a process did not exit: ${blocker}. Resolve what is blocking ` +
+        "that process, and try again",
     );
   }
 

@@ -97,7 +97,7 @@ export class WalFetcher {
     if (await pg.wal.history(timeline) === null) {
       // The running server may be recovering towards the timeline of a failed promotion. A restart makes it choose the
       // newest timeline again.
-      await this.server.stop("fast", `Its WAL goes on with timeline ${timeline}`);
+      await this.server.stop("fast", `Recovery must continue on timeline ${timeline}`);
       // Recovery tries timeline numbers in sequence and stops at a gap, so the skipped ones need files too (R17).
       if (timeline > await pg.wal.newestTimeline()) await pg.wal.createFillerHistory(timeline);
       await pg.wal.putWalFile(history);
@@ -148,6 +148,6 @@ export class WalFetcher {
     }));
     const read = await withTimeout(reading, { clock, timeoutMs: deadlines.walFetchMs, signal: waiting.signal });
     if (read) return read.value;
-    throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
+    throw new Error(`Timed out waiting for WAL at ${formatLsn(fromLsn)}`);
   }
 }

@@ -65,7 +65,7 @@ export class Barrier {
       // Near wraparound nobody can commit, so a WAL record without a transaction ID takes its place (T45).
       if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });
       if (!hasCode(error, "timeout")) throw error;
-      throw new InstanceError("timeout", "Its first commit waits for a standby to confirm it");
+      throw new InstanceError("timeout", "The first commit after promotion is waiting for a standby to confirm it");
     });
 
     // Check in pg_stat_replication that the standbys which flushed the record are those of this rule.
@@ -82,7 +82,8 @@ export class Barrier {
     if (!isHeld) {
       throw new InstanceError(
         "timeout",
-        `Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`,
+        `Timed out after ${timeoutMs} ms waiting for standbys to confirm the first commit after promotion ` +
+          `(${rule.required} required)`,
       );
     }
 

@@ -153,12 +153,15 @@ export class Promotion {
     const switchLsn = grant && continuesTimeline(state, grant)
       ? grant.startLsn
       : (await pg.wal.history(timeline))?.switchLsn;
-    if (switchLsn === undefined || incarnation === null) throw new Error(`There is no history of timeline ${timeline}`);
+    if (switchLsn === undefined || incarnation === null) {
+      throw new Error(`The history of timeline ${timeline} is missing`);
+    }
     if (grant && switchLsn < grant.startLsn) {
       // Acknowledged commits may be missing. Mark the data so that it can neither open nor be promoted again (R13).
       await store.enterEpoch(UNGRANTED);
       throw new Error(
-        `Recovery ended at ${formatLsn(switchLsn)}, before the position that won the epoch: check this node's disk`,
+        `Recovery ended at ${formatLsn(switchLsn)}, before the WAL position for which this node was selected as ` +
+          "primary. Check this node's disk",
       );
     }
 

@@ -107,7 +107,7 @@ async function repairCopies(
   if (backup.hasOldKey) return USABLE;
 
   const bytes = await readObject(store, surviving).catch(nullIfDamaged);
-  if (bytes === null) return { kind: "lost", why: `${why}, and its copy is damaged` };
+  if (bytes === null) return { kind: "lost", why: `${why}, and its redundant copy is corrupted` };
   await store.create(lost, bytes);
   return USABLE;
 }

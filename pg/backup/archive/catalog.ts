@@ -116,13 +116,13 @@ export function trustedBackup(archive: WalArchive): BaseBackup | null {
 /** Why these backups can't be deleted; null if nothing needs them. */
 export function whyNotDelete(archive: WalArchive, ids: readonly string[]): string | null {
   const job = activeBackupJob(archive);
-  if (job) return `Job ${job.id} may need it; wait for its end`;
+  if (job) return `Job ${job.id} is in progress and may need this backup. Wait for the job to finish`;
 
   const remaining = archive.backups.filter(({ id }) => !ids.includes(id));
   const allExist = remaining.length + ids.length === archive.backups.length;
-  if (!allExist) return "It is deleted already";
+  if (!allExist) return "The backup has already been deleted";
   const child = remaining.find(({ parent }) => parent !== null && ids.includes(parent));
-  if (child) return `Backup ${child.id} builds on it; delete that first`;
+  if (child) return `Incremental backup ${child.id} depends on this backup and must be deleted first`;
 
   // A damaged backup protects nothing, and may be what fills the repository.
   const restorable = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
@@ -130,10 +130,10 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   // Only the newest backup is protected. Requiring one that reaches the latest state could block all deletions: after a
   // gap there is none, and a full repository accepts no new one.
   if (isDeleted(restorable.at(-1)) && currentBackups({ ...archive, backups: remaining }).length === 0) {
-    return "It is the newest restorable backup; run pgraft ctl backup create --full first";
+    return "Cannot delete the newest restorable backup. Run pgraft ctl backup create --full first";
   }
   if (isDeleted(restorable.findLast(({ isTested }) => isTested))) {
-    return "It is the newest tested backup; test a newer one with pgraft ctl backup verify first";
+    return "Cannot delete the newest tested backup. Test a newer backup with pgraft ctl backup verify first";
   }
   return null;
 }

@@ -99,7 +99,9 @@ export class Ownership {
     if (this.#renewed.tenure === tenureOf(archive)) await this.#verify(archive);
     else await this.renewIfDue(archive);
     // The renewal that this call has shared may have been started for another tenure.
-    if (this.#renewed.tenure !== tenureOf(archive)) throw new NotOwner("The archive has not been claimed yet");
+    if (this.#renewed.tenure !== tenureOf(archive)) {
+      throw new NotOwner("This node has not yet acquired ownership of the archive");
+    }
     return this.#current(archive);
   }
 
@@ -128,7 +130,7 @@ export class Ownership {
     await store.create(claimKey(claim.number), new TextEncoder().encode(claim.nonce));
     // Read the claim back instead of trusting `create`: a retry finds its own object, and some storage overwrites.
     if ((await this.#verify(archive)).isWritten) return claim;
-    throw new NotOwner(`The repository does not return ${claimKey(claim.number)}, which was just written`);
+    throw new NotOwner(`Could not read back ${claimKey(claim.number)} after writing it to the backup repository`);
   }
 
   /** Throws if the claim is lost, after recording that in the replicated state. */
@@ -144,7 +146,7 @@ export class Ownership {
     // A deposed primary gets here too, when it finds its successor's claim. That is harmless, because the reducer
     // refuses a command from an earlier primary.
     await ports.propose({ type: "claim_lost", epoch: archive.epoch, archive: archive.id, number: claim.number });
-    throw new NotOwner(`Another cluster has claimed archive ${archive.id}`);
+    throw new NotOwner(`Another cluster has taken over archive ${archive.id}`);
   }
 
   /** Returns the latest state of `archive`. Throws if its tenure has ended. */

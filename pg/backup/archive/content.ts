@@ -87,7 +87,7 @@ async function findIncomplete(
   await forEachInParallel(backups, MAX_PARALLEL_READS, async (backup) => {
     const { id } = backup;
     const key = findMissingKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
-    if (key) incomplete.push({ id, why: `Backup ${id} can't be used: the object ${identity.id}/${key} is missing` });
+    if (key) incomplete.push({ id, why: `Backup ${id} is unusable: the object ${identity.id}/${key} is missing` });
   });
   return incomplete;
 }

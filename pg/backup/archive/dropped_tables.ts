@@ -139,7 +139,7 @@ export async function* findTableDrops(
   onSegment: () => void,
 ): AsyncGenerator<TableDrop> {
   if (major < FIRST_MAJOR) {
-    throw new Error(`The WAL of PostgreSQL ${major} does not tell which table a commit has dropped: give --time`);
+    throw new Error(`Cannot search the WAL of PostgreSQL ${major} for a dropped table. Use --time instead`);
   }
   const { segmentBytes } = wal;
   const fingerprint = hashOfName(name) ^ hashOfName(clipIdentifier(`_${name}`));

@@ -1,8 +1,8 @@
 /**
  * Derives the health of backups from the replicated state: a one-line summary and a list of findings. The summary says
- * "restorable" only on recent evidence, and "not known" otherwise.
+ * "restorable" only on recent evidence, and "may not be restorable" otherwise.
  *
- * Messages and persisted fields call the backup repository the target.
+ * Persisted fields call the backup repository the target.
  *
  * @module
  */
@@ -86,13 +86,15 @@ export function repositoryProblems({ targets }: ArchiveState, members: readonly 
   const markers = new Set<string>();
   for (const id of members) {
     const report = targets[id];
-    if (!report) problems.push(`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup REPOSITORY`);
-    else if (report.kind === "unusable") problems.push(`${nameOf(id)}: ${report.why}`);
+    if (!report) {
+      problems.push(`${nameOf(id)} has not reported a backup repository. Run pgraft ctl backup setup REPOSITORY`);
+    } else if (report.kind === "unusable") problems.push(`${nameOf(id)}: ${report.why}`);
     else markers.add(report.marker);
   }
   if (markers.size > 1) {
     problems.push(
-      "The members see different backup targets. A directory must be one that all of them share, such as an NFS mount",
+      "The nodes are using different backup repositories. " +
+        "A repository directory must be shared by all database nodes, for example over NFS",
     );
   }
   return problems;
@@ -118,9 +120,10 @@ function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<Backu
   if (origin?.closedBy !== "lost_claim" || nowMs - beganAtMs > LOST_CLAIM_WARNING_MS) return;
   yield warning(
     "backup_claim_lost",
-    "another cluster has claimed the previous archive",
-    `This cluster lost its claim on archive ${origin.id} ${ago(nowMs - beganAtMs)}, and now writes to ${id}. ` +
-      "Either it was started from a snapshot, or a copy of it was. Stop the copy, and pass --archive to pgraft restore",
+    "another cluster has taken over the previous WAL archive",
+    `This cluster lost ownership of archive ${origin.id} ${ago(nowMs - beganAtMs)}, and now writes to archive ` +
+      `${id}. This cluster or a copy of it was started from a disk snapshot. ` +
+      "Stop the copy, and specify --archive when you run pgraft restore",
   );
 }
 
@@ -134,7 +137,8 @@ function hintIfFull(archive: WalArchive): string {
   );
   return deletable
     ? `If the repository is full, lower keep_for and keep_full, or run pgraft ctl backup delete ${deletable.id}`
-    : "If the repository is full, enlarge it or delete old archives: this one has only its newest, tested and kept backups";
+    : "If the repository is full, add space or delete old archives. " +
+      "The current archive contains only its newest, tested and permanently kept backups";
 }
 
 /** Reports the most urgent problem of archiving. An upload failure comes first, because it also explains a lag. */
@@ -146,20 +150,21 @@ function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
   if (uploadFailure !== null) {
     yield problem(
       "backup_upload",
-      "WAL is not archived",
-      `WAL is not archived. ${uploadFailure}. ${hintIfFull(archive)}`,
+      "WAL archiving is failing",
+      `WAL archiving is failing. ${uploadFailure}. ${hintIfFull(archive)}`,
     );
   } else if (lagMs > policy.uploadIntervalMs + MAX_LAG_MS) {
     yield problem(
       "backup_behind",
-      `the archive ends ${ago(lagMs)}`,
-      `The archive ends ${ago(lagMs)}: check the primary's log, its clock and the target's speed`,
+      `the newest archived WAL is from ${ago(lagMs)}`,
+      `WAL archiving is lagging: the newest archived WAL is from ${ago(lagMs)}. ` +
+        "Check the primary's log and clock, and the throughput of the backup repository",
     );
   } else if (isOverdue(sinceAuditMs(archive, nowMs), policy.auditIntervalMs)) {
     yield problem(
       "backup_unaudited",
-      "the backup target has not been audited",
-      "The target can't be listed, so objects may be missing there; see the primary's log",
+      "the backup repository check is overdue",
+      "Could not list the backup repository, so missing objects would not be detected. Check the primary's log",
     );
   }
 }
@@ -174,27 +179,30 @@ function* defectProblems(archive: WalArchive): Generator<BackupProblem> {
   if (!lastLoss) {
     yield warning(
       "backup_copy_damaged",
-      "an object in the backup target is damaged",
-      `No restore needs it yet. ${defects[0]?.why}. Remove it, and pgraft ctl backup verify writes it again`,
+      "an object in the backup repository is corrupted",
+      `${defects[0]?.why}. Restores are not affected yet. ` +
+        "Delete the object, and run pgraft ctl backup verify to recreate it",
     );
     return;
   }
 
   let detail = lastLoss.why;
-  if (losses.length > 1) detail += `. There are ${losses.length - 1} more defects`;
+  if (losses.length > 1) detail += `. Additional errors: ${losses.length - 1}`;
   const [oldestCurrent] = currentBackups(archive);
   if (oldestCurrent) {
     yield warning(
       "backup_past_damaged",
-      "some of the past can't be restored",
-      `Some of the past can't be restored, though all since backup ${oldestCurrent.id} can. ${detail}. ` +
-        "This ends when the objects are back and pgraft ctl backup verify passes, or the older backups are deleted",
+      "part of the recovery window cannot be restored",
+      "Part of the recovery window cannot be restored. " +
+        `Recovery from backup ${oldestCurrent.id} onward is not affected. ${detail}. ` +
+        "To clear this warning, recover the objects and run pgraft ctl backup verify, or delete the older backups",
     );
   } else {
     yield problem(
       "backup_damaged",
-      "the archive is damaged",
-      `The present can't be restored until the next backup. ${detail}. Find out who changes the target`,
+      "the archive has missing or corrupted objects",
+      `The latest state cannot be restored until the next base backup completes. ${detail}. ` +
+        "Check what else modifies the backup repository",
     );
   }
 }
@@ -208,22 +216,22 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
   if (!newest && gap) {
     yield problem(
       "backup_wal_missing",
-      "the archive has a gap",
-      `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${formatLsn(gap.toLsn)}: ${gap.why}. ` +
-        "Nothing after it can be restored until the next backup",
+      "the archive is missing WAL",
+      `The archive is missing WAL from ${formatLsn(gap.fromLsn)} to ${formatLsn(gap.toLsn)}: ${gap.why}. ` +
+        "Later commits cannot be restored until the next base backup completes",
     );
   } else if (!newest || newest.hasOldKey) {
     const missing = newest ? "base backup with the new key" : "base backup";
     yield problem(
       "backup_missing",
       `there is no ${missing} yet`,
-      `There is no ${missing} yet; pgraft ctl backup list shows whether one is under way`,
+      `There is no ${missing} yet. Run pgraft ctl backup list to see whether one is in progress`,
     );
   } else if (isOverdue(nowMs - newest.endedAtMs, policy.intervalMs)) {
     yield problem(
       "backup_overdue",
       "a backup is overdue",
-      `The last backup ended ${ago(nowMs - newest.endedAtMs)}; see pgraft ctl backup list`,
+      `The last base backup completed ${ago(nowMs - newest.endedAtMs)}. Check pgraft ctl backup list`,
     );
   }
 }
@@ -233,8 +241,8 @@ function* backupJobProblems(archive: WalArchive): Generator<BackupProblem> {
   if (failedBackups.length >= REPEATED_FAILURES) {
     yield problem(
       "backup_failed",
-      "backups keep failing",
-      `Backups keep failing: ${failedBackups.at(-1)?.text}. ${hintIfFull(archive)}`,
+      "backups are failing repeatedly",
+      `Backups are failing repeatedly: ${failedBackups.at(-1)?.text}. ${hintIfFull(archive)}`,
     );
   }
 }
@@ -262,8 +270,8 @@ function* testProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number)
     yield warning(
       "backup_untested",
       "the backups could not be tested",
-      `The last test did not finish, which says nothing about the backups: ${failedTests.at(-1)?.text}. ` +
-        "Repeat it with pgraft ctl backup verify",
+      `The last test restore did not finish and is inconclusive: ${failedTests.at(-1)?.text}. ` +
+        "Retry with pgraft ctl backup verify",
     );
   }
 }
@@ -272,10 +280,11 @@ function* keyProblems(state: ArchiveState, members: readonly number[]): Generato
   if (!isEncrypting(state, members) || areKeysConfirmed(state)) return;
   yield problem(
     "backup_key",
-    "the backup key is not confirmed",
-    "The backup key may exist only on the members. Backups are encrypted, and lost without it: " +
-      `copy the file ${BACKUP_KEYS_FILE} from a data member's directory, or the Helm chart's Secret, ` +
-      "to a safe place, and run pgraft ctl backup key confirm with the copy",
+    "no external copy of the backup key has been confirmed",
+    "The backup key may exist only on the cluster nodes. " +
+      "Backups are encrypted and cannot be restored without the key. " +
+      `Copy the file ${BACKUP_KEYS_FILE} from a database node's pgraft directory, or the Helm chart's Secret, to a ` +
+      "safe location. Then run pgraft ctl backup key confirm with the copy",
   );
 }
 
@@ -286,7 +295,7 @@ function* badPageProblems({ backups }: WalArchive, nameOf: NameOf): Generator<Ba
   const text = `${name}: ${newest.badPage}, and the newest backup contains that page. Check the disk, switch over, ` +
     `and run pgraft ctl backup create. If that backup is clean, run pgraft ctl node reinit ${name}. ` +
     "Otherwise restore the table with pgraft ctl backup restore";
-  yield problem("backup_bad_page", `a data page is damaged on ${name}`, text);
+  yield problem("backup_bad_page", `a data page is corrupted on ${name}`, text);
 }
 
 /** `ageMs` is the age of the last audit for `unaudited`, and of the end of the archived WAL otherwise. */
@@ -312,13 +321,14 @@ function assessRestorability(archive: WalArchive, policy: BackupPolicy, nowMs: n
 function describeRestorability(restorability: Restorability): string {
   switch (restorability.kind) {
     case "no_backup":
-      return "The present can't be restored";
+      return "The latest state cannot be restored";
     case "test_failed":
-      return "Not known to be restorable: a test restore has failed";
+      return "Backups may not be restorable: a test restore has failed";
     case "unaudited":
-      return `Not known to be restorable: the target was last checked ${ago(restorability.ageMs)}`;
+      return `Backups may not be restorable: the repository was last checked ${ago(restorability.ageMs)}`;
     case "failing":
-      return `Not known to be restorable: archiving fails, and the archive ends ${ago(restorability.ageMs)}`;
+      return "Backups may not be restorable: WAL archiving is failing, and the newest archived WAL is from " +
+        `${ago(restorability.ageMs)}`;
     case "restorable":
       return `Restorable to ${ago(restorability.ageMs)}`;
   }
@@ -327,8 +337,8 @@ function describeRestorability(restorability: Restorability): string {
 function describeLastTest(archive: WalArchive, nowMs: number): string {
   if (!archive.tested) return "not tested yet";
   let text = `tested ${ago(nowMs - archive.tested.atMs)}`;
-  if (!archive.tested.isRestored) text += " by reading only";
-  if (!currentBackups(archive).some(({ isTested }) => isTested)) text += " but not with these backups";
+  if (!archive.tested.isRestored) text += " (integrity check only)";
+  if (!currentBackups(archive).some(({ isTested }) => isTested)) text += ", but not with the current backups";
   return text;
 }
 
@@ -343,15 +353,15 @@ export function backupHealthOf(
   if (policy === null) return null;
   const { archive } = state;
   const problems = repositoryProblems(state, members, nameOf).map((text) =>
-    problem("backup_repository", "a node can't use the backup target", text)
+    problem("backup_repository", "a node cannot use the backup repository", text)
   );
   if (!archive || archive.closedBy !== null) {
     return {
-      text: "Nothing is archived",
-      claim: "Nothing is archived",
+      text: "WAL archiving has not started",
+      claim: "WAL archiving has not started",
       problems: problems.length > 0
         ? problems
-        : [problem("backup_missing", "nothing is archived", "The primary has not begun to archive")],
+        : [problem("backup_missing", "WAL archiving has not started", "The primary has not started archiving WAL")],
     };
   }
 

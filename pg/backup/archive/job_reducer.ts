@@ -68,14 +68,14 @@ export function applyBackupChange(
     case "keep":
       return findBackup(backups, change.id)
         ? updateBackups(archive, [change.id], { isKept: change.isKept })
-        : refused("It is deleted");
+        : refused("The backup has been deleted");
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
   }
 
   // The remaining commands report on a job, which may have been cancelled or failed in the meantime.
   const job = activeBackupJob(archive);
-  if (job?.id !== change.id) return refused(`Job ${change.id} has ended`);
+  if (job?.id !== change.id) return refused(`Job ${change.id} is no longer active`);
   switch (change.type) {
     case "read":
       return { ...archive, damaged: change.damaged };
@@ -104,7 +104,7 @@ function finishJob(
 
   // A backup is listed only if it can be restored: it is on the current history, and its WAL is archived.
   if (job.epoch !== entry.openEpoch) return refused("The primary has changed");
-  if (!hasWalOf(archive, result.backup)) return refused("The archive lacks WAL that the backup needs");
+  if (!hasWalOf(archive, result.backup)) return refused("WAL required by the backup is missing from the archive");
   return { ...done, backups: [...archive.backups, result.backup] };
 }
 
@@ -131,7 +131,7 @@ export function assignBackupJob(
   epoch: number,
 ): WalArchive | ArchiveRefusal {
   const job = activeBackupJob(archive);
-  if (job?.id !== id || job.state !== "waiting") return refused(`Job ${id} does not wait`);
+  if (job?.id !== id || job.state !== "waiting") return refused(`Job ${id} is not waiting to be assigned`);
   return withJob(archive, { ...job, state: "assigned", member, epoch });
 }
 
@@ -171,22 +171,23 @@ function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, 
 /** Returns why a task can't be started now, or null if it can. */
 function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
   const other = activeBackupJob(archive);
-  if (other) return `Job ${other.id} is under way; wait for it, or end it with pgraft ctl backup cancel`;
+  if (other) return `Job ${other.id} is in progress. Wait for it to finish, or run pgraft ctl backup cancel`;
   return task.kind === "test" ? whyNoTest(archive, task.backup) : whyNoBackup(archive, task.name);
 }
 
 function whyNoTest(archive: WalArchive, idOrName: string | null): string | null {
   const backup = idOrName === null ? newestBackup(archive) : findBackup(archive.backups, idOrName);
   if (backup?.hasOldKey) {
-    return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup restore`;
+    return `Backup ${backup.id} uses a retired backup key and cannot be tested automatically. ` +
+      "Test a newer backup, or restore this one with pgraft ctl backup restore";
   }
-  return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
+  return backup ? null : "The backup does not exist. List backups with pgraft ctl backup list";
 }
 
 function whyNoBackup(archive: WalArchive, name: string | null): string | null {
   if (archive.backups.length + archive.garbage.length >= MAX_BACKUPS) {
-    return `There are ${MAX_BACKUPS} backups; delete some, or lower keep_for in [backup]`;
+    return `The limit of ${MAX_BACKUPS} backups has been reached. Delete backups, or lower keep_for in [backup]`;
   }
   const isNameTaken = name !== null && findBackup(archive.backups, name) !== null;
-  return isNameTaken ? `A backup is named ${name} already; choose another name` : null;
+  return isNameTaken ? `A backup named ${name} already exists. Choose another name` : null;
 }

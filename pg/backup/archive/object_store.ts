@@ -58,7 +58,8 @@ export async function readObject(store: ObjectStore, key: string): Promise<Bytes
   const bytes = await store.read(key);
   if (bytes !== null) return bytes;
   throw new ArchiveDamage(
-    `The archive lacks ${key}. If it has not just expired, find out who removes objects, and make a full backup`,
+    `The object ${key} is missing from the archive. ` +
+      "Unless it has just expired, check what is deleting objects from the repository, and take a full backup",
   );
 }
 

@@ -59,7 +59,9 @@ export function applyArchiveCommand(
 function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveEntry): ArchiveState | ArchiveRefusal {
   // A command with an epoch comes from that epoch's primary. Refusing it after the epoch has ended fences a deposed
   // primary: it can neither move the archived position, nor begin or end an archive.
-  if ("epoch" in command && command.epoch !== entry.openEpoch) return refused(`Epoch ${command.epoch} has ended`);
+  if ("epoch" in command && command.epoch !== entry.openEpoch) {
+    return refused("The requesting node is no longer the active primary");
+  }
 
   const { former } = state;
   switch (command.type) {
@@ -94,7 +96,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     return { ...state, former: former.map((archive) => updateBackups(archive, [id], { isKept })) };
   }
 
-  if (state.archive === null) return refused("There is no archive; pgraft ctl backup list says why");
+  if (state.archive === null) return refused("There is no WAL archive. Run pgraft ctl backup list for details");
   const archive = "epoch" in command
     ? applyPrimaryChange(state.archive, command, command.epoch)
     : applyBackupChange(state.archive, command, entry);
@@ -113,7 +115,7 @@ function withRepositoryReport(state: ArchiveState, member: number, report: Repos
 function expireFormerArchive(state: ArchiveState, archiveId: string): ArchiveState | ArchiveRefusal {
   const { former } = state;
   const archive = former.find(({ id, backups }) => id === archiveId && !backups.some(({ isKept }) => isKept));
-  if (!archive) return refused("That archive is kept, or gone");
+  if (!archive) return refused("The archive does not exist or contains a permanently kept backup");
 
   const garbage = [...archive.garbage, ...archive.backups.map(({ id }) => id)];
   const expired: FormerArchive = { ...archive, backups: [], garbage, isExpired: true };
@@ -155,17 +157,17 @@ function applyPrimaryChange(
   epoch: number,
 ): WalArchive | ArchiveRefusal {
   const isForOtherArchive = "archive" in change && change.archive !== archive.id;
-  if (archive.closedBy !== null || isForOtherArchive) return refused("The archive is closed");
+  if (archive.closedBy !== null || isForOtherArchive) return refused("The archive no longer accepts writes");
 
   switch (change.type) {
     case "claim":
       // A claim is a numbered object that only one writer can create. Numbers must be consecutive, so that a clone of
       // this cluster collides with it on the same number (R50 in docs/internals/rules.md).
-      if (change.claim.number !== archive.claim.number + 1) return refused("The claim is outdated");
+      if (change.claim.number !== archive.claim.number + 1) return refused("The archive ownership record is outdated");
       return { ...archive, claim: change.claim };
     case "claim_lost":
       // Another cluster has taken the claim, and with it the archive.
-      if (change.number !== archive.claim.number) return refused("The claim is outdated");
+      if (change.number !== archive.claim.number) return refused("The archive ownership record is outdated");
       return closed(archive, "lost_claim");
     case "claims_expired":
       return { ...archive, expiredClaims: change.number };
@@ -174,7 +176,7 @@ function applyPrimaryChange(
       if (archive.epoch === epoch) return archive;
       return { ...withoutBackupJob(switchHistory(archive, change.history), epoch), epoch };
     case "advance":
-      if (change.to.lsn < archive.position.lsn) return refused("The archive has moved on");
+      if (change.to.lsn < archive.position.lsn) return refused("WAL has already been archived beyond this position");
       // A successful upload clears the last upload error, which is stored as `trouble`.
       return { ...archive, position: change.to, trouble: null };
     case "gap":
@@ -257,7 +259,10 @@ function switchHistory(archive: WalArchive, newHistory: WalHistory): WalArchive 
 function confirmKeys(state: ArchiveState, ids: readonly string[]): ArchiveState | ArchiveRefusal {
   const missing = state.keys.findLast(({ id }) => !ids.includes(id));
   if (!missing) return { ...state, keptKeys: state.keys.length };
-  return refused(`The copy lacks the key ${missing.id}: copy ${BACKUP_KEYS_FILE} from a data member's directory again`);
+  return refused(
+    `Key ${missing.id} is missing from the copy. Copy ${BACKUP_KEYS_FILE} from a database node's pgraft directory ` +
+      "again",
+  );
 }
 
 /** Merges keys into the key ring. A change of the active key fails the active job, and marks all backups. */
@@ -267,7 +272,7 @@ function addKeys(
   entry: ArchiveEntry,
 ): ArchiveState | ArchiveRefusal {
   const keys = withKeys(state.keys, change.keys, { replaces: change.replaces });
-  if (keys.length > MAX_KEYS) return refused(`There are ${MAX_KEYS} backup keys already`);
+  if (keys.length > MAX_KEYS) return refused(`The limit of ${MAX_KEYS} backup keys has been reached`);
   const isSameActiveKey = keys.at(-1)?.id === state.keys.at(-1)?.id;
   if (!state.archive || isSameActiveKey) return { ...state, keys };
 
@@ -275,7 +280,7 @@ function addKeys(
   const job = activeBackupJob(state.archive);
   const archive = job === null ? state.archive : applyBackupChange(
     state.archive,
-    { type: "fail", id: job.id, text: "The key was changed", atMs: change.atMs },
+    { type: "fail", id: job.id, text: "The backup key was rotated during the job", atMs: change.atMs },
     entry,
   );
   if (isRefusal(archive)) return archive;

@@ -20,7 +20,7 @@ export function describeRestorable(content: ArchiveContent): string[] {
   const lines = firstOfEachStretch.map(describeRange);
   for (const abandoned of content.abandoned) {
     if (abandoned.history) lines.push(describeAbandoned(abandoned));
-    else lines.push(`timeline ${abandoned.timeline} has WAL, but its history is lost`);
+    else lines.push(`timeline ${abandoned.timeline} has WAL, but its history file is missing or corrupted`);
   }
   return lines;
 }
@@ -47,17 +47,17 @@ export function whyShort(
   const orphaned = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
   if (orphaned) {
     return `The archive has WAL of timeline ${orphaned.timeline} up to ${new Date(orphaned.atMs).toISOString()}, ` +
-      `but the object ${identity.id}/${historyKey(orphaned.timeline)}, which places it, is missing or damaged`;
+      `but the timeline history file ${identity.id}/${historyKey(orphaned.timeline)} is missing or corrupted`;
   }
 
-  const lacks = `The archive lacks the WAL from ${formatLsn(stretch.endLsn)}`;
+  const lacks = `The archive is missing WAL from ${formatLsn(stretch.endLsn)}`;
 
   // The WAL resumes after a gap, which recovery can't cross.
   const next = wal.stretches.find(({ startLsn }) => startLsn > stretch.endLsn);
   if (next) {
     const newest = wal.stretches.at(-1) ?? next;
     const last = new Date(newest.atMs).toISOString();
-    return `${lacks} to ${formatLsn(next.startLsn)}, so its WAL up to ${last} can't be used`;
+    return `${lacks} to ${formatLsn(next.startLsn)}, so the later WAL up to ${last} cannot be replayed`;
   }
 
   // No WAL follows, but a backup on this history ends later. A backup is listed only after its WAL is archived, so the
@@ -65,6 +65,9 @@ export function whyShort(
   const later = backups.findLast(({ endLsn, timeline }) =>
     endLsn > stretch.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
   );
-  if (later) return `${lacks} on, although backup ${later.id} had it up to ${new Date(later.endedAtMs).toISOString()}`;
+  if (later) {
+    return `${lacks} onward, although backup ${later.id} shows that WAL was archived up to ` +
+      `${new Date(later.endedAtMs).toISOString()}`;
+  }
   return null;
 }

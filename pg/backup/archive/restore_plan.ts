@@ -110,9 +110,9 @@ function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }
   const onTimeline = contentOnTimeline(content, abandoned.timeline);
   if (onTimeline === null) {
     throw new ArchiveDamage(
-      `Timeline ${abandoned.timeline} may have been the primary's at that time, but its history is lost. Put the object ` +
-        `${content.identity.id}/${historyKey(abandoned.timeline)} back, ` +
-        `or restore without its commits by --timeline ${newest}`,
+      `The recovery target may be on timeline ${abandoned.timeline}, but its history file is missing or ` +
+        `corrupted. Recover the object ${content.identity.id}/${historyKey(abandoned.timeline)}, or use --timeline ` +
+        `${newest} to restore without the commits of that timeline`,
     );
   }
   // For a time between the end of the timeline's WAL and the next promotion, the end of that WAL is the best state.

@@ -158,7 +158,7 @@ async function assembleSegment(
   const { endLsn, atMs } = chosen.at(-1) ?? { endLsn: startLsn, atMs: 0 };
   if (endLsn >= wantedLsn) return { bytes, endLsn: wantedLsn, atMs, damage: null };
   const damage = errors[0] ??
-    new ArchiveDamage(`The archive has lost WAL after ${formatLsn(endLsn)}; it may have just expired`);
+    new ArchiveDamage(`The archive is missing WAL after ${formatLsn(endLsn)}. That WAL may have just expired`);
   return { bytes: bytes.fill(0, endLsn - startLsn), endLsn, atMs, damage };
 }
 

@@ -169,7 +169,7 @@ async function refuseNewTablespace({ dataDir, requestedAtMs }: BaseBackupOptions
   const changedAtMs = (await Deno.stat(join(dataDir, "pg_tblspc"))).mtime?.getTime() ?? 0;
   // A time in the future comes from a clock that was set back, and would otherwise fail every backup.
   if (changedAtMs > requestedAtMs && changedAtMs <= Date.now()) {
-    throw new Error("A tablespace was made or dropped meanwhile: make the backup again");
+    throw new Error("A tablespace was created or dropped during the backup. Retry the backup");
   }
 }
 
@@ -186,7 +186,7 @@ export async function copyBaseBackup(
   const { id, store, dataDir, session, major, superuser, config, parent } = options;
   const control = await readControl(dataDir);
   if (!control.ok) {
-    throw new Error(`The pg_control of ${dataDir} can't be used, ${control.reason}: check the disk`);
+    throw new Error(`Could not read pg_control in ${dataDir}: ${control.reason}. Check the disk`);
   }
   const { hasChecksums } = control.value;
   const parentManifest = parent && await readManifest(store, parent);
@@ -209,7 +209,7 @@ export async function copyBaseBackup(
   const checkedLsn = hasChecksums && hasStandardPages ? backup.startLsn : null;
   const { files, parts, badPage } = await storeParts(options, listing.files, parentSizes, checkedLsn);
   if ((await store.list(backupKeys(id).folder)).length < parts) {
-    throw new Error("The target lacks parts that it had taken: check its storage");
+    throw new Error("Uploaded backup parts are missing from the repository. Check the repository's storage");
   }
 
   const stopped = await backup.stop();

@@ -41,11 +41,11 @@ export async function requireRestoreSpace(
 
   const freeMb = Math.floor(freeBytes / MB);
   const alternative = purpose === "node"
-    ? "use another machine"
-    : "choose another disk with --dir, or scratch_dir in [backup]";
+    ? "use another host"
+    : "choose another disk with --dir or scratch_dir in [backup]";
   throw new InsufficientSpace(
-    `The restore needs ${Math.ceil(neededBytes / MB)} MB in ${dirname(dataDir)}, ` +
-      `and ${freeMb} MB are free: free some, or ${alternative}`,
+    `The restore requires ${Math.ceil(neededBytes / MB)} MB in ${dirname(dataDir)}, but only ${freeMb} MB are ` +
+      `free. Free up disk space, or ${alternative}`,
   );
 }
 
@@ -57,7 +57,8 @@ export async function checkDestination(
   const { binaries, purpose } = destination;
   if (binaries && major !== binaries.major) {
     throw new Error(
-      `The backup is of PostgreSQL ${major}, and ${binaries.dir} has ${binaries.version}: install ${major}, and name it with bin_dir in [postgresql]`,
+      `The backup requires PostgreSQL ${major}, but ${binaries.dir} contains version ${binaries.version}. ` +
+        `Install PostgreSQL ${major}, and set bin_dir in [postgresql]`,
     );
   }
 

@@ -91,7 +91,10 @@ export function mapTablespaces(manifest: BackupManifest, mapping: ReadonlyMap<st
   const known = manifest.tablespaces.map(({ location }) => location);
   const unknown = mapping.keys().find((location) => !known.includes(location));
   if (unknown !== undefined) {
-    throw new Error(`The backup has no tablespace in ${unknown}. It has ${known.join(", ") || "none"}`);
+    throw new Error(
+      `The backup has no tablespace in ${unknown}. Tablespace locations in the backup: ` +
+        `${known.join(", ") || "none"}`,
+    );
   }
   const tablespaces = manifest.tablespaces.map(({ path, location }) => ({
     path,
@@ -111,12 +114,13 @@ export async function checkExportDirectories(manifest: BackupManifest, dataDir: 
   for (const [index, path] of directories.entries()) {
     const outer = directories.find((other, otherIndex) => otherIndex !== index && `${path}/`.startsWith(`${other}/`));
     if (outer) {
-      throw new Error(`The tablespaces and the data need directories of their own, but ${path} is in ${outer}`);
+      throw new Error(`The data directory and tablespace directories must not overlap, but ${path} is inside ${outer}`);
     }
     if ((await listNames(path)).length === 0) continue;
-    if (path === dataDir) throw new Error(`${path} is not empty: name a new directory`);
+    if (path === dataDir) throw new Error(`Directory ${path} is not empty. Specify a new or empty directory`);
     throw new Error(
-      `${path}, where the backup has a tablespace, is not empty: add --tablespace-mapping ${path}=NEW_DIRECTORY`,
+      `Tablespace directory ${path} is not empty. To relocate the tablespace, add --tablespace-mapping ` +
+        `${path}=NEW_DIRECTORY`,
     );
   }
 }

@@ -77,7 +77,7 @@ export async function exportWal(plan: RestorePlan, destination: UnpackDestinatio
       const isConsistent = read.endLsn >= backup.endLsn;
       const mayEndHere = plan.mayEndEarly && stop.kind === "latest" && isConsistent;
       if (!mayEndHere) throw damage;
-      destination.onProgress(`The WAL ends early. ${damage.message}`);
+      destination.onProgress(`The exported WAL is incomplete. ${damage.message}`);
       endLsn = read.endLsn;
     }
 
@@ -106,7 +106,7 @@ async function writeHistoryFiles(walDir: string, history: WalHistory, endLsn: Ls
 async function refuseUsedLocation(location: string, lsn: Lsn): Promise<void> {
   if ((await listNames(location)).length === 0) return;
   throw new Error(
-    `The WAL at ${formatLsn(lsn)} makes a tablespace in ${location}, where another database has its files. ` +
-      "Choose a time before that or after the next backup, or export on another machine",
+    `The WAL record at ${formatLsn(lsn)} creates a tablespace in ${location}, which is not empty. ` +
+      "Choose a recovery target before that record or after the next backup, or export on another host",
   );
 }

@@ -84,11 +84,12 @@ async function readManifestAt(store: ObjectStore, key: string, manifestDigest: s
   const bytes = await readObject(store, key);
   if (hash("sha256", bytes) !== manifestDigest) {
     throw new ArchiveDamage(
-      `The object ${key} is not the one in the catalog, so it may be forged. Find out who writes to the target, and make a full backup`,
+      `The object ${key} does not match the backup catalog and may be forged. ` +
+        "Check who has write access to the repository, and take a full backup",
     );
   }
   // The digest matches, so a parse failure indicates an unknown format rather than damage.
   const { success, output } = v.safeParse(MANIFEST, new TextDecoder().decode(bytes));
   if (success) return output;
-  throw new Error(`The object ${key} is no manifest that this pgraft knows: upgrade, or use another backup`);
+  throw new Error(`The backup manifest ${key} has an unsupported format. Upgrade pgraft, or use another backup`);
 }

@@ -137,7 +137,7 @@ export async function findBadPage(
       const isOverwrittenByReplay = lsn >= startLsn && lsn < startLsn + MAX_WAL_BYTES;
       if (isOverwrittenByReplay) break;
       const pauseMs = REREAD_PAUSES_MS[rereads];
-      if (pauseMs === undefined) return `Block ${block} of ${path} has a wrong checksum`;
+      if (pauseMs === undefined) return `Block ${block} of ${path} has an invalid checksum`;
       await pause(CLOCK, pauseMs);
       const stillExists = await readPageAgain(join(dataDir, path), offset + position, page);
       // Replay repeats the truncation or deletion, so the remaining pages do not matter either.
@@ -162,8 +162,8 @@ export async function verifyFilePages(dataDir: string, path: string, signal: Abo
     for (let position = 0; position + DATA_PAGE_BYTES <= length; position += DATA_PAGE_BYTES, pages++) {
       if (hasValidChecksum(buffer.subarray(position, position + DATA_PAGE_BYTES), firstBlock + pages)) continue;
       throw new ArchiveDamage(
-        `Block ${firstBlock + pages} of ${path} has a wrong checksum. ` +
-          "Check the disk of the member that made the backup, clone it anew, and make a full backup",
+        `Block ${firstBlock + pages} of ${path} has an invalid checksum. ` +
+          "Check the disk of the node that took the backup, reinitialize that node, and take a full backup",
       );
     }
   }

@@ -53,7 +53,10 @@ async function disableMissingIncludes({ dataDir, onProgress }: RestoreDestinatio
   for (const [index, line] of lines.entries()) {
     const [, path] = INCLUDE.exec(line) ?? [];
     if (path === undefined || await pathExists(resolve(dataDir, path))) continue;
-    onProgress(`Warning: postgresql.conf includes ${path}, which is not in the backup, so that line is a comment now`);
+    onProgress(
+      `Warning: postgresql.conf includes ${path}, which is not in the backup. ` +
+        "The include directive was commented out",
+    );
     lines[index] = `# pgraft: ${line}`;
     await Deno.writeTextFile(file, lines.join("\n"));
   }
@@ -65,7 +68,7 @@ async function syncRestoredData({ binaries, dataDir, signal }: RestoreDestinatio
     timeoutMs: SYNC_TIMEOUT_MS,
     signal,
   });
-  if (code !== 0) throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
+  if (code !== 0) throw new Error(`Could not sync ${dataDir} to disk: ${stderr.trim()}. Check the disk`);
 }
 
 /** Unpacks the backup, and prepares the data directory for archive recovery. */
@@ -119,7 +122,10 @@ export async function restoreDatabase(
   // If an earlier run has replayed all commits, the time of the restored state is unknown.
   const isResumed = redoLsn > plan.backup.endLsn;
   if (state.atMs === null && isResumed) {
-    destination.onProgress("Warning: this run has replayed no commit, so check the restored configuration and tokens");
+    destination.onProgress(
+      "Warning: the resumed restore replayed no commits, so the time it reached is unknown. " +
+        "Check the restored configuration and API tokens",
+    );
   }
   return state;
 }
@@ -162,14 +168,14 @@ export async function installRestore(
   // A previous run that was killed may have left its PostgreSQL running.
   await killProcessesIn(data.staging);
   if (await canResume()) {
-    destination.onProgress(`Going on with the files that an earlier restore has left in ${data.staging}`);
+    destination.onProgress(`Resuming the interrupted restore in ${data.staging}`);
   }
 
   try {
     return await data.install(fill, canResume);
   } catch (error) {
     if (await canResume()) {
-      destination.onProgress(`The unpacked files stay in ${data.staging}, and the same command goes on there`);
+      destination.onProgress(`The unpacked files were kept in ${data.staging}. Run the same command again to resume`);
     }
     throw error;
   }

@@ -128,7 +128,7 @@ export async function runReplay(
     // PostgreSQL treats a corrupt record as the end of the WAL, and promotes without an error.
     if (!feed.isFullyReplayedAt(lsn)) {
       throw new ReplayFailure(
-        `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
+        `The archived WAL is corrupted after ${formatLsn(lsn)}. Restore to that LSN, or from a later backup`,
       );
     }
   }
@@ -141,7 +141,10 @@ export async function runReplay(
 
 async function warnOfHalfDroppedDatabases(query: Query, destination: RestoreDestination): Promise<void> {
   for (const { name } of await query<{ name: string }>(HALF_DROPPED_QUERY)) {
-    destination.onProgress(`Warning: DROP DATABASE had begun for ${name}. If you need it, choose an earlier second`);
+    destination.onProgress(
+      `Warning: DROP DATABASE was in progress for ${name} at the recovery target. ` +
+        "To restore that database, choose an earlier time",
+    );
   }
 }
 
@@ -149,8 +152,8 @@ async function disableSubscriptions(query: Query, destination: RestoreDestinatio
   const disabled = await query<{ name: string }>(DISABLE_SUBSCRIPTIONS);
   if (disabled.length > 0) {
     destination.onProgress(
-      "Warning: these subscriptions are disabled, since they would skip the rows that came after this state. " +
-        `Copy their tables anew: ${disabled.map(({ name }) => name).join(", ")}`,
+      "Warning: these subscriptions are disabled, because they would skip rows published after the recovery " +
+        `target. Resynchronize their tables: ${disabled.map(({ name }) => name).join(", ")}`,
     );
   }
 }

@@ -36,9 +36,11 @@ export function withRetries(
         // The wait counts from the first failure, however long that attempt took.
         deadlineMs ??= clock.nowMs() + MAX_WAIT_MINUTES * 60_000;
         if (clock.nowMs() >= deadlineMs) {
-          throw new RepositoryUnavailable(`The target has been away for ${MAX_WAIT_MINUTES} minutes. ${error.message}`);
+          throw new RepositoryUnavailable(
+            `The backup repository has been unavailable for ${MAX_WAIT_MINUTES} minutes. ${error.message}`,
+          );
         }
-        onProgress(`Waiting up to ${MAX_WAIT_MINUTES} minutes for the target. ${error.message}`);
+        onProgress(`Waiting up to ${MAX_WAIT_MINUTES} minutes for the backup repository. ${error.message}`);
         await pause(clock, backoffMs(failures, RETRY_DELAY), signal);
       }
     }

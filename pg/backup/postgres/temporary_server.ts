@@ -214,7 +214,7 @@ export async function startTemporaryServer(
       const status = await withTimeout(exited, { clock: CLOCK, timeoutMs: STOP_TIMEOUT_MS, signal });
       signal.throwIfAborted();
       if (status?.value.success) return;
-      const detail = status === null ? "check the disk" : await ended;
+      const detail = status === null ? "the shutdown timed out. Check the disk" : await ended;
       throw new Error(`The restored database did not shut down cleanly: ${detail}`);
     },
     async [Symbol.asyncDispose](): Promise<void> {

@@ -136,7 +136,7 @@ export async function unpackBackup(
   const changed = resumedParts > 0 ? await findChangedFile(dataDir, manifest) : null;
   if (changed !== null) {
     await journal?.remove();
-    throw new Error(`${changed} was changed since the earlier restore: run this again, and it begins anew`);
+    throw new Error(`${changed} was modified after the restore was interrupted. Run the command again to start over`);
   }
 
   await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, { mode: 0o600 });

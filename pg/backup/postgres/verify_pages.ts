@@ -20,7 +20,7 @@ export async function verifyPageChecksums({ store }: RestorePlan, destination: R
   const files = (await listBackup(dataDir)).files.filter(({ path, bytes }) =>
     bytes > 0 && firstCheckedBlock(path) !== null
   );
-  const advance = startProgress("Checking pages", totalBytesOf(files), destination.onProgress);
+  const advance = startProgress("Verifying page checksums", totalBytesOf(files), destination.onProgress);
   let pages = 0;
   await forEachInParallel(files, concurrencyOf(store), async ({ path, bytes }) => {
     if (bytes > LARGE_FILE_BYTES) await requireRestoreSpace(destination, 0);

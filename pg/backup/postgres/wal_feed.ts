@@ -141,8 +141,9 @@ export class WalFeed {
     if (this.#withheld) {
       const { lsn, text } = this.#withheld;
       throw new Error(
-        `The WAL at ${formatLsn(lsn)} makes a tablespace in ${text}, where another database may have its files. ` +
-          "Choose a time before that or after the next backup, or restore a node on which that directory is empty",
+        `The WAL record at ${formatLsn(lsn)} creates a tablespace in ${text}, which another PostgreSQL instance ` +
+          "may be using. Choose a recovery target before that record or after the next backup, or restore a node on " +
+          "which that directory is empty",
       );
     }
     if (!this.#damagedRead) return;
@@ -155,7 +156,7 @@ export class WalFeed {
 
     const message = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
     const isAccepted = stop.kind === "latest" && mayEndEarly;
-    if (!isAccepted) throw new ReplayFailure(`${message}. To restore all before that, use --to latest --allow-short`);
+    if (!isAccepted) throw new ReplayFailure(`${message}. To restore up to that point, use --to latest --allow-short`);
     this.destination.onProgress(message);
   }
 

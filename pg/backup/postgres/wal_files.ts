@@ -27,8 +27,8 @@ function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | n
   const lost = withoutHistory.find(({ timeline }) => timeline > newest || timeline === wanted);
   if (!lost) return;
   throw new ArchiveDamage(
-    `The archive has WAL of timeline ${lost.timeline}, but ${historyKey(lost.timeline)} is missing or damaged. ` +
-      "Put that object back, or use pgraft archive export --to latest --allow-short",
+    `The archive has WAL of timeline ${lost.timeline}, but ${historyKey(lost.timeline)} is missing or corrupted. ` +
+      "Recover that object, or use pgraft archive export --to latest --allow-short",
   );
 }
 
@@ -73,8 +73,9 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
     const hasLaterWal = endLsn < knownEndLsn(content, wal);
     if (hasLaterWal) {
       throw new ArchiveDamage(
-        `The archive lacks the WAL at ${formatLsn(endLsn)}, which has expired or is lost, and goes on later. ` +
-          "Begin with a later backup, or stop before that position with pgraft archive export --to",
+        `The archive is missing WAL at ${formatLsn(endLsn)}, although later WAL was archived. ` +
+          "The WAL has expired or was lost. Start from a later backup, or stop before that LSN with pgraft archive " +
+          "export --to",
       );
     }
     requireHistories(content, timeline);

@@ -19,11 +19,11 @@ import { startEpoch } from "./grant.ts";
 /** Appoints the bootstrap node, the member that creates the database. */
 export function appointBootstrapNode(state: ClusterState, command: AppointCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "unformed" && phase.kind !== "bootstrapping") return "There is a database already";
+  if (phase.kind !== "unformed" && phase.kind !== "bootstrapping") return "The database already exists";
   // Appointments are numbered, so that only one of two concurrent ones succeeds.
   const attempts = phase.kind === "bootstrapping" ? phase.attempt : 0;
-  if (attempts !== command.after) return "Another bootstrap node was appointed";
-  if (!state.members.has(command.bootstrapNode)) return "The bootstrap node is no member";
+  if (attempts !== command.after) return "Another bootstrap node was selected";
+  if (!state.members.has(command.bootstrapNode)) return "The bootstrap node is not a cluster member";
   const { bootstrapNode } = command;
   return { ...state, phase: { kind: "bootstrapping", bootstrapNode, attempt: attempts + 1 } };
 }
@@ -34,10 +34,10 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   const { bootstrapNode, incarnation, atMs } = command;
   const isCurrentAppointment = phase.kind === "bootstrapping" && phase.bootstrapNode === bootstrapNode &&
     phase.attempt === command.attempt;
-  if (!isCurrentAppointment) return "Another bootstrap node was appointed";
+  if (!isCurrentAppointment) return "Another bootstrap node was selected";
 
   const member = state.members.get(bootstrapNode);
-  if (!member) return "The bootstrap node is no member";
+  if (!member) return "The bootstrap node is not a cluster member";
   const winner: DataDirId = { id: bootstrapNode, incarnation };
   // All initial members count for the quorum before they have data, so that even the first commit waits for standbys.
   const members = new Map([...state.members].map(([id, other]) => [id, { ...other, counted: true }]));

@@ -15,7 +15,7 @@ export function applyConfigure(
 ): Transition {
   const newest = newestConfig(state);
   if (!newest) return "There is no database yet";
-  if (newest.version !== after) return `The configuration has version ${newest.version} by now, not ${after}`;
+  if (newest.version !== after) return `The configuration is now at version ${newest.version}, expected ${after}`;
   return addConfig(state, { parameters, cluster, hba, author, comment, tuned, atMs });
 }
 

@@ -43,10 +43,12 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
   const { epoch, expected } = command;
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") return "There is no database yet";
   if (phase.kind !== expected.kind || phase.epoch !== expected.epoch) {
-    return `The cluster is ${phase.kind} in epoch ${phase.epoch} by now`;
+    return `The cluster state changed concurrently (now at primary change ${phase.epoch})`;
   }
-  if (epoch !== newestEpoch(state) + 1) return "Another epoch is next";
-  if (command.attempt.kind === "upgrade" && state.upgrade?.stage !== "holding") return "The upgrade is over";
+  if (epoch !== newestEpoch(state) + 1) return "The primary change is out of sequence";
+  if (command.attempt.kind === "upgrade" && state.upgrade?.stage !== "holding") {
+    return "The upgrade is no longer in progress";
+  }
   if (state.paused && command.attempt.kind === "automatic") return "Failover is paused";
 
   const from = primaryId(state);
@@ -90,14 +92,18 @@ function recordKindOf({ attempt, reason }: AttemptCommand): HistoryRecord["kind"
 /** Makes a preferred member copy the WAL that it lacks (R16). */
 export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
+  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
+    return "The primary change is no longer selecting a node";
+  }
   return { ...state, phase: { ...phase, catchUp: command.catchUp } };
 }
 
 /** Allows an attempt to choose a winner that may lack acknowledged commits (R31). */
 export function forceAttempt(state: ClusterState, command: ForceCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
+  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
+    return "The primary change is no longer selecting a node";
+  }
   const { target, archive } = command;
   const attempt: AttemptKind = archive ? { kind: "forced", target, archive } : { kind: "forced", target };
   return amendRecord({ ...state, phase: { ...phase, attempt } }, command.epoch, { kind: "forced" });
@@ -106,8 +112,10 @@ export function forceAttempt(state: ClusterState, command: ForceCommand): Transi
 /** Records that the winner has promoted, and the LSN at which its timeline forks. */
 export function recordPromotion(state: ClusterState, command: PromotedCommand): Transition {
   const { epoch, winner, switchLsn, atMs } = command;
-  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
-  if (!isSameDataDir(currentPrimary(state), winner)) return "That epoch was granted to another";
+  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
+    return "The promotion has already completed or was superseded";
+  }
+  if (!isSameDataDir(currentPrimary(state), winner)) return "Another node was selected for promotion";
 
   const grants = state.grants.map((grant) =>
     grant.epoch === epoch ? { ...grant, startLsn: switchLsn, promoted: true } : grant
@@ -122,15 +130,17 @@ export function recordPromotion(state: ClusterState, command: PromotedCommand): 
 export function openEpoch(state: ClusterState, command: OpenedCommand): Transition {
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
-  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
+  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
+    return "The promotion has already completed or was superseded";
+  }
   if (!granted?.promoted || !isSameDataDir(granted.winner, winner)) {
-    return "That epoch was granted to another, or has not promoted";
+    return "Another node was selected for promotion, or the promotion has not completed";
   }
 
   const rules = state.rules.filter(({ number }) => number >= command.rule);
   const [oldest] = rules;
   const hasBarrierRule = oldest !== undefined && oldest.number === command.rule && oldest.epoch === epoch;
-  if (!hasBarrierRule) return `Rule ${command.rule} is not in force`;
+  if (!hasBarrierRule) return `Synchronous replication configuration ${command.rule} is not in effect`;
   // The barrier lies beyond the fork point, so the standbys have flushed at least one byte of this epoch. Recording
   // that exposes a disk that later loses the whole epoch (R38). `atMs: 0` makes the leader's next update due at once.
   const waitsForStandbys = rules.every(({ required }) => required > 0);
@@ -146,8 +156,8 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
 export function prepareSwitchover(state: ClusterState, command: PrepareSwitchoverCommand): Transition {
   const { phase } = state;
   const { epoch, target } = command;
-  if (phase.kind !== "open" || phase.epoch !== epoch) return "The primary has changed meanwhile";
-  if (phase.switchover) return "A switchover is under way already";
+  if (phase.kind !== "open" || phase.epoch !== epoch) return "The primary has changed since the request was made";
+  if (phase.switchover) return "A switchover is already in progress";
   const number = state.lastSwitchover + 1;
   return { ...state, lastSwitchover: number, phase: { ...phase, switchover: { number, target } } };
 }
@@ -155,6 +165,8 @@ export function prepareSwitchover(state: ClusterState, command: PrepareSwitchove
 /** Cancels a switchover whose attempt has not begun. */
 export function cancelSwitchover(state: ClusterState, command: CancelSwitchoverCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "open" || phase.switchover?.number !== command.number) return "That switchover is over";
+  if (phase.kind !== "open" || phase.switchover?.number !== command.number) {
+    return "The switchover is no longer pending";
+  }
   return { ...state, phase: { ...phase, switchover: null } };
 }

@@ -24,8 +24,8 @@ import { amendRecord, type ClusterState, grantOf, patchMember, recordOf, type Tr
 export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn } = command;
-  if (phase.kind !== "sealing" || phase.epoch !== epoch) return "That attempt is over";
-  if (phase.attempt.kind === "upgrade") return "No epoch is granted during the pause of an upgrade";
+  if (phase.kind !== "sealing" || phase.epoch !== epoch) return "The primary change is no longer selecting a node";
+  if (phase.attempt.kind === "upgrade") return "No node can be promoted while sessions are paused for an upgrade";
   const registered = withWinner(state, command);
   if (typeof registered === "string") return registered;
 
@@ -113,11 +113,11 @@ function proofOf(state: ClusterState, { coverage, parent, sealed }: GrantCommand
 function withWinner(state: ClusterState, { winner, coverage }: GrantCommand): Transition {
   const { id, incarnation } = winner;
   const member = state.members.get(id);
-  if (!member) return "The winner is no member any more";
+  if (!member) return "The selected node is no longer a cluster member";
   if (member.incarnation === incarnation) return state;
   return coverage === "forced"
     ? patchMember(state, id, { ...member, incarnation })
-    : "The winner has another data directory by now";
+    : "The data directory of the selected node has been replaced";
 }
 
 /**
@@ -129,7 +129,7 @@ function refuseReusedTimeline(state: ClusterState, { timeline, winner, parent }:
   if (timeline > highest) return null;
   // A primary that restarts after a clean shutdown only extends its own history (R42).
   if (timeline === highest && mayContinueTimeline(state, winner, parent)) return null;
-  return `Timeline ${timeline} was granted before`;
+  return `Timeline ${timeline} has already been assigned`;
 }
 
 /** Checks coverage a second time, so that a bug in the policy cannot commit a grant that loses data. */
@@ -138,9 +138,9 @@ function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startL
   switch (coverage) {
     case "covered": {
       const [first] = uncoveredRules(state, sealed);
-      if (first) return `Rule ${first.number} is not covered`;
+      if (first) return `Too few nodes are available from synchronous replication configuration ${first.number}`;
       return isBelowFlushed(state, { epoch: parent, lsn: startLsn })
-        ? "The winner lacks WAL that standbys had flushed"
+        ? "The selected node is missing WAL that standbys had flushed"
         : null;
     }
     case "forced":

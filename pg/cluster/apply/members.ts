@@ -74,20 +74,22 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
     case "enter":
       // The previous data directory was lost or discarded (R4). Rules that name it stay as they are, because the new
       // one may lack commits that the previous one confirmed (R3).
-      if (member.incarnation !== command.replaces) return "The member's data directory has changed meanwhile";
-      if (activeEpoch(state) !== command.epoch) return "That epoch is over";
-      return isPrimary ? "It is the primary" : change({ incarnation: command.incarnation });
+      if (member.incarnation !== command.replaces) return "The node's data directory was replaced concurrently";
+      if (activeEpoch(state) !== command.epoch) return "The primary has changed since the request was made";
+      return isPrimary ? "The node is the primary" : change({ incarnation: command.incarnation });
     case "count":
       return member.counted ? "The node is already in the quorum" : change({ counted: true });
     case "leave":
-      if (isPrimary) return "It is the primary; switch over first";
+      if (isPrimary) return "The node is the primary; switch over first";
       return change(command.leftGroup ? { leaving: true, leftGroup: true } : { leaving: true });
     case "stay":
       // The member gets its role and slots back, and returns to the sync rule when it has caught up (R18).
       return member.leftGroup ? "The node is not a member" : change({ leaving: false, excluded: false });
     case "exclude":
       if (member.excluded) return "The node is already excluded";
-      if (!hasLeftRules(state, member)) return "The member is not leaving, or a sync rule still names it";
+      if (!hasLeftRules(state, member)) {
+        return "The node is not being removed, or is still in the synchronous replication configuration";
+      }
       return change({ excluded: true });
     case "forget":
       return forgetMember(state, member);
@@ -96,7 +98,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
     case "tags":
       return whyCascadeIsInvalid(state, command) ?? change({ tags: command.tags });
     case "maintenance":
-      if (command.maintenance && isPrimary) return "It is the primary; switch over first";
+      if (command.maintenance && isPrimary) return "The node is the primary; switch over first";
       return applyMaintenance(state, member, command);
     case "task":
       return applyAssignTask(state, member, command);
@@ -108,7 +110,9 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
 
 /** Removes a member once no sync rule names it. */
 function forgetMember(state: ClusterState, { id, incarnation }: DatabaseNode): Transition {
-  if (incarnation !== null && isNamedInRules(state, { id, incarnation })) return "A rule still names it";
+  if (incarnation !== null && isNamedInRules(state, { id, incarnation })) {
+    return "The node is still in the synchronous replication configuration";
+  }
   const members = new Map(state.members);
   members.delete(id);
   return { ...state, members };
@@ -123,7 +127,7 @@ function whyCascadeIsInvalid({ members }: ClusterState, command: TagsCommand): s
   const { cascadeFrom } = command.tags;
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
-  if (!source || cascadeFrom === id) return "It can't stream from itself, or from a node that is no member";
+  if (!source || cascadeFrom === id) return "cascade_from must name another database node of this cluster";
 
   const sourceCascades = source.tags.cascadeFrom !== null;
   const isSourceOfAnother = [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
@@ -136,7 +140,7 @@ function whyCascadeIsInvalid({ members }: ClusterState, command: TagsCommand): s
 export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCommand): Transition {
   const { epoch, id, bytes, commits, mayBeAcknowledged } = command;
   const record = recordOf(state, epoch);
-  if (!record) return "That epoch is forgotten";
+  if (!record) return "The primary change is no longer in the history";
   const others = record.givenUp.filter((discarded) => discarded.id !== id);
   return amendRecord(state, epoch, { givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }] });
 }
@@ -145,7 +149,7 @@ export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCom
 function applyMaintenance(state: ClusterState, member: DatabaseNode, command: MaintenanceCommand): Transition {
   const { id, maintenance } = command;
   const other = [...state.members.values()].find((node) => node.stopped && node.id !== id);
-  if (command.stopped && other) return `${nameOf(state, other.id)} is stopped already; start it first`;
+  if (command.stopped && other) return `${nameOf(state, other.id)} is already stopped; start it first`;
 
   // A stopped member stays stopped until its maintenance ends.
   const next: Draft<DatabaseNode> = { ...member, maintenance };
@@ -158,7 +162,7 @@ function applyMaintenance(state: ClusterState, member: DatabaseNode, command: Ma
 function applyAssignTask(state: ClusterState, member: DatabaseNode, command: AssignTaskCommand): Transition {
   const { id, kind, inPlace, discards, checkedAfter, atMs } = command;
   if (state.upgrade?.kept?.id === id) {
-    return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";
+    return "The node is reserved for rolling back the upgrade: run pgraft ctl upgrade finish first";
   }
 
   if (checkedAfter !== undefined) {
@@ -180,7 +184,7 @@ function findConflictingTask(state: ClusterState, checkedAfter: number): string 
   for (const { id, task } of state.members.values()) {
     if (!task || task.number <= checkedAfter) continue;
     const stopsServer = task.kind === "restart" || task.kind === "reinit";
-    if (stopsServer) return `${nameOf(state, id)} was told to ${task.kind} at the same moment: try again`;
+    if (stopsServer) return `A ${task.kind} of ${nameOf(state, id)} was requested concurrently: try again`;
   }
   return null;
 }

@@ -21,12 +21,12 @@ import { activeEpoch, type ClusterState, currentPrimary, type Transition } from 
  */
 export function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transition {
   const { epoch, replaces, standbys, required } = command;
-  if (activeEpoch(state) !== epoch) return "That epoch is over";
+  if (activeEpoch(state) !== epoch) return "The primary has changed since the request was made";
   const old = newestRule(state);
-  if (old?.number !== replaces) return "The rule has changed meanwhile";
+  if (old?.number !== replaces) return "The synchronous standbys were changed concurrently";
 
   const rulesOfEpoch = state.rules.filter((rule) => rule.epoch === epoch);
-  if (rulesOfEpoch.length >= MAX_RULES) return "Too many rules are in force";
+  if (rulesOfEpoch.length >= MAX_RULES) return "Too many changes of the synchronous standbys are pending";
   const number = state.lastRule + 1;
   const { primary } = old;
   return {
@@ -45,10 +45,12 @@ export function proposeRule(state: ClusterState, command: ProposeRuleCommand): T
 export function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Transition {
   const { phase } = state;
   const { epoch, primary, rule } = command;
-  if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
-  if (!isSameDataDir(currentPrimary(state), primary)) return "Another member is the primary";
+  if (phase.kind !== "open" || phase.epoch !== epoch) {
+    return "The primary has changed or is not accepting connections yet";
+  }
+  if (!isSameDataDir(currentPrimary(state), primary)) return "Another node is the primary";
   // A commit under an earlier rule says nothing about the standbys of the newest, which is the only one to stay.
-  if (newestRule(state)?.number !== rule) return "The rule has changed again";
+  if (newestRule(state)?.number !== rule) return "The synchronous standbys have changed again";
   return { ...state, rules: state.rules.slice(-1) };
 }
 
@@ -58,8 +60,12 @@ export function applyRetireRules(state: ClusterState, command: RetireRulesComman
  */
 export function recordFlushed(state: ClusterState, { epoch, lsn, atMs }: FlushedCommand): Transition {
   const { phase, rules, flushed } = state;
-  if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
-  if (rules.some(({ required }) => required === 0)) return "Commits may wait for no standby";
-  if (flushed !== null && comparePositions({ epoch, lsn }, flushed) <= 0) return "A higher position is known";
+  if (phase.kind !== "open" || phase.epoch !== epoch) {
+    return "The primary has changed or is not accepting connections yet";
+  }
+  if (rules.some(({ required }) => required === 0)) return "Commits may be acknowledged without a synchronous standby";
+  if (flushed !== null && comparePositions({ epoch, lsn }, flushed) <= 0) {
+    return "The same or a later WAL position is already recorded";
+  }
   return { ...state, flushed: { epoch, lsn, atMs } };
 }

@@ -34,7 +34,7 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
   if (command.step === "begin") return begin(state, command);
   if (command.step === "removal_failed") return recordFailedRemoval(state, command);
   const upgrade = activeUpgrade(state);
-  if (upgrade?.number !== command.number) return "That upgrade is over";
+  if (upgrade?.number !== command.number) return "The upgrade is no longer in progress";
 
   const { stage } = upgrade;
   const { atMs } = command;
@@ -42,31 +42,39 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
     recordEvent(state, upgrade, event, atMs, patch);
   switch (command.step) {
     case "prepared":
-      return stage === "preparing" ? recordPrepared(state, upgrade, command) : "The preparation is over";
+      return stage === "preparing"
+        ? recordPrepared(state, upgrade, command)
+        : "The upgrade is no longer being prepared";
     case "stopped":
-      if (stage !== "paused" || upgrade.end) return "The primary's end is known already, or is not awaited";
+      if (stage !== "paused" || upgrade.end) {
+        return "The primary's final WAL position is already recorded or is not expected";
+      }
       return record({ kind: "stopped" }, { end: command.end });
     case "linked":
-      return stage === "paused" ? recordLinked(state, upgrade, command) : "The pause is over";
+      return stage === "paused" ? recordLinked(state, upgrade, command) : "Sessions are not paused for the upgrade";
     case "left_out":
-      if (stage !== "paused" || upgrade.leftOut.includes(command.id)) return "The pause is over for that member";
+      if (stage !== "paused" || upgrade.leftOut.includes(command.id)) {
+        return "The node is no longer being upgraded in place";
+      }
       return record({ kind: "left_out", member: command.id, text: command.why }, {
         leftOut: [...upgrade.leftOut, command.id],
       });
     case "fail":
-      return isUncommitted(upgrade) ? fail(state, upgrade, command.why, atMs) : "The upgrade is committed, and goes on";
+      return isUncommitted(upgrade)
+        ? fail(state, upgrade, command.why, atMs)
+        : "The upgrade is committed and can no longer be canceled";
     case "commit":
-      return stage === "paused" ? commitUpgrade(state, upgrade, atMs) : "The pause is over";
+      return stage === "paused" ? commitUpgrade(state, upgrade, atMs) : "Sessions are not paused for the upgrade";
     case "release":
-      return upgrade.kept ? releaseRollbackStandby(state, upgrade, atMs) : "No member is kept on the old version";
+      return upgrade.kept ? releaseRollbackStandby(state, upgrade, atMs) : "No node is kept on the old version";
     case "analyzed":
-      if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
+      if (!awaitsAnalysis(upgrade)) return "The upgrade is not waiting for ANALYZE";
       return record({ kind: "analyzed" }, {
         isAnalyzed: true,
         notes: [...upgrade.notes, ...command.notes],
       });
     case "analysis_failed": {
-      if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
+      if (!awaitsAnalysis(upgrade)) return "The upgrade is not waiting for ANALYZE";
       const count = upgrade.failedAnalyses + 1;
       return record({ kind: "analysis_failed", count, text: command.why }, { failedAnalyses: count });
     }
@@ -117,16 +125,16 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   const { phase, members } = state;
   const previous = state.upgrade;
   const primary = currentPrimary(state);
-  if (previous && isUncommitted(previous)) return "Another upgrade is under way: pgraft ctl upgrade status shows it";
+  if (previous && isUncommitted(previous)) return "Another upgrade is in progress: see pgraft ctl upgrade status";
   if (activeUpgrade(state)) return "The last upgrade is not finished: run pgraft ctl upgrade finish first";
   const nextNumber = previous ? previous.number + 1 : 1;
-  if (number !== nextNumber) return "Another upgrade has begun meanwhile";
-  if (phase.kind !== "open" || phase.switchover || !primary) return "The primary is being changed: try again";
-  if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl failover resume first";
+  if (number !== nextNumber) return "Another upgrade was started concurrently";
+  if (phase.kind !== "open" || phase.switchover || !primary) return "A primary change is in progress: try again";
+  if (state.paused) return "Cannot upgrade while failover is paused: run pgraft ctl failover resume first";
 
   const standbys = countedMembers(state).filter(({ id }) => id !== primary.id);
   if (standbys.length < standbysNeeded(state, request)) {
-    return "No standby can be spared to keep the old version: leave --keep-old out, or add a member";
+    return "Too few standbys to keep one on the old version: omit --keep-old or add a database node";
   }
 
   const upgrade: Upgrade = {
@@ -159,7 +167,7 @@ function recordPrepared(
   upgrade: Upgrade,
   { id, major, rehearsalMs, hasChecksums = false, notes, atMs }: Step<"prepared">,
 ): Transition {
-  if (upgrade.prepared.includes(id)) return "That member is prepared already";
+  if (upgrade.prepared.includes(id)) return "The node is already prepared";
   // All members must agree on the major version and on data checksums. The first to report sets what is still unknown.
   const expected = upgrade.to.major ?? major;
   if (major !== expected) return fail(state, upgrade, { kind: "other_major", member: id, major, expected }, atMs);
@@ -196,17 +204,19 @@ function finishPreparation(state: ClusterState, upgrade: Upgrade, atMs: number):
 /** Records that a node could not remove leftover files. This happens after the upgrade has ended. */
 function recordFailedRemoval(state: ClusterState, { id, why }: { id: number; why: string }): Transition {
   const { upgrade } = state;
-  if (!upgrade) return "There was no upgrade";
+  if (!upgrade) return "No upgrade has been started";
   return { ...state, upgrade: { ...upgrade, failedRemovals: { ...upgrade.failedRemovals, [id]: why } } };
 }
 
 /** Records that a node has the new data directory on disk. */
 function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, atMs }: Step<"linked">): Transition {
   const isPrimary = isSameDataDir(copy, upgrade.primary);
-  if (upgrade.end === null || hasDataDir(upgrade.linked, copy)) return "That copy is not awaited";
-  if (!isSameDataDir(dataDirIdOf(state, copy.id), copy)) return "That copy is not registered";
+  if (upgrade.end === null || hasDataDir(upgrade.linked, copy)) {
+    return "The upgrade is not waiting for this data directory";
+  }
+  if (!isSameDataDir(dataDirIdOf(state, copy.id), copy)) return "The data directory is not registered";
   // The primary's report sets the new system identifier, so this also refuses a standby that reports before it.
-  if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
+  if (!isPrimary && systemId !== upgrade.systemId) return "The system identifier does not match the upgraded primary's";
   const linked = [...upgrade.linked, copy];
   return recordEvent(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
 }

@@ -40,8 +40,8 @@ const FIRST_TIMELINE = 1;
 export function commitUpgrade(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
   const { systemId, primary, linked, to } = upgrade;
   const standbys = linkedStandbys(state, upgrade);
-  if (systemId === null || state.systemId === null) return "The primary does not have the new directory";
-  if (standbys.length < standbysNeeded(state, upgrade)) return "Too few standbys have the new directory";
+  if (systemId === null || state.systemId === null) return "The primary does not have the upgraded data directory";
+  if (standbys.length < standbysNeeded(state, upgrade)) return "Too few standbys have the upgraded data directory";
 
   // A standby that the new primary's quorum does not need stays on the old version, for a rollback.
   const spareStandbys = standbys.slice(requiredStandbyCount(state));
@@ -109,7 +109,7 @@ export function rollBackUpgrade(state: ClusterState, upgrade: Upgrade, atMs: num
   const { kept, former, formerMajor, to, end } = upgrade;
   const hasRollbackPoint = kept && former && end;
   if (!hasRollbackPoint || !state.members.has(kept.id) || state.systemId === null) {
-    return "No member has the old version any more: restore a backup from before the upgrade";
+    return "No node has the old version anymore: restore a backup from before the upgrade";
   }
 
   // All other data directories are unregistered, so that only the rollback standby can become primary.

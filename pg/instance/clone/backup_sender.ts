@@ -133,7 +133,8 @@ class BackupSender {
       if (isMissing) {
         throw new InstanceError(
           "command_failed",
-          `The log's file ${name} in "${this.data.path}" is gone, since more log was written during the copy than max_slot_wal_keep_size allows: raise it, or install pg_basebackup`,
+          `WAL segment ${name} in "${this.data.path}" has already been removed: the WAL written during the clone ` +
+            "exceeded max_slot_wal_keep_size. Increase that parameter, or install pg_basebackup",
         );
       }
     }
@@ -175,7 +176,7 @@ async function beginBackup(
   if (!isPrimary && streamedTimeline === null) {
     throw new InstanceError(
       "query_failed",
-      "This node is no primary, and streams from none: clone from the one that is",
+      "The source node is neither a primary nor a streaming standby. Clone from the primary",
     );
   }
 
@@ -191,7 +192,7 @@ async function beginBackup(
   if (!control.ok) {
     throw new InstanceError(
       "unreadable_data",
-      `The pg_control of "${data.path}" cannot be used, ${control.reason}: check the disk`,
+      `Invalid pg_control in "${data.path}": ${control.reason}. Check the disk`,
     );
   }
   // WAL segments are read from the checkpoint's timeline only, so a standby must still be streaming that one.
@@ -209,6 +210,7 @@ async function* keepAlive<T>(work: Promise<T>): AsyncGenerator<Uint8Array<ArrayB
 function timelineMismatch({ path }: DataDir): InstanceError {
   return new InstanceError(
     "command_failed",
-    `The standby in "${path}" follows another timeline than its last checkpoint is on: clone from the primary, or later`,
+    `The standby in "${path}" has switched timelines since its last checkpoint. Clone from the ` +
+      "primary, or try again later",
   );
 }

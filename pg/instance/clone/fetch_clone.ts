@@ -72,7 +72,7 @@ async function copyFromSource(data: DataDir, options: CloneOptions): Promise<voi
     // The old data may occupy a tablespace's directory. Only a backup from the agent can relocate it.
     const canRetryFromAgent = openBackup !== undefined && DIRECTORY_IN_USE.test(result.stderr);
     if (!canRetryFromAgent) {
-      throw commandFailed(`Cloning from ${from}`, result, "Nothing was replaced");
+      throw commandFailed(`Cloning from ${from}`, result, "The data directory was not replaced");
     }
     await destroyPath(staging, { kind: "scratch" });
     await createPrivateDir(staging);
@@ -81,7 +81,7 @@ async function copyFromSource(data: DataDir, options: CloneOptions): Promise<voi
   if (!openBackup) {
     throw new InstanceError(
       "no_binaries",
-      `There is no pg_basebackup in "${binaries.dir}": install PostgreSQL's client package of version ${binaries.major}`,
+      `pg_basebackup was not found in "${binaries.dir}". Install the PostgreSQL ${binaries.major} client package`,
     );
   }
 
@@ -106,7 +106,7 @@ async function copyFromAgent(
     if (hasSpecificCause) throw error;
     throw new InstanceError(
       "command_failed",
-      `Cloning from the agent of ${from} failed: ${messageOf(error)}. Nothing was replaced`,
+      `Cloning through pgraft on ${from} failed: ${messageOf(error)}. The data directory was not replaced`,
     );
   }
 }
@@ -164,18 +164,20 @@ async function checkIdentity(data: DataDir, options: CloneOptions): Promise<void
   if (major !== binaries.major) {
     throw new InstanceError(
       "bad_version",
-      `The copy is of PostgreSQL ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
+      `The cloned data is from PostgreSQL ${major}, but the binaries in "${binaries.dir}" are version ` +
+        `${binaries.version}. Use the same major version on all nodes`,
     );
   }
 
   const control = await readControl(staging);
   if (!control.ok) {
-    throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control.reason}: clone again`);
+    throw new InstanceError("unreadable_data", `Invalid pg_control in the clone: ${control.reason}. Clone again`);
   }
   if (options.systemId === null || options.systemId === control.value.systemId) return;
   throw new InstanceError(
     "foreign_data",
-    `The server at ${options.source.host}:${options.source.port} holds cluster ${control.value.systemId}, expected ${options.systemId}: correct the address`,
+    `The server at ${options.source.host}:${options.source.port} has system identifier ${control.value.systemId}, ` +
+      `expected ${options.systemId}. Check the address`,
   );
 }
 
@@ -188,5 +190,5 @@ async function refuseDamagedDatabase({ staging, options }: DataDir, signal: Abor
   if (startLsn === null || !control.ok) return;
   const wal = { source: staging, segmentBytes: control.value.segmentBytes, startLsn, major: options.binaries.major };
   const damage = await findDamagedDatabase(wal, signal);
-  if (damage !== null) throw new InstanceError("command_failed", `${damage}: clone again`);
+  if (damage !== null) throw new InstanceError("command_failed", `${damage}. Clone again`);
 }

@@ -64,7 +64,7 @@ async function readControlFile(path: string): Promise<Uint8Array> {
     const bytes = await Deno.readFile(path);
     if (parseControl(bytes).ok) return bytes;
   }
-  throw new Error(`${path} has a wrong checksum: check the disk`);
+  throw new Error(`Checksum mismatch in ${path}. Check the disk`);
 }
 
 /** Thrown for a malformed backup stream. */
@@ -78,7 +78,7 @@ function resolveWithin(destination: string, path: string): string {
   const isPlain = !isAbsolute(path) && !path.includes("\0") &&
     parts.every((part) => part !== "" && part !== "." && part !== "..");
   if (isPlain) return join(destination, path);
-  throw new BackupFormatError(`"${path}" is no path within a data directory`);
+  throw new BackupFormatError(`Path "${path}" is not within the data directory`);
 }
 
 /** Creates a backup's directories. `createTablespace` returns the directory that a tablespace's symlink points to. */

@@ -68,7 +68,9 @@ function readPrefix(bytes: Uint8Array): { headerBytes: number; dataBytes: number
   const headerBytes = view.getUint32(0);
   const dataBytes = view.getUint32(4);
   if (headerBytes > MAX_HEADER_BYTES || dataBytes > MAX_PIECE_BYTES) {
-    throw new BackupFormatError(`A frame of ${headerBytes} and ${dataBytes} bytes is none of a backup`);
+    throw new BackupFormatError(
+      `Invalid frame size in the backup stream (header ${headerBytes} bytes, data ${dataBytes} bytes)`,
+    );
   }
   return { headerBytes, dataBytes };
 }
@@ -111,5 +113,5 @@ export async function* decodeBackup(
     }
     pending = start < joined.length ? [joined.subarray(start)] : [];
   }
-  if (pending.length > 0) throw new BackupFormatError("The backup stream ends within a frame");
+  if (pending.length > 0) throw new BackupFormatError("The backup stream ended with an incomplete frame");
 }

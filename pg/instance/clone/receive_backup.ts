@@ -96,7 +96,9 @@ class BackupReceiver {
       // The remaining frames, `piece` and `end`, are accepted only after the source has been checked.
       if (totalBytes === null) throw new BackupFormatError("The backup stream does not start with a begin frame");
       if (frame.type === "end") {
-        if (frame.pieces !== pieces) throw new BackupFormatError(`${pieces} of ${frame.pieces} pieces have come`);
+        if (frame.pieces !== pieces) {
+          throw new BackupFormatError(`Received ${pieces} chunks of the backup stream, expected ${frame.pieces}`);
+        }
         this.#label = frame.label;
         return;
       }
@@ -113,7 +115,7 @@ class BackupReceiver {
 
   /** Uses the source's location if it is free. The marker lets a later clone remove it after a crash. */
   async #createTablespace({ location }: Tablespace): Promise<string> {
-    if (!isAbsolute(location)) throw new BackupFormatError(`"${location}" is no tablespace's directory`);
+    if (!isAbsolute(location)) throw new BackupFormatError(`Tablespace location "${location}" is not an absolute path`);
     const directory = await makeLocation(location, this.staging);
     await writeDurably(join(directory, UNFINISHED), this.staging);
     this.#locations.push(directory);
@@ -131,13 +133,15 @@ async function checkSource(
   if (expected.systemId !== null && expected.systemId !== systemId) {
     throw new InstanceError(
       "foreign_data",
-      `The server at ${expected.from} holds cluster ${systemId}, expected ${expected.systemId}: correct the address`,
+      `The server at ${expected.from} has system identifier ${systemId}, expected ` +
+        `${expected.systemId}. Check the address`,
     );
   }
   if (major !== binaries.major) {
     throw new InstanceError(
       "bad_version",
-      `The server at ${expected.from} is version ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
+      `The server at ${expected.from} is version ${major}, but the binaries in "${binaries.dir}" are version ` +
+        `${binaries.version}. Use the same major version on all nodes`,
     );
   }
 
@@ -151,6 +155,7 @@ async function checkSource(
 export function noSpaceForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
   return new InstanceError(
     "disk_full",
-    `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space, or delete the old copy first with pgraft ctl node reinit NODE --discard`,
+    `The clone requires ${needBytes} bytes on the file system of "${path}", but only ${freeBytes} bytes are free. ` +
+      "Free disk space, or delete the old data directory first with pgraft ctl node reinit NODE --discard",
   );
 }

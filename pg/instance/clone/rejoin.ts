@@ -91,7 +91,7 @@ export class Rejoin {
     const { data, files } = this;
     data.requireStopped("rewind");
     const state = await data.inspect();
-    if (state.kind === "empty") return failed("there is no data");
+    if (state.kind === "empty") return failed("the data directory is empty");
     if (state.kind === "unusable") return failed(state.reason);
     const blocker = await this.#findRewindBlocker(state);
     if (blocker !== null) return failed(blocker);
@@ -124,15 +124,15 @@ export class Rejoin {
   /** Returns why pg_rewind cannot be run safely on this data; null if it can. */
   async #findRewindBlocker(state: PresentData): Promise<string | null> {
     const { data } = this;
-    if (!data.options.binaries.hasRewind) return "there is no pg_rewind";
-    if (!state.hasChecksums && !state.walLogHints) return "the data has neither checksums nor wal_log_hints";
+    if (!data.options.binaries.hasRewind) return "pg_rewind is not installed";
+    if (!state.hasChecksums && !state.walLogHints) return "neither data checksums nor wal_log_hints are enabled";
     // To finish such a recovery, pg_rewind would run single-user mode, which ignores timelines (T20).
     if (state.controlState === "in archive recovery") return "the standby was not stopped cleanly";
 
     const unmounted = await data.whyNotMounted();
     if (unmounted !== null) return unmounted;
     const shared = await findSharedTablespace(data.path);
-    return shared === null ? null : `it would delete what else is in ${shared}`;
+    return shared === null ? null : `pg_rewind would delete unrelated files in ${shared}`;
   }
 
   /** The destructive step. The marker is written first, and removed only if the directory is known to be usable. */
@@ -152,7 +152,7 @@ export class Rejoin {
     if (run.code !== 0) return failed(faultLines(run.output));
 
     if (!run.isNoOp) {
-      if (run.fork === null) return failed("pg_rewind did not say where the WAL forks");
+      if (run.fork === null) return failed("pg_rewind did not report the point of divergence");
       await eraseDivergedWal(data.path, run.fork, segmentBytes);
       await removeHigherTimelines(data);
     }
@@ -182,7 +182,7 @@ function checkDryRun(run: RewindRun, { latestForkLsn }: RewindOptions): RewindRe
 
   // A later fork means that pg_rewind has confused two timelines with the same number, and would undo too little.
   const isForkPlausible = run.fork !== null && run.fork.lsn <= latestForkLsn;
-  return isForkPlausible ? null : failed("pg_rewind finds the fork too late");
+  return isForkPlausible ? null : failed("pg_rewind reported a later point of divergence than expected");
 }
 
 function failed(why: string): RewindResult {

@@ -54,12 +54,12 @@ export async function checkHbaRules(
   if (rules.length === 0) return [];
   const multiline = rules.filter((rule) => !isOneLine(rule));
   if (multiline.length > 0) {
-    return multiline.map(({ name }) => ({ name, why: "it has more than one line; write one rule for each" }));
+    return multiline.map(({ name }) => ({ name, why: "a rule cannot span more than one line" }));
   }
 
   const malformed = rules.filter((entry) => isMap(entry) && !MAP_RULE.test(entry.rule));
   if (malformed.length > 0) {
-    return malformed.map(({ name }) => ({ name, why: "write it as map NAME SYSTEM_USER ROLE" }));
+    return malformed.map(({ name }) => ({ name, why: "expected map NAME SYSTEM_USER ROLE" }));
   }
 
   // Rule n goes on line n of one file, and that line is blank in the other, so an error's line identifies the rule.
@@ -107,5 +107,5 @@ async function tryAuthFiles(
     return hasInvalidMap ? { kind: "rejected", log } : { kind: "accepted" };
   }
   if (/ FATAL: +(?:could not load|check of private|private key)/.test(log)) return { kind: "rejected", log };
-  throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
+  throw commandFailed("Validating pg_hba rules or certificates", result, "Fix the cause; pgraft will retry");
 }

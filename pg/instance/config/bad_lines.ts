@@ -99,7 +99,7 @@ export async function commentOut(file: string, lines: readonly number[]): Promis
   if (code === 0) return;
   throw new InstanceError(
     "bad_setting",
-    `PostgreSQL takes no setting at all for the sake of line ${lines.join(", ")} of "${file}", ` +
-      `which could not be changed (${lastLines(stderr)}): correct it`,
+    `PostgreSQL rejects the configuration because of line ${lines.join(", ")} of "${file}", which could not be ` +
+      `commented out (${lastLines(stderr)}). Correct the file`,
   );
 }

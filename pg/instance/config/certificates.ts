@@ -95,7 +95,8 @@ export async function readTls(tls: TlsFiles): Promise<TlsFiles> {
   if (mayBePair(cert, key)) return { cert, key, ca };
   throw new InstanceError(
     "bad_setting",
-    `tls_key in [postgresql] is ${tls.key}, which is not the key of the certificate in ${tls.cert}: name the two that were made together`,
+    `tls_key in [postgresql] (${tls.key}) does not match the certificate in ${tls.cert}. Specify a ` +
+      "matching key and certificate",
   );
 }
 
@@ -111,7 +112,7 @@ function mayBePair(cert: string, key: string): boolean {
 
 /** Reads a PEM file. `setting` names the configuration option in the error message. */
 async function readPem(setting: string, path: string): Promise<string> {
-  let why = "it is no PEM file";
+  let why = "not a PEM file";
   try {
     const text = await Deno.readTextFile(path);
     if (/^-----BEGIN /m.test(text)) return text;
@@ -120,6 +121,6 @@ async function readPem(setting: string, path: string): Promise<string> {
   }
   throw new InstanceError(
     "bad_setting",
-    `${setting} in [postgresql] is ${path}, which cannot be used: ${why}; correct the path or the file`,
+    `${setting} in [postgresql] (${path}) could not be loaded: ${why}. Correct the path or the file`,
   );
 }

@@ -176,7 +176,7 @@ export async function writePlainRules(data: DataDir, rules: readonly NamedHbaRul
   await writeDurably(data.file("pg_ident.conf"), maps.join("") + formatMaps(rules));
   const lines = [
     `local all "${superuser}" peer map=${SUPERUSER_MAP}`,
-    "# The roles that pgraft has left",
+    "# Reject logins by the roles that pgraft created",
     `host all ${roles} all reject`,
     `host replication ${roles} all reject`,
     ...rules.filter((rule) => !isMap(rule)).flatMap(({ name, rule }) => [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule]),

@@ -71,7 +71,10 @@ export function formatHba(options: HbaOptions, admission: Admission): string {
 
 function formatRule({ name, rule }: NamedHbaRule): string[] {
   if (!isOneLine({ name, rule })) {
-    throw new InstanceError("bad_setting", `The pg_hba rule "${name}" has more than one line: write one rule for each`);
+    throw new InstanceError(
+      "bad_setting",
+      `The pg_hba rule "${name}" has more than one line. Use a separate rule for each line`,
+    );
   }
   return [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule];
 }

@@ -53,7 +53,9 @@ async function checkParameters(
   const names = [...parameters.keys()];
   for (const name of names) {
     const reason = ownedReason(name);
-    if (reason) problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
+    if (reason) {
+      problems.push({ of: "parameters", name, why: `the parameter is managed by pgraft (${reason}); remove it` });
+    }
   }
 
   const why = names.length > 0 ? await findParameterFault(binaries, runDir, parameters) : null;

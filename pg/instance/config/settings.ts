@@ -21,8 +21,8 @@ const MIN_RESERVED_CONNECTIONS = 5;
 
 /** The settings that pgraft owns, grouped by reason: they come from its configuration, or its guarantees need them. */
 const OWNED: Readonly<Record<string, readonly string[]>> = {
-  "it comes from pgraft's own address for PostgreSQL": ["listen_addresses", "port"],
-  "pgraft decides where its files and sockets are": [
+  "the address is configured with listen in [postgresql]": ["listen_addresses", "port"],
+  "pgraft manages file and socket locations": [
     "unix_socket_directories",
     "unix_socket_permissions",
     "unix_socket_group",
@@ -36,13 +36,13 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
   "TLS is configured with auto_tls, or tls_cert, tls_key and tls_ca, in [postgresql]": Object.keys(
     tlsSettings({ runDir: "" }),
   ),
-  "pgraft decides who follows whom": ["primary_conninfo", "primary_slot_name", "promote_trigger_file"],
-  "it decides whether an acknowledged commit survives a failover; use synchronous_mode": [
+  "pgraft manages the replication topology": ["primary_conninfo", "primary_slot_name", "promote_trigger_file"],
+  "it determines whether acknowledged commits survive a failover; use synchronous_mode": [
     "synchronous_standby_names",
     "synchronous_commit",
   ],
-  "without it a crash or a rejoin can lose data": ["fsync", "full_page_writes", "wal_log_hints"],
-  "pgraft keeps the server's log; log_destination adds jsonlog, csvlog or syslog": [
+  "with it disabled, a crash or a rewind can lose data": ["fsync", "full_page_writes", "wal_log_hints"],
+  "pgraft manages the server log; use log_destination to add jsonlog, csvlog or syslog": [
     "lc_messages",
     "logging_collector",
     "log_directory",
@@ -50,13 +50,13 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "log_rotation_age",
     "log_rotation_size",
   ],
-  "a primary that crashed must be granted anew before it opens": ["restart_after_crash"],
-  "pgraft needs it as it is to watch standbys": ["hot_standby", "update_process_title"],
+  "a crashed primary must not accept writes until the cluster selects it again": ["restart_after_crash"],
+  "standby monitoring depends on it": ["hot_standby", "update_process_title"],
   "pgraft sets it while logical slots with failover = true exist": [
     "sync_replication_slots",
     "synchronized_standby_slots",
   ],
-  "recovery must reach the end of the log before a failover": [
+  "recovery must reach the end of WAL before a failover": [
     "restore_command",
     "recovery_min_apply_delay",
     "recovery_target",
@@ -68,10 +68,10 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "recovery_target_timeline",
     "recovery_target_xid",
   ],
-  "a promotion must not depend on a command that a plain server never runs; use on_role_change": [
+  "promotion must not depend on an external command; use on_role_change": [
     "recovery_end_command",
   ],
-  "the detection of failures is built on it": ["wal_receiver_status_interval", "wal_retrieve_retry_interval"],
+  "failure detection depends on it": ["wal_receiver_status_interval", "wal_retrieve_retry_interval"],
 };
 
 /** Returns why users cannot set a parameter; null if they can. */

@@ -78,7 +78,7 @@ export class UserRuleStore {
     const isUnchanged = JSON.stringify(accepted?.rules) === JSON.stringify(wanted.rules);
     const why = isUnchanged ? null : await this.check(wanted.rules, templateDir);
     if (why !== null) {
-      const fault = { why: `PostgreSQL refuses the pg_hba rules: ${why}`, blocksAllClients: accepted === null };
+      const fault = { why: `PostgreSQL rejected the pg_hba rules: ${why}`, blocksAllClients: accepted === null };
       this.#state = { ...this.#state, fault };
       return fault;
     }
@@ -100,7 +100,7 @@ export class UserRuleStore {
     const setup = { binaries, runDir, templateDir: await templateDataDir(templateDir, binaries) };
     const faults = await checkHbaRules(setup, rules, path);
     if (faults.length === 0) return null;
-    return faults.map(({ name, why }) => name === null ? why : `the rule "${name}" is wrong: ${why}`).join("; ");
+    return faults.map(({ name, why }) => name === null ? why : `the rule "${name}" is invalid: ${why}`).join("; ");
   }
 }
 

@@ -59,8 +59,8 @@ async function versionOf(dir: string): Promise<string> {
   if (version !== null && version === initdbVersion) return version;
   throw new InstanceError(
     "bad_version",
-    `The postgres in "${dir}" says version ${version ?? "none"} ` +
-      `and the initdb beside it ${initdbVersion ?? "none"}: install both from one package, or set bin_dir`,
+    `Version mismatch in "${dir}": postgres reports ${version ?? "none"}, initdb reports ` +
+      `${initdbVersion ?? "none"}. Install both from the same package, or set bin_dir`,
   );
 }
 
@@ -81,7 +81,8 @@ export async function findBinaries(binDir: string | null, wantedMajor: number | 
     if (major < OLDEST_MAJOR || major > NEWEST_MAJOR) {
       throw new InstanceError(
         "bad_version",
-        `PostgreSQL in "${dir}" is version ${version}, and pgraft knows ${OLDEST_MAJOR} to ${NEWEST_MAJOR}: install one of these, or set bin_dir to one`,
+        `PostgreSQL in "${dir}" is version ${version}, but pgraft supports ${OLDEST_MAJOR} to ${NEWEST_MAJOR}. ` +
+          "Install a supported version, or set bin_dir",
       );
     }
     return {
@@ -96,12 +97,12 @@ export async function findBinaries(binDir: string | null, wantedMajor: number | 
 }
 
 function notFoundError(binDir: string | null, wantedMajor: number | null): InstanceError {
-  const where = binDir === null ? "in the usual places or in PATH" : `in "${binDir}"`;
+  const where = binDir === null ? "in the standard locations or in PATH" : `in "${binDir}"`;
   const what = wantedMajor === null ? "" : ` of version ${wantedMajor}`;
   const which = wantedMajor ?? `${OLDEST_MAJOR} to ${NEWEST_MAJOR}`;
   return new InstanceError(
     "no_binaries",
-    `No postgres${what} with an initdb beside it was found ${where}: install PostgreSQL ${which}, or set bin_dir`,
+    `No postgres and initdb binaries${what} were found ${where}. Install PostgreSQL ${which}, or set bin_dir`,
   );
 }
 

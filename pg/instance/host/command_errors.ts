@@ -25,7 +25,10 @@ export function faultLines(text: string): string {
 export function commandFailed(what: string, result: SubprocessResult, hint: string): InstanceError {
   const output = faultLines(`${result.stdout}\n${result.stderr}`);
   if (/No space left on device|Disk quota exceeded/.test(output)) {
-    return new InstanceError("disk_full", `${what} found no space left: free some, or use a larger disk (${output})`);
+    return new InstanceError(
+      "disk_full",
+      `${what} failed: no space left on device (${output}). Free disk space, or use a larger disk`,
+    );
   }
   return new InstanceError("command_failed", `${what} failed: ${output}. ${hint}`);
 }

@@ -104,19 +104,19 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
 
 /** Parses pg_control, or returns why it is invalid. */
 export function parseControl(bytes: Uint8Array): Result<ControlData> {
-  if (bytes.length < MIN_BYTES) return { ok: false, reason: `it has ${bytes.length} bytes only` };
+  if (bytes.length < MIN_BYTES) return { ok: false, reason: `file is too short (${bytes.length} bytes)` };
   const view = dataViewOf(bytes);
   const version = view.getUint32(OFFSETS.formatVersion, LITTLE_ENDIAN);
   const layout = LAYOUTS.get(version);
-  if (layout === undefined) return { ok: false, reason: `it has format ${version}, which is not known` };
+  if (layout === undefined) return { ok: false, reason: `unsupported format version ${version}` };
 
   const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
   if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, LITTLE_ENDIAN)) {
-    return { ok: false, reason: "its checksum is wrong" };
+    return { ok: false, reason: "checksum mismatch" };
   }
 
   const controlState = STATES[view.getUint32(OFFSETS.state, LITTLE_ENDIAN)];
-  if (controlState === undefined) return { ok: false, reason: "its state is not known" };
+  if (controlState === undefined) return { ok: false, reason: "unrecognized cluster state" };
   const lsn = (offset: number): Lsn => Number(view.getBigUint64(offset, LITTLE_ENDIAN));
   const value: ControlData = {
     systemId: view.getBigUint64(OFFSETS.systemId, LITTLE_ENDIAN).toString(),

@@ -92,7 +92,7 @@ export class DataDir {
     if (Deno.uid() === 0) {
       throw new InstanceError(
         "is_root",
-        "Root runs no PostgreSQL, and touches nothing of it: its user could have prepared what is there",
+        "Cannot run PostgreSQL or access its files as root: the PostgreSQL user could have tampered with them",
       );
     }
     passEnvironment(options.passEnvironment ?? []);
@@ -210,7 +210,7 @@ export class DataDir {
     if (length > 0) {
       throw new InstanceError(
         "not_stopped",
-        `PostgreSQL runs in "${this.path}" (${length} processes): stop it before the ${operation}`,
+        `PostgreSQL is running in "${this.path}" (${length} processes). Stop it before the ${operation}`,
       );
     }
   }
@@ -225,7 +225,8 @@ export class DataDir {
     if (state.kind === "present") {
       throw new InstanceError(
         "foreign_data",
-        `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
+        `"${this.path}" already contains a database (system identifier ${state.systemId}). Adopt it, or ` +
+          "choose an empty directory",
       );
     }
 
@@ -312,7 +313,10 @@ export class DataDir {
     const target = `${this.path}.${suffix}`;
     const isValidSuffix = /^[\w.-]+$/.test(suffix);
     if (!isValidSuffix || await pathExists(target)) {
-      throw new InstanceError("bad_directory", `"${target}" exists or is no name: choose another suffix`);
+      throw new InstanceError(
+        "bad_directory",
+        `"${target}" already exists or is not a valid name. Choose another suffix`,
+      );
     }
 
     await renameDurably(this.path, target);
@@ -342,8 +346,8 @@ export function dataDirParentProblem(dataDir: string): string | null {
   const parent = dirname(dataDir);
   if (canWriteDirectory(parent)) return null;
   const { user } = currentUserAndGroup();
-  return `"${dataDir}" is replaced as a whole when it is cloned, and ${user} can't make directories in "${parent}": ` +
-    `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;
+  return `Cloning replaces "${dataDir}", but user ${user} cannot create directories in "${parent}". Run chown ` +
+    `${user} "${parent}", or choose a parent directory owned by ${user}`;
 }
 
 /** Makes the next start a standby, so that a start outside pgraft cannot create a second primary (R25). */

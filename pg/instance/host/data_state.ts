@@ -51,12 +51,13 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
     if (error instanceof Deno.errors.NotFound) {
       return unusable(
         "invalid",
-        `"${dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
+        `Data directory "${dataDir}" is incomplete: global/pg_control is missing. Move the ` +
+          "directory away, or clone it again",
       );
     }
     const isInaccessible = error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory;
     if (!isInaccessible) throw error;
-    const reason = `"${dataDir}" cannot be read: it must be a directory that this user may enter`;
+    const reason = `"${dataDir}" cannot be read: not a directory, or permission denied`;
     return unusable("unreadable", reason);
   }
 }
@@ -68,12 +69,13 @@ async function classify(dataDir: string, binaries: Binaries): Promise<DataState>
   if (version === undefined) {
     return unusable(
       "invalid",
-      `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
+      `"${dataDir}" is not empty and is not a PostgreSQL data directory. Choose an empty ` +
+        "directory, or move the files away",
     );
   }
   // This precedes the checks of pg_control and the WAL, which an interrupted rewind may have left in any state.
   if (await pathExists(rewindMarker(dataDir))) {
-    const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
+    const reason = `A rewind of "${dataDir}" did not finish, so the data is inconsistent. Clone the node again`;
     return unusable("half_rewound", reason);
   }
 
@@ -81,7 +83,9 @@ async function classify(dataDir: string, binaries: Binaries): Promise<DataState>
   if (major !== binaries.major) {
     return unusable(
       "other_version",
-      `"${dataDir}" was written by PostgreSQL ${version}, and "${binaries.dir}" is version ${binaries.version}: install PostgreSQL ${version} and write "version = ${version}" in [postgresql], or upgrade the data with pg_upgrade`,
+      `"${dataDir}" was written by PostgreSQL ${version}, but the binaries in "${binaries.dir}" are version ` +
+        `${binaries.version}. Install PostgreSQL ${version} and set "version = ${version}" in [postgresql], or ` +
+        "upgrade the data with pg_upgrade",
     );
   }
 
@@ -89,7 +93,7 @@ async function classify(dataDir: string, binaries: Binaries): Promise<DataState>
   if (!control.ok) {
     return unusable(
       "invalid",
-      `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
+      `Invalid pg_control in "${dataDir}": ${control.reason}. Clone the node again, or restore a backup`,
     );
   }
 
@@ -97,7 +101,8 @@ async function classify(dataDir: string, binaries: Binaries): Promise<DataState>
   if (await isWalMissing(wal)) {
     const target = await linkTarget(wal) ?? wal;
     const reason =
-      `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
+      `The WAL of "${dataDir}" is missing from "${target}". Mount the WAL disk. Otherwise this node will be ` +
+      "cloned once another node is the primary";
     return unusable("wal_missing", reason);
   }
 

@@ -57,7 +57,8 @@ export async function renameDurably(from: string, to: string): Promise<void> {
     if (["EBUSY", "EXDEV"].includes(nativeCodeOf(error))) {
       throw new InstanceError(
         "bad_directory",
-        `Directory "${to}" or "${from}" is a mount point and cannot be renamed: use a directory inside of it as data directory`,
+        `Directory "${to}" or "${from}" is a mount point and cannot be renamed. Use a ` +
+          "subdirectory as the data directory",
       );
     }
     throw error;
@@ -70,7 +71,7 @@ export function asDiskFull(error: unknown, path: string): unknown {
   if (!["ENOSPC", "EDQUOT"].includes(nativeCodeOf(error))) return error;
   return new InstanceError(
     "disk_full",
-    `No space is left for "${path}": free some, or move the data directory to a larger disk`,
+    `No space left on device for "${path}". Free disk space, or move the data directory to a larger disk`,
   );
 }
 

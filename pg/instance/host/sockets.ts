@@ -42,6 +42,7 @@ async function fallbackSocketDir(runDir: string): Promise<string> {
   if (isDirectory && uid === Deno.uid() && isPrivate) return path;
   throw new InstanceError(
     "bad_directory",
-    `"${path}", needed since "${runDir}" is too long for a socket, was made by another user, or others can enter it: remove it, or choose a shorter directory`,
+    `Socket directory "${path}" is owned by or accessible to another user. It is used because "${runDir}" is too ` +
+      "long for a socket path. Remove the socket directory, or choose a shorter path",
   );
 }

@@ -50,7 +50,7 @@ export async function runCommand(
   };
   const timer = CLOCK.after(
     timeoutMs,
-    () => kill("timeout", `did not end within ${timeoutMs} ms and was killed: check the disk and the machine's load`),
+    () => kill("timeout", `timed out after ${timeoutMs} ms and was killed. Check the disk and the system load`),
   );
   const abort = (): void => kill("aborted", "was aborted");
   signal?.addEventListener("abort", abort);
@@ -92,7 +92,7 @@ export function spawnCommand(
   } catch (error) {
     throw new InstanceError(
       "no_binaries",
-      `"${path}" cannot be run: ${messageOf(error)}. Install PostgreSQL's server package, or set bin_dir`,
+      `Could not execute "${path}": ${messageOf(error)}. Install the PostgreSQL server package, or set bin_dir`,
     );
   }
 }

@@ -75,7 +75,8 @@ async function claimDirectory(path: string): Promise<void> {
   const { user } = currentUserAndGroup();
   throw new InstanceError(
     "bad_directory",
-    `The source of the copy has a tablespace in "${path}", which ${user} can't use here: if that is right, make the directory and chown ${user} it`,
+    `The source has a tablespace in "${path}", which user ${user} cannot use on this host. If the location is ` +
+      `correct, create the directory with owner ${user}`,
   );
 }
 
@@ -100,11 +101,12 @@ export async function removeWithTablespaces(
     if (MANAGED_NAME.test(basename(location))) {
       // Best effort: leftover files only take disk space.
       await destroyPath(location, reason).catch((error) =>
-        warn(`"${location}" of a former copy could not be removed: ${messageOf(error)}`)
+        warn(`Could not remove old tablespace directory "${location}": ${messageOf(error)}`)
       );
     } else {
       warn(
-        `What the former copy had of a tablespace stays in "${location}", as pgraft did not make that directory: remove its PG_… directory if nobody else needs it`,
+        `Old tablespace files remain in "${location}" because pgraft did not create that directory. Remove its ` +
+          "PG_* subdirectory if it is no longer needed",
       );
     }
   }

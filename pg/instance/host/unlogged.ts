@@ -36,7 +36,7 @@ export async function listNonEmptyUnlogged(dataDir: string, major: number): Prom
   const result = await runCommand("find", args, { timeoutMs: LIST_TIMEOUT_MS });
   const isTruncated = result.stdout.length >= MAX_OUTPUT_CHARS;
   if (result.code !== 0 || isTruncated) {
-    throw new Error("The unlogged files were not listed");
+    throw new Error("Could not list the files of unlogged relations");
   }
 
   const nonEmpty: string[] = [];

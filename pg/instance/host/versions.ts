@@ -34,5 +34,6 @@ export function syncRaceFixedIn(version: string): string | null {
 /** Returns a warning if a major version is past its end of life; otherwise null. */
 export function endOfLifeWarning(major: number): string | null {
   if (major >= OLDEST_MAINTAINED_MAJOR) return null;
-  return `PostgreSQL ${major} gets no more security fixes: upgrade to ${OLDEST_MAINTAINED_MAJOR} or later, as docs/operate/upgrades.md describes`;
+  return `PostgreSQL ${major} no longer receives security fixes. Upgrade to ${OLDEST_MAINTAINED_MAJOR} or later; ` +
+    "see docs/operate/upgrades.md";
 }

@@ -52,13 +52,15 @@ export class WalDisk {
     // would be written into its empty mount point.
     const hasOwnMount = mounts.some((mount) => isWithin(root, mount) && !isWithin(this.dataDir, mount));
     if (!hasOwnMount || isWithin(root, this.dataDir)) {
-      return `No disk of its own is mounted for wal_dir "${root}": mount it, or take wal_dir out of [postgresql]`;
+      return `No separate file system is mounted for wal_dir "${root}". Mount it, or remove wal_dir from [postgresql]`;
     }
 
     // If this fails, the check below reports it with a hint.
     await Deno.mkdir(root, { recursive: true }).catch(nullIfSystemError);
     const { user } = currentUserAndGroup();
-    return canWriteDirectory(root) ? null : `${user} can't write to wal_dir "${root}": make it, and chown ${user} it`;
+    return canWriteDirectory(root)
+      ? null
+      : `User ${user} cannot write to wal_dir "${root}". Create the directory with owner ${user}`;
   }
 
   /** Throws if `wal_dir` is set but unusable. */

@@ -55,7 +55,7 @@ export function createClient(target: LocalServer, options: LoginOptions, onClose
   const { settings, database = "postgres", user = target.superuser, tcp, loadsLibraries } = options;
   // In a startup packet, a NUL would terminate the name and inject a setting.
   if (`${user}${database}`.includes("\0")) {
-    throw new InstanceError("query_failed", "No name has a NUL character", INVALID_CATALOG_NAME);
+    throw new InstanceError("query_failed", "Names cannot contain a NUL character", INVALID_CATALOG_NAME);
   }
 
   const major = target.major();

@@ -267,8 +267,8 @@ export class Connections {
     const sqlState = nativeCodeOf(error);
     const repair = loginRepairStatement(sqlState, this.#target.superuser);
     if (repair === null) return error;
-    this.loginRefusal = `The agent can't log in to PostgreSQL, so no new primary can open: ${messageOf(error)}. ` +
-      `Undo what has caused that, or run as a superuser: ${repair}`;
+    this.loginRefusal = "pgraft cannot log in to PostgreSQL, so a new primary cannot accept connections: " +
+      `${messageOf(error)}. Revert the change that caused this, or run as a superuser: ${repair}`;
     return new InstanceError("query_failed", this.loginRefusal, sqlState);
   }
 
@@ -295,8 +295,8 @@ export class Connections {
   #timedOut(timeoutMs: number): InstanceError {
     return new InstanceError(
       "timeout",
-      `PostgreSQL did not answer at "${this.#target.socketPath}" within ${Math.round(timeoutMs)} ms: ` +
-        "its disk or the machine may be stuck",
+      `PostgreSQL did not respond on "${this.#target.socketPath}" within ${Math.round(timeoutMs)} ms. The ` +
+        "disk or the host may be hung",
     );
   }
 }

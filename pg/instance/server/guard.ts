@@ -131,7 +131,7 @@ export async function spawnGuard(data: DataDir, options: GuardOptions): Promise<
     if (!isReady) {
       throw new InstanceError(
         "command_failed",
-        "The guard did not start, so nobody would stop PostgreSQL if this agent died: check that /bin/sh runs",
+        "Could not start the guard process, which stops PostgreSQL if pgraft crashes. Check that /bin/sh works",
       );
     }
     // Write the token last, so that the earlier guard still acts if this agent dies first.

@@ -77,7 +77,7 @@ export class Launcher {
     if (postmaster) {
       throw new InstanceError(
         "already_running",
-        `PostgreSQL already runs in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
+        `PostgreSQL is already running in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
       );
     }
 
@@ -85,7 +85,7 @@ export class Launcher {
     if (orphans.length > 0) {
       throw new InstanceError(
         "not_stopped",
-        `Processes ${orphans.join(", ")} of a former server are left in "${data.path}": stop the instance first`,
+        `Processes ${orphans.join(", ")} of a previous server are still running in "${data.path}". Stop them first`,
       );
     }
   }
@@ -143,7 +143,8 @@ export class Launcher {
     if (outcome === "exited") throw await this.#diagnoseExit(tail);
     throw new InstanceError(
       "timeout",
-      `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
+      `PostgreSQL in "${data.path}" is running but did not respond within ${timeoutMs} ms. Wait, or stop it. The ` +
+        `server log ends with: ${tail}`,
     );
   }
 
@@ -153,13 +154,13 @@ export class Launcher {
   async #diagnoseExit(tail: string): Promise<InstanceError> {
     const { data, serverLog } = this;
     const why = await whyCannotListen(data);
-    if (why !== null) return new InstanceError("port_taken", `${why}, or let PostgreSQL listen elsewhere`);
+    if (why !== null) return new InstanceError("port_taken", `${why}, or change listen in [postgresql]`);
 
     const freeBytes = await data.diskFreeBytes();
     if (freeBytes !== null && freeBytes < MIN_FREE_BYTES) {
       return new InstanceError(
         "disk_full",
-        `PostgreSQL did not start in "${data.path}", no space is left on the disk: free some`,
+        `PostgreSQL did not start in "${data.path}": no space left on device. Free disk space`,
       );
     }
     return new InstanceError(
@@ -209,12 +210,12 @@ export function processHasExited(pid: number): boolean {
 /** Returns why the server cannot bind its address or lock its socket; null if it can. */
 async function whyCannotListen({ options, socketDirs }: DataDir): Promise<string | null> {
   const { listen } = options;
-  const takenHint = "is taken by another process: stop that one";
+  const takenHint = "is already in use. Stop the process that is using it";
   try {
     Deno.listen({ hostname: listen.host, port: listen.port }).close();
   } catch (error) {
     if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)} ${takenHint}`;
-    return `Can't listen at ${formatHostPort(listen)} (${messageOf(error)}): give this machine that address`;
+    return `Could not listen on ${formatHostPort(listen)}: ${messageOf(error)}. Assign that address to this host`;
   }
 
   for (const socket of socketDirs.map((directory) => socketIn(directory, listen.port))) {

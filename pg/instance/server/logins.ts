@@ -176,7 +176,7 @@ export class MemberLogins {
       }
       return stale.length === 0;
     });
-    if (!haveExited) throw terminationTimeout("Sessions of members that left", timeoutMs);
+    if (!haveExited) throw terminationTimeout("Sessions of removed nodes", timeoutMs);
   }
 
   /**

@@ -91,7 +91,7 @@ export class Processes {
   async requirePid(): Promise<number> {
     const postmaster = await this.postmaster();
     if (postmaster) return postmaster.pid;
-    throw new InstanceError("no_connection", `No PostgreSQL runs in "${this.data.path}": start it`);
+    throw new InstanceError("no_connection", `PostgreSQL is not running in "${this.data.path}"`);
   }
 
   /**
@@ -155,8 +155,8 @@ export class Processes {
     const { path } = this.data;
     throw new InstanceError(
       "stop_failed",
-      `Processes ${postgresPidsIn(path).join(", ")} in "${path}" survive SIGKILL, so the disk hangs: ` +
-        "mend it, or reset the machine",
+      `Processes ${postgresPidsIn(path).join(", ")} in "${path}" did not exit after SIGKILL, which indicates hung ` +
+        "disk I/O. Fix the disk, or reboot the host",
     );
   }
 

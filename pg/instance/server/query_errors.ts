@@ -41,7 +41,7 @@ export function translateQueryError(error: unknown, socketPath: string): Instanc
   const sqlState = code.startsWith("57P0") ? code : null;
   return new InstanceError(
     "no_connection",
-    `PostgreSQL does not answer at "${socketPath}": ${messageOf(error)} (${code}); see its log`,
+    `PostgreSQL is not responding on "${socketPath}": ${messageOf(error)} (${code}). See the server log`,
     sqlState,
   );
 }
@@ -57,14 +57,15 @@ export function leavesConnectionUsable({ code, sqlState }: InstanceError): boole
 export function statementError(error: unknown): InstanceError {
   const code = nativeCodeOf(error);
   const message = messageOf(error);
-  return new InstanceError("query_failed", `PostgreSQL refused: ${message} (SQLSTATE ${code})`, code, message);
+  return new InstanceError("query_failed", `Query failed: ${message} (SQLSTATE ${code})`, code, message);
 }
 
 /** The error for a wait on a catalog lock. `sqlState` is null for a blocked login, which gets no error response. */
 export function lockedError(sqlState: string | null): InstanceError {
   return new InstanceError(
     "locked",
-    "A transaction holds a lock on a system catalog, so pgraft's queries wait: let it finish, or end it on the primary",
+    "pgraft's queries are blocked by a lock on a system catalog. Wait for the transaction that holds it, or " +
+      "terminate that transaction on the primary",
     sqlState,
   );
 }
@@ -88,5 +89,5 @@ export function loginRepairStatement(sqlState: string | null, superuser: string)
 export function requireLsn(text: string | undefined): Lsn {
   const lsn = parseLsn(text ?? "");
   if (lsn !== null) return lsn;
-  throw new InstanceError("query_failed", `PostgreSQL said "${text}" for a position of its log: see its log`);
+  throw new InstanceError("query_failed", `PostgreSQL returned invalid LSN "${text}". See the server log`);
 }

@@ -122,7 +122,7 @@ export class Sessions {
     if (hasReacted(await this.processes.ping(timeoutMs))) return;
     throw new InstanceError(
       "timeout",
-      `The postmaster in "${this.#dataDir}" does not answer: see "${this.#logPath}"`,
+      `The postmaster in "${this.#dataDir}" is not responding. See "${this.#logPath}"`,
     );
   }
 
@@ -204,6 +204,6 @@ function isUnlistedHelper(title: string): boolean {
 export function terminationTimeout(what: string, timeoutMs: number): InstanceError {
   return new InstanceError(
     "timeout",
-    `${what} did not end within ${timeoutMs} ms: the disk or the machine may be stuck`,
+    `${what} did not exit within ${timeoutMs} ms. The disk or the host may be hung`,
   );
 }

@@ -92,7 +92,7 @@ export class ReplicationSlots {
     if (isDropped) return;
     throw new InstanceError(
       "timeout",
-      `The slot ${name} could not be dropped within ${TIMEOUT_MS} ms: somebody goes on to stream from it`,
+      `Could not drop replication slot ${name} within ${TIMEOUT_MS} ms: the slot is still active`,
     );
   }
 

@@ -127,7 +127,7 @@ export class Status {
 
     // After a disk has failed, the PID file can't be read. The agent's observation reports that error.
     if (isRefused && !await this.processes.postmaster().catch(nullIfSystemError)) {
-      return { kind: "gone", why: `No postmaster runs in "${path}"` };
+      return { kind: "gone", why: `The postmaster is not running in "${path}"` };
     }
 
     // Retry once, because the agent itself may have ended the new connection in `Sessions.endSessions()`.
@@ -135,9 +135,9 @@ export class Status {
     const limit = `${Math.round(timeoutMs)} ms`;
     // Any hang overrides a successful commit, which uses an existing backend and touches only the disk of the WAL.
     if (write.kind === "hung") return write;
-    if (!isSynced) return { kind: "hung", why: `A disk of "${path}" has not synced a write for ${limit}` };
+    if (!isSynced) return { kind: "hung", why: `fsync on a disk of "${path}" did not complete within ${limit}` };
     if (ping === "silent") {
-      return { kind: "hung", why: `The postmaster did not answer a new connection within ${limit}` };
+      return { kind: "hung", why: `The postmaster did not respond to a new connection within ${limit}` };
     }
     return write;
   }

@@ -49,7 +49,7 @@ async function timeWrite(connections: Connections, statement: string, timeoutMs:
   const startedAtMs = CLOCK.nowMs();
   const [row] = await connections.run<{ lsn: string | null }>("probe", statement, [], timeoutMs);
   const lsn = parseLsn(row?.lsn ?? "");
-  if (lsn === null) return { kind: "alive", why: "It is a standby" };
+  if (lsn === null) return { kind: "alive", why: "The server is a standby" };
   return { kind: "ok", lsn, tookMs: CLOCK.nowMs() - startedAtMs };
 }
 

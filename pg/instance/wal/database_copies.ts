@@ -75,12 +75,12 @@ function inspectRecord(record: WalRecord, templates: Set<number>, major: number)
     templates.add(source);
     // A tablespace move is logged as a copy that keeps the database's OID.
     const isMove = source === oidAt(head, head.length - COPY.newFromEnd);
-    return isMove ? `The database with the OID ${source} has moved to another tablespace meanwhile` : null;
+    return isMove ? `The database with OID ${source} was moved to another tablespace during the copy` : null;
   }
 
   // Most WAL contains no copy, and then no other record needs decoding.
   if (templates.size === 0) return null;
   const changed = changedDatabase(record, major);
   if (changed === null || !templates.has(changed)) return null;
-  return `The database with the OID ${changed} was used as a template, and then changed or dropped`;
+  return `The database with OID ${changed} was used as a template, and then changed or dropped`;
 }

@@ -107,7 +107,8 @@ export class Wal {
     if (target <= newest || target - newest > MAX_FILLERS) {
       throw new InstanceError(
         "bad_setting",
-        `Timeline ${target} cannot be next in "${this.data.path}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
+        `Cannot switch to timeline ${target} in "${this.data.path}": the new timeline must be higher than ` +
+          `${newest}, by at most ${MAX_FILLERS}`,
       );
     }
 

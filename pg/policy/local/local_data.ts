@@ -114,7 +114,8 @@ export function positionOnDisk(state: ClusterState, view: LocalView): Position |
 
 /** Why a data directory is not discarded before its clone. */
 export const MAY_HAVE_OWN_WAL =
-  "Its data may have WAL that the primary lacks, so it is not deleted: make room for a second copy, and leave --discard out";
+  "The data directory was not deleted because it may contain WAL that is missing on the primary: " +
+  "free enough disk space for a second data directory and omit --discard";
 
 /**
  * Whether the local data can be deleted without losing WAL. That is `safe` if the history of `epoch` contains all of it

@@ -178,7 +178,7 @@ function planStopped({ server }: LocalView): AgentStep {
   // Processes that remain in the data directory may be the operator's own tools.
   if (server.kind === "stopped" || server.kind === "leftovers") return idle("kept_stopped");
   if (server.kind === "hung") return stopBrokenServer(server);
-  return { kind: "stop", mode: "fast", why: "An operator keeps it stopped" };
+  return { kind: "stop", mode: "fast", why: "An operator stopped the node" };
 }
 
 /** The appointed node creates or adopts a database, and announces it. The others wait (R34). */
@@ -213,6 +213,6 @@ function planForeignData(state: ClusterState, view: LocalView): AgentStep | null
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;
   if (saved.bootstrapAttempt === 0) return idle({ kind: "foreign_data", systemId: data.systemId });
-  const why = "Another member made the database";
+  const why = "Another node created the database";
   return server.kind === "stopped" ? { kind: "move_aside", why } : { kind: "stop", mode: "fast", why };
 }

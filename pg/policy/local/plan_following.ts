@@ -299,7 +299,7 @@ function planDisconnected(
 function planStreaming(state: ClusterState, view: LocalView, { unanswered }: StandbyServer): AgentStep {
   const { rendered } = view;
   if (view.starts.isHotStandbyDue && state.phase.kind === "open") {
-    return { kind: "stop", mode: "fast", why: "It starts again with hot standby, so that clients can read" };
+    return { kind: "stop", mode: "fast", why: "Restarting with hot standby enabled so that clients can read" };
   }
   if (unanswered) return idle({ kind: "error", text: unanswered });
   // Rule 0 is a placeholder in `synchronous_standby_names` that matches no standby. With an empty list, a promoted

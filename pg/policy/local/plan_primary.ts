@@ -146,7 +146,7 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   const rule = newestRule(state);
   const isUngranted = isUngrantedTimeline(state, view, server.timeline);
   if (view.saved.epoch !== epoch || !rule || isUngranted) {
-    const why = `PostgreSQL was promoted without the grant of epoch ${epoch}`;
+    const why = "PostgreSQL was promoted without authorization from the cluster";
     return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
   }
   if (!grant.promoted) return { kind: "announce_promotion", epoch, timeline: grant.timeline };

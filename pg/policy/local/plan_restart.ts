@@ -37,7 +37,7 @@ export function planRestart(state: ClusterState, view: LocalView): AgentStep | n
   if (!server.replayDone) return null;
   // `elapsed.stuckMs` is how long `isStuck` has been true.
   if (elapsed.stuckMs < deadlines.stuckMs || elapsed.noProgressMs < deadlines.stuckMs) return null;
-  return { kind: "stop_stuck", epoch, why: `It does not follow timeline ${grantOf(state, epoch)?.timeline}` };
+  return { kind: "stop_stuck", epoch, why: `The standby is not following timeline ${grantOf(state, epoch)?.timeline}` };
 }
 
 /** Whether a standby that is configured for the current primary cannot stream until it is restarted. */

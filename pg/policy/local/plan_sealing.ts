@@ -45,15 +45,17 @@ export function planSealing(state: ClusterState, phase: SealingPhase, view: Loca
   switch (server.kind) {
     case "starting":
       // A rewound server streams before it accepts queries. Only stopping it proves that streaming has ended (R12).
-      return view.saved.upstream === null
-        ? idle("starting")
-        : { kind: "stop", mode: "immediate", why: "The standby must seal, but streams and accepts no queries yet" };
+      return view.saved.upstream === null ? idle("starting") : {
+        kind: "stop",
+        mode: "immediate",
+        why: "The standby must stop receiving WAL for a primary change, but is not accepting queries yet",
+      };
     case "hung":
     case "leftovers":
       return stopBrokenServer(server);
     case "primary":
       return markDataUngranted(state, view, server.timeline) ??
-        { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
+        { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: "A primary change is starting" };
     case "stopped":
       return sealStopped(state, phase, view);
     case "standby":

@@ -52,7 +52,7 @@ Deno.test("a standby ends its stream, and only then is there nothing to do (R12,
 Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", () => {
   const at = (server: LocalView["server"], state = sealingState()): AgentStep =>
     nextStep(state, primaryTestView({ server, saved: { pledge: 2 } }));
-  assertEquals(at(primaryServer()), { kind: "stop", mode: "immediate", why: "Epoch 2 begins" });
+  assertEquals(at(primaryServer()), { kind: "stop", mode: "immediate", why: "A primary change is starting" });
   assertEquals(at(STOPPED), { kind: "start" });
   assertEquals(at(cutStandby()).kind, "idle");
   for (const server of [{ kind: "hung", detail: "" }, { kind: "leftovers" }] as const) {

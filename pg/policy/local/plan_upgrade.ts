@@ -111,7 +111,7 @@ function planPause(upgrade: Upgrade, local: UpgradeView, view: LocalView): Agent
     const awaitsWal = end === null || (server.replayLsn <= end.checkpointLsn && mayAdvance);
     if (awaitsWal) return server.isReplayBlocked ? { kind: "unblock_replay" } : awaitJob("upgrade");
   }
-  return { kind: "stop", mode: isServerUp(server) ? "fast" : "immediate", why: "The major upgrade begins" };
+  return { kind: "stop", mode: isServerUp(server) ? "fast" : "immediate", why: "The major upgrade is starting" };
 }
 
 /** Plans the background work that runs while PostgreSQL serves clients: preparation, statistics and cleanup. */

@@ -105,7 +105,11 @@ function* planAddressChange(state: ClusterState, { id, server }: LocalView): Gen
   if (phase.kind !== "open" && phase.kind !== "granted") return;
   if (server.kind === "standby" || phase.kind === "granted") {
     // This server accepts no writes, so it is simply stopped and started again.
-    yield { kind: "stop", mode: "fast", why: "It was started with another host than listen in [postgresql] has" };
+    yield {
+      kind: "stop",
+      mode: "fast",
+      why: "PostgreSQL was started with an address that differs from listen in [postgresql]",
+    };
     return;
   }
 

@@ -241,6 +241,6 @@ export function awaitJob(job: Job["kind"]): AgentStep {
 
 /** The step that stops a hung server or orphaned processes, with the reason. */
 export function stopBrokenServer(server: Extract<ServerView, { kind: "hung" | "leftovers" }>): AgentStep {
-  const why = server.kind === "hung" ? server.detail : "The postmaster has exited and left processes";
+  const why = server.kind === "hung" ? server.detail : "The postmaster exited and left orphaned processes";
   return { kind: "stop", mode: "immediate", why };
 }

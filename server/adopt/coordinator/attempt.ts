@@ -74,7 +74,9 @@ export class Attempt {
   static async load(ports: AdoptionPorts): Promise<{ readonly attempt: Attempt; readonly record: AdoptionRecord }> {
     const record = await ports.runStep(null, "readRecord", null);
     if (record !== null) return { attempt: new Attempt(ports, record.plan, record.name), record };
-    throw new Error("No attempt has left anything on this machine: if one was cut off, run this on the primary");
+    throw new Error(
+      "No adoption was found on this host. If an adoption was interrupted, run this command on the primary",
+    );
   }
 
   /** Runs a step on one member. An error names the member. */
@@ -120,14 +122,17 @@ export class Attempt {
     } catch (error) {
       // If the cleanup fails too, report the original error. --undo retries the cleanup, and reports its own.
       const [cleanup] = await Promise.allSettled([this.#removeFiles()]);
-      const untouched = "This attempt has not touched the source";
+      const untouched = "The source server was not modified";
       if (cleanup.status === "fulfilled") throw withAdvice(error, untouched);
-      throw withAdvice(error, `${untouched}. Remove its files with pgraft adopt --undo on ${this.plan.primary.name}`);
+      throw withAdvice(
+        error,
+        `${untouched}. To remove the adoption's files, run pgraft adopt --undo on ${this.plan.primary.name}`,
+      );
     }
   }
 
   async #writeFiles({ plan, nodes }: AdoptionDraft, password: string | null): Promise<void> {
-    await this.say("Writing the configuration of each member");
+    await this.say("Writing the configuration on all nodes");
     const secret = generateClusterSecret();
     // The primary comes first, so that only one of two concurrent operators proceeds.
     for (const { member, user, source, config } of nodes) {
@@ -157,7 +162,9 @@ export class Attempt {
   /** Returns the checkpoint from which pgraft is to start, or null if that is undecided. Throws during a rollback. */
   async readCommittedCheckpoint(): Promise<ShutdownCheckpoint | null> {
     const decision = await this.readDecision();
-    if (decision === ROLL_BACK) throw new Error("The attempt is being undone: run pgraft adopt --undo");
+    if (decision === ROLL_BACK) {
+      throw new Error("A rollback of this adoption has started. Run pgraft adopt --undo to complete it");
+    }
     return decision;
   }
 
@@ -166,16 +173,19 @@ export class Attempt {
     // If this fails, the decision may or may not have been recorded. --undo finds out which.
     const decided = await this.#proposeDecision(end).catch(
       rethrowWithAdvice(
-        "PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish",
+        "PostgreSQL is down on all nodes. " +
+          "Run pgraft adopt --undo, which either rolls back or tells you to use --finish",
       ),
     );
-    if (decided === ROLL_BACK) throw new Error("Somebody has run pgraft adopt --undo meanwhile");
+    if (decided === ROLL_BACK) throw new Error("The adoption was canceled by a concurrent pgraft adopt --undo");
   }
 
   /** Records the decision to roll back. Throws if the attempt has been committed. */
   async abort(): Promise<void> {
     if (await this.#proposeDecision(ROLL_BACK) === ROLL_BACK) return;
-    throw new Error("The last step has begun, so there is no way back: if it was cut off, run pgraft adopt --finish");
+    throw new Error(
+      "Cannot roll back: the final step of the adoption has started. If it was interrupted, run pgraft adopt --finish",
+    );
   }
 
   /** Records a decision unless there is one already, and returns the recorded one. */
@@ -186,14 +196,14 @@ export class Attempt {
   /** Restores the source, and only then removes the attempt's files, so that a failed rollback can be retried. */
   async rollBack(restoreSource: () => Promise<unknown>): Promise<void> {
     const { primary } = this.plan;
-    await this.say("Going back");
+    await this.say("Rolling back");
     try {
       await restoreSource();
       await this.#removeFiles();
     } catch (error) {
       throw withAdvice(
         error,
-        `The way back is not complete. Mend this, and run pgraft adopt --undo on ${primary.name}`,
+        `The rollback is incomplete. Fix the error, then run pgraft adopt --undo on ${primary.name}`,
       );
     }
   }

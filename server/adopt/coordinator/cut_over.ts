@@ -18,9 +18,10 @@ import type { AdoptionOutcome, Attempt } from "./attempt.ts";
 import { followSource, hasCaughtUp, readReplicaStatus, requirePendingCutOver } from "./remote.ts";
 import { rollForward, startCommitted } from "./start.ts";
 
-const SOURCE_MAY_RESTART = "Nothing has opened, and the source can be started again";
+const SOURCE_MAY_RESTART = "The new cluster has not started, so you can safely restart the source server";
 const HOW_TO_READ_LSN =
-  'pg_controldata on the source must say "shut down", and prints it as "Latest checkpoint location"';
+  'To find the LSN, run pg_controldata on the source server, verify that the state is "shut down", and use "Latest ' +
+  'checkpoint location"';
 
 /** Repeats the preflight checks before a cut-over, because the source may have changed since it was copied. */
 export function redraft(
@@ -30,7 +31,7 @@ export function redraft(
 ): Promise<AdoptionDraft> {
   const { id, primary, standbys, given, accepted } = attempt.plan;
   if (source.kind !== "remote" || attempt.localName !== primary.name) {
-    throw new Error("A cut-over runs on the machine on which pgraft adopt --from ran");
+    throw new Error("Run the cutover on the host where you ran pgraft adopt --from");
   }
   return draftAdoption(attempt.transport.runStep, {
     ...request,
@@ -47,7 +48,7 @@ export async function cutOver(attempt: Attempt, { plan, nodes }: AdoptionDraft):
   const { id, systemId, timeline } = attempt.plan;
   if (plan.systemId !== systemId || plan.timeline !== timeline) {
     throw new Error(
-      "The source has failed over or was restored since it was copied: run pgraft adopt --undo, and start again",
+      "The source server has failed over or was restored since it was cloned. Run pgraft adopt --undo and start again",
     );
   }
   await requirePendingCutOver(attempt);
@@ -60,7 +61,10 @@ export async function cutOver(attempt: Attempt, { plan, nodes }: AdoptionDraft):
   const { replicas, lines } = await readReplicaStatus(attempt);
   if (!replicas.every(hasCaughtUp)) {
     throw new Error(
-      [...lines, "Not all copies have caught up, so leave the source running: pgraft adopt --finish waits for them"]
+      [
+        ...lines,
+        "Some nodes have not caught up. Keep the source server running, and run pgraft adopt --finish to wait for them",
+      ]
         .join("\n"),
     );
   }
@@ -79,7 +83,8 @@ async function awaitShutdown(attempt: Attempt): Promise<ShutdownCheckpoint> {
   const shutdown = attempt.runStep(primary, "awaitShutdown", { id }, () => {
     prompts.push(
       attempt.say(
-        "Now disable the source's service, and shut it down cleanly. pgraft can't fence it: it must never start again",
+        "Now disable the source server's service and shut the server down cleanly. Never start it again: " +
+          "pgraft cannot fence it",
       ),
     );
   });
@@ -92,7 +97,8 @@ async function awaitShutdown(attempt: Attempt): Promise<ShutdownCheckpoint> {
   } catch (error) {
     throw withAdvice(
       error,
-      `${SOURCE_MAY_RESTART}. If it has shut down cleanly, you can instead give its position as --at LSN. ${HOW_TO_READ_LSN}`,
+      `${SOURCE_MAY_RESTART}. Alternatively, if it was shut down cleanly, repeat the cutover with --at LSN. ` +
+        `${HOW_TO_READ_LSN}`,
     );
   } finally {
     attempt.signal.removeEventListener("abort", interrupt);
@@ -103,7 +109,7 @@ async function awaitShutdown(attempt: Attempt): Promise<ShutdownCheckpoint> {
 /** Starts the cluster after a shutdown that no command observed. The operator supplies the checkpoint's LSN. */
 export async function cutOverAt(attempt: Attempt, checkpointLsn: Lsn): Promise<AdoptionOutcome> {
   const { systemId, timeline, source } = attempt.plan;
-  if (source !== "remote") throw new Error("Only an adoption with --from has a cut-over");
+  if (source !== "remote") throw new Error("--cut-over requires an adoption that was started with --from");
   // An earlier command has already decided, so its decision is resumed and not made again.
   if (await attempt.readDecision() !== null) return await finishRemote(attempt, checkpointLsn);
   return await completeCutOver(attempt, { systemId, timeline, checkpointLsn }, { isVouched: true });
@@ -124,10 +130,11 @@ async function completeCutOver(
 ): Promise<AdoptionOutcome> {
   const { id, primary } = attempt.plan;
   await attempt.say(
-    `The source has shut down at ${formatLsn(end.checkpointLsn)}. Each member proves that it has that record`,
+    `The source server shut down at LSN ${formatLsn(end.checkpointLsn)}. ` +
+      "Verifying that all nodes have received the shutdown checkpoint",
   );
   await attempt.runStepOnAll(attempt.members, "stopReplica", { id, end, isVouched }).catch(
-    rethrowWithAdvice(`${SOURCE_MAY_RESTART}. Then pgraft adopt --finish lets the copies stream again`),
+    rethrowWithAdvice(`${SOURCE_MAY_RESTART}. Then run pgraft adopt --finish to resume replication`),
   );
   try {
     await attempt.runStepOnAll(attempt.members, "takeOverData", { id, end });
@@ -136,7 +143,7 @@ async function completeCutOver(
   } catch (error) {
     throw withAdvice(
       error,
-      `${SOURCE_MAY_RESTART}. Then run pgraft adopt --undo, because the copies can't stream again`,
+      `${SOURCE_MAY_RESTART}. Then run pgraft adopt --undo, because replication cannot be resumed`,
     );
   }
   await attempt.commit(end);
@@ -152,7 +159,7 @@ export async function finishRemote(attempt: Attempt, sourceLsn: Lsn | null): Pro
   // The source may have been restarted, and have accepted commits, since the command was interrupted.
   if (sourceLsn !== end.checkpointLsn) {
     throw new Error(
-      `Show that the source has not run since the cut-over: give its position as --at LSN. ${HOW_TO_READ_LSN}`,
+      `Specify --at LSN to confirm that the source server has not run since the cutover. ${HOW_TO_READ_LSN}`,
     );
   }
   await attempt.runStep(primary, "requireSourceDown", { id, end, isVouched: true });

@@ -32,7 +32,9 @@ export async function finishLocal(attempt: Attempt): Promise<AdoptionOutcome> {
   // Throws if a rollback has begun. The checkpoint is not needed, because the step `stopServer` returns it again.
   await attempt.readCommittedCheckpoint();
   return await restartUnderPgraft(attempt).catch(
-    rethrowWithAdvice("PostgreSQL may be down. Mend this and run pgraft adopt --finish again, or run --undo"),
+    rethrowWithAdvice(
+      "PostgreSQL may be down. Fix the error and run pgraft adopt --finish again, or roll back with --undo",
+    ),
   );
 }
 
@@ -45,12 +47,12 @@ export async function undoLocal(attempt: Attempt): Promise<string> {
     await attempt.runStep(primary, "releaseServer", { id });
     await attempt.runStep(primary, "restoreServer", { id });
   });
-  return "PostgreSQL runs as before, without pgraft";
+  return "Rollback completed: PostgreSQL is running as before, without pgraft";
 }
 
 async function restartUnderPgraft(attempt: Attempt): Promise<AdoptionOutcome> {
   const { id, primary } = attempt.plan;
-  await attempt.beginPhase("Stopping PostgreSQL and disabling its service: clients wait from here");
+  await attempt.beginPhase("Stopping PostgreSQL and disabling its service; downtime starts now");
   const end = await attempt.runStep(primary, "stopServer", { id });
   await attempt.runStep(primary, "takeOverData", { id, end });
   await attempt.beginPhase("Starting pgraft");

@@ -40,7 +40,9 @@ export async function adoptPatroni(
 export async function finishPatroni(attempt: Attempt): Promise<AdoptionOutcome> {
   const end = await attempt.readCommittedCheckpoint();
   if (end === null) {
-    throw new Error("The attempt has not reached its last step: run pgraft adopt --undo, and start again");
+    throw new Error(
+      "Cannot resume an adoption that was interrupted before its final step. Run pgraft adopt --undo and start again",
+    );
   }
   return await rollForward(attempt, end);
 }
@@ -54,18 +56,20 @@ export async function undoPatroni(attempt: Attempt): Promise<string> {
 /** Stops Patroni and PostgreSQL on every member. This is reversible: it edits none of PostgreSQL's files. */
 async function stopPatroni(attempt: Attempt): Promise<ShutdownCheckpoint> {
   const { id, primary, standbys } = attempt.plan;
-  await attempt.beginPhase("Pausing Patroni: nothing fails over from here on");
+  await attempt.beginPhase("Pausing Patroni, which disables automatic failover");
   await attempt.runStep(primary, "pausePatroni", { id });
   await attempt.runStepOnAll(attempt.members, "confirmPause", { id });
 
-  await attempt.beginPhase("Stopping and disabling Patroni on each member");
+  await attempt.beginPhase("Stopping and disabling Patroni on all nodes");
   await attempt.runStepOnAll(standbys, "stopPatroni", { id });
   // The primary is last, because load balancers drop it once Patroni stops responding to health checks.
   await attempt.runStep(primary, "stopPatroni", { id });
 
   await attempt.beginPhase(`Shutting down PostgreSQL on ${primary.name}: clients cannot write`);
   const end = await attempt.runStep(primary, "stopPrimary", { id });
-  await attempt.beginPhase(`Shutting down the standbys at the primary's last record, ${formatLsn(end.checkpointLsn)}`);
+  await attempt.beginPhase(
+    `Shutting down the standbys at the primary's shutdown checkpoint, LSN ${formatLsn(end.checkpointLsn)}`,
+  );
   await attempt.runStepOnAll(standbys, "stopStandby", { id, end });
   // This is the last moment at which an interrupt can still roll back.
   attempt.signal.throwIfAborted();
@@ -74,7 +78,7 @@ async function stopPatroni(attempt: Attempt): Promise<ShutdownCheckpoint> {
 
 async function rollBackToPatroni(attempt: Attempt): Promise<string> {
   await attempt.rollBack(() => restorePatroni(attempt));
-  return "Patroni runs the cluster as before";
+  return "Rollback completed: Patroni is managing the cluster as before";
 }
 
 /** Restarts and resumes Patroni. An unreachable standby is reported, but does not keep the others down. */

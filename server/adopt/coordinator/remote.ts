@@ -32,7 +32,7 @@ export async function undoRemote(attempt: Attempt): Promise<string> {
   await attempt.runStep(primary, "requireSource", { id });
   await attempt.abort();
   await attempt.rollBack(() => attempt.runStepOnAll(attempt.members, "removeReplica", { id }));
-  return "The copies and their slots are removed";
+  return "Rollback completed: the cloned data directories and their replication slots were removed";
 }
 
 /** Starts the standbys, and prints their progress until all have caught up. They outlive this command. */
@@ -49,14 +49,17 @@ export async function followSource(attempt: Attempt): Promise<AdoptionOutcome> {
       }
       previousLines = lines;
 
-      if (replicas.some(({ kind }) => kind === "stopped")) throw new Error("A copy has stopped");
+      if (replicas.some(({ kind }) => kind === "stopped")) {
+        throw new Error("Replication from the source server has stopped on a node");
+      }
       if (replicas.every(hasCaughtUp)) return { kind: "streaming" };
       await pause(systemClock(), PROGRESS_EVERY_MS, attempt.signal);
     }
   } catch (error) {
     throw withAdvice(
       error,
-      "The source is as it was, but for its slots. pgraft adopt --finish goes on, and --undo calls it off",
+      "The source server is unchanged except for the new replication slots. " +
+        "Run pgraft adopt --finish to resume, or pgraft adopt --undo to roll back",
     );
   }
 }
@@ -74,7 +77,7 @@ export async function readReplicaStatus(
 /** Throws unless the attempt has a remote source, and is still undecided. */
 export async function requirePendingCutOver(attempt: Attempt): Promise<void> {
   if (attempt.plan.source !== "remote" || await attempt.readDecision() !== null) {
-    throw new Error("No copy is waiting for a cut-over here: see pgraft ctl status");
+    throw new Error("No cutover is pending on this host. Check pgraft ctl status");
   }
 }
 
@@ -88,10 +91,10 @@ function formatProgress(progress: StepOutput<"progress">): string {
     case "copying":
       return `has copied ${formatRoundedBytes(progress.bytes)} of ${formatRoundedBytes(progress.totalBytes)}`;
     case "streaming":
-      return `streams, ${formatRoundedBytes(progress.lagBytes)} behind the source`;
+      return `is streaming, ${formatRoundedBytes(progress.lagBytes)} behind the source server`;
     case "starting":
-      return `does not stream yet; its log ends with: ${progress.log}`;
+      return `is not streaming yet. Last log lines: ${progress.log}`;
     case "stopped":
-      return `has stopped; its log ends with: ${progress.log}`;
+      return `has stopped. Last log lines: ${progress.log}`;
   }
 }

@@ -17,7 +17,7 @@ export async function startCluster(attempt: Attempt, end: ShutdownCheckpoint): P
   // in any order. The primary is the first member, so the first output is its own.
   const [primaryStart] = await attempt.runStepOnAll(attempt.members, "start", { id, end });
   await attempt.runStep(primary, "awaitPrimary", { id });
-  await attempt.say("The primary has passed its first barrier: clients can write");
+  await attempt.say("The primary is accepting writes");
   const [primaryCleanup] = await attempt.runStepOnAll(attempt.members, "cleanUp", { id });
 
   const { isService } = present(primaryStart, "the primary's start");
@@ -27,7 +27,7 @@ export async function startCluster(attempt: Attempt, end: ShutdownCheckpoint): P
 
 /** Starts the cluster after the point of no return. An error tells the operator how to resume. */
 export async function startCommitted(attempt: Attempt, end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
-  await attempt.say("Starting pgraft on each member: this is the last step, with no way back");
+  await attempt.say("Starting pgraft on all nodes; this final step cannot be rolled back");
   return await startCluster(attempt, end).catch(rethrowWithAdvice(howToFinish(attempt, end)));
 }
 
@@ -41,6 +41,6 @@ export async function rollForward(attempt: Attempt, end: ShutdownCheckpoint): Pr
 
 function howToFinish(attempt: Attempt, { checkpointLsn }: ShutdownCheckpoint): string {
   return attempt.plan.source === "patroni"
-    ? "Do not start Patroni. Mend this, and run pgraft adopt --finish"
-    : `Do not start the source. Mend this, and run pgraft adopt --finish --at ${formatLsn(checkpointLsn)}`;
+    ? "Do not start Patroni. Fix the error, then run pgraft adopt --finish"
+    : `Do not start the source server. Fix the error, then run pgraft adopt --finish --at ${formatLsn(checkpointLsn)}`;
 }

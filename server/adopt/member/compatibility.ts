@@ -38,7 +38,7 @@ export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: st
   // The base backup is staged beside the data directory and then renamed, which cannot replace a mount point.
   const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
   if (await pathExists(dataDir) && mounts.includes(await Deno.realPath(dataDir))) {
-    problems.push(`${dataDir} is a mount point, and a copy is made beside its directory: choose a directory inside it`);
+    problems.push(`${dataDir} is a mount point and cannot be used as the data directory. Use a subdirectory`);
   }
 
   // Directories on the same device share its free space, so add up their sizes by device.
@@ -48,10 +48,11 @@ export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: st
     const isTablespace = directory.location !== dataDir;
     if (isTablespace && !canWriteDirectory(path)) {
       problems.push(
-        `The source has a tablespace in ${directory.location}: make that directory here, for PostgreSQL's user`,
+        `The source server has a tablespace in ${directory.location}. ` +
+          "Create that directory on this host, writable by the PostgreSQL OS user",
       );
     } else if ((await listNames(directory.location)).length > 0) {
-      problems.push(`${directory.location} is not empty, and the copy goes there: move its content away`);
+      problems.push(`Destination directory ${directory.location} is not empty. Move its contents elsewhere`);
     }
     const { dev } = await Deno.stat(path);
     disks.set(dev, { path, bytes: directory.bytes + (disks.get(dev)?.bytes ?? 0) });
@@ -68,7 +69,7 @@ async function freeSpaceProblems(disks: Iterable<DiskDemand>): Promise<string[]>
     if (freeBytes >= neededBytes) continue;
     const free = formatRoundedBytes(freeBytes);
     const needed = formatRoundedBytes(neededBytes);
-    problems.push(`The disk of ${path} has ${free} free, and the copy needs ${needed}: make room`);
+    problems.push(`Not enough disk space in ${path}: ${free} available, ${needed} required`);
   }
   return problems;
 }
@@ -117,7 +118,7 @@ async function libraryProblems(libraries: Needs["libraries"], libraryDir: string
   for (const library of libraries) {
     const path = isAbsolute(library) ? library : join(libraryDir, library.replace("$libdir/", ""));
     if (await pathExists(path) || await pathExists(`${path}.so`)) continue;
-    problems.push(`The source uses the library ${library}, which is missing here: install its package`);
+    problems.push(`The source server uses the library ${library}, which is missing on this host. Install its package`);
   }
   return problems;
 }
@@ -134,12 +135,12 @@ async function collationProblems(collations: Needs["collations"], query: Scratch
       `SELECT collversion AS found FROM pg_catalog.pg_collation WHERE collname = 'c${index}'`,
     );
     if (localVersion === null) {
-      problems.push(`The source uses the locale ${locale}, which is missing here: generate it`);
+      problems.push(`The source server uses the locale ${locale}, which is missing on this host. Generate the locale`);
     } else if (version !== null && localVersion !== version) {
       problems.push(
-        `The collation ${locale} has version ${version || "none"} on the source and ${localVersion || "none"} here, ` +
-          "so indexes on text would give wrong answers: " +
-          "use the source's release of the operating system, or move in with a subscription",
+        `Collation ${locale} has version ${version || "none"} on the source server but ${localVersion || "none"} on ` +
+          "this host, so text indexes could return wrong results. " +
+          "Use the same operating system release, or migrate with logical replication",
       );
     }
   }

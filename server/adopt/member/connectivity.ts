@@ -43,7 +43,7 @@ export async function checkConnectivity({ id, settings }: StepInput<"checkConnec
       ),
     );
     await waitOnMember(
-      `the others to reach port ${raft.listen.port}`,
+      `the other nodes to connect to port ${raft.listen.port}`,
       () => expectedCalls.size === 0,
       CONNECTIVITY_TIMEOUT_MS,
     );
@@ -57,7 +57,7 @@ function awaitGreeting(
   address: string,
   { sent, expected }: { readonly sent: string; readonly expected: string },
 ): Promise<void> {
-  return waitOnMember(`an answer from ${address}; open that port between the members`, async () => {
+  return waitOnMember(`a response from ${address}; open that port between the nodes`, async () => {
     const response = await fetch(`http://${address}/${sent}`, { signal: AbortSignal.timeout(CALL_TIMEOUT_MS) });
     return await response.text() === expected;
   }, CONNECTIVITY_TIMEOUT_MS);

@@ -48,7 +48,11 @@ export function awaitReplay(standby: ForeignServer, end: ShutdownCheckpoint): Pr
   // `lsn` is the start of the record, and the replay position is the end of the last one replayed. Hence `>`.
   const hasReplayed = async (): Promise<boolean> =>
     await standby.query(`select pg_catalog.pg_last_wal_replay_lsn() > '${lsn}'`) === "t";
-  return waitOnMember(`the standby to replay the primary's last record, at ${lsn}`, hasReplayed, DOWNTIME_WAIT_MS);
+  return waitOnMember(
+    `the standby to replay the primary's shutdown checkpoint at LSN ${lsn}`,
+    hasReplayed,
+    DOWNTIME_WAIT_MS,
+  );
 }
 
 /** Whether a postmaster runs in the data directory. Other processes with that working directory do not count. */
@@ -63,7 +67,7 @@ export async function shutDown(binDir: string, dataDir: string): Promise<void> {
   }
   // pg_ctl returns once the PID file is removed, shortly before the last process exits.
   await waitOnMember(
-    "PostgreSQL's processes to leave the data directory",
+    "all PostgreSQL processes to exit",
     () => postgresPidsIn(dataDir).length === 0,
     DOWNTIME_WAIT_MS,
   );

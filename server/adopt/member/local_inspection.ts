@@ -35,13 +35,16 @@ export async function inspectLocalServer(
   const dataDir = cwdOf(pid) ?? "";
   const binDir = dirname(await Deno.readLink(`/proc/${pid}/exe`));
   if (await wasManaged(dataDir)) {
-    throw new Error(`pgraft runs the database in ${dataDir} already: see pgraft ctl status`);
+    throw new Error(`The database in ${dataDir} is already managed by pgraft. Check pgraft ctl status`);
   }
   const connection = { ...await readAddress(dataDir), user: overrides["postgresql.superuser"] ?? user };
   const server = await inspectServer(new ForeignServer(binDir, connection, input.password)).catch((cause) => {
-    throw new Error(`${cause.message}. --postgresql-superuser names another role, and PGPASSWORD gives a password`, {
-      cause,
-    });
+    throw new Error(
+      `${cause.message}. Use --postgresql-superuser to connect as another role, and PGPASSWORD to supply a password`,
+      {
+        cause,
+      },
+    );
   });
 
   const valueOf = (name: string): string => server.running[name]?.value ?? "";
@@ -80,16 +83,18 @@ async function findProcessOwner(pid: number): Promise<string> {
   const { uid } = await Deno.stat(`/proc/${pid}`);
   const account = uid === null ? null : findAccount(uid);
   if (account) return account.name;
-  throw new Error(`The user of PostgreSQL's process ${pid} has no name: add it to /etc/passwd`);
+  throw new Error(`Could not look up the OS user of PostgreSQL process ${pid}. Add the user to /etc/passwd`);
 }
 
 /** Lists what the adoption does not carry over. */
 function listNotes({ unit, startFile }: SourceOf<"local">, server: ServerFacts): string[] {
   const notes: string[] = [];
   if (unit === null && startFile === null) {
-    notes.push("whatever starts this server: no service was found, so disable it yourself");
+    notes.push("automatic startup: no service was found for this server, so manually disable anything that starts it");
   }
-  for (const { name } of server.slots) notes.push(`slot ${name}: it stays and follows no failover`);
+  for (const { name } of server.slots) {
+    notes.push(`replication slot ${name}: remains on this node, and does not move to a new primary after a failover`);
+  }
   return notes;
 }
 
@@ -100,13 +105,16 @@ async function listProblems(
   { user, dataDir }: { readonly user: string; readonly dataDir: string },
 ): Promise<string[]> {
   const problems: string[] = [];
-  if (!server.isPrimary) problems.push("The server is a standby: adopt its primary");
+  if (!server.isPrimary) problems.push("The server is a standby. Adopt its primary instead");
   if (startFile !== null && !await succeeds(runOnMember("test", ["-w", startFile.path]))) {
-    problems.push(`The adoption and its way back must write ${startFile.path}: chown ${user} ${startFile.path}`);
+    problems.push(
+      `Adoption and rollback require write access to ${startFile.path}. Run chown ${user} ${startFile.path}`,
+    );
   }
   if (await pathExists(join(dataDir, "patroni.dynamic.json"))) {
     problems.push(
-      `Patroni has run this server: start its service, or if it is gone for good, remove ${dataDir}/patroni.dynamic.json`,
+      "This server was managed by Patroni. " +
+        `Start the Patroni service, or remove ${dataDir}/patroni.dynamic.json if Patroni is no longer used`,
     );
   }
   return problems;
@@ -117,10 +125,14 @@ async function findPostmaster(dataDir: string | undefined): Promise<number> {
   const candidates = dataDir === undefined ? listPids() : await readPidFile(dataDir);
   const [pid, ...others] = candidates.filter(isPostmaster);
   if (others.length > 0) {
-    throw new Error("Several servers run on this machine: name one with --postgresql-data-dir DIRECTORY");
+    throw new Error(
+      "Multiple PostgreSQL servers are running on this host. Select one with --postgresql-data-dir DIRECTORY",
+    );
   }
   if (pid !== undefined) return pid;
-  throw new Error(`No PostgreSQL runs ${dataDir ? `in ${dataDir}` : "on this machine"}: start it, or give --from URL`);
+  throw new Error(
+    `PostgreSQL is not running ${dataDir ? `in ${dataDir}` : "on this host"}. Start it, or specify --from URL`,
+  );
 }
 
 /** Returns the PID in postmaster.pid, or none if there is no such file. */

@@ -30,7 +30,10 @@ import { type AdoptingNode, agentDirOf, ORIGINALS_DIR } from "./record.ts";
 /** Writes `disabled` to start.conf, so that Debian's tools refuse to start the server, with or without systemd. */
 export async function disableStartFile({ startFile }: SourceOf<"local">): Promise<void> {
   if (startFile) {
-    await Deno.writeTextFile(startFile.path, "# pgraft runs this server. Do not run pg_dropcluster.\ndisabled\n");
+    await Deno.writeTextFile(
+      startFile.path,
+      "# This server is managed by pgraft. Do not run pg_dropcluster.\ndisabled\n",
+    );
   }
 }
 
@@ -42,7 +45,7 @@ export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts
   // If pgraft has never run this database, no other member can have newer data.
   if (!await isManaged(agentDirOf(config))) return;
   const refusal = new Error(
-    "The cluster has grown or was upgraded, so there is no way back: pgraft eject leaves pgraft",
+    "Cannot roll back: nodes were added or the cluster was upgraded. To stop using pgraft, run pgraft eject",
   );
   // A major upgrade changes the system identifier. An unreadable control file cannot rule that out.
   const control = await readControl(config.postgresql.dataDir);
@@ -61,7 +64,9 @@ export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts
   using _lock = await lockLocalNode(config);
   const cluster = await readCluster(config, parts);
   if (cluster.kind === "unreadable") {
-    throw new Error(`It is unknown whether other members have newer data (${cluster.why}): pgraft eject leaves pgraft`);
+    throw new Error(
+      `Could not determine whether other nodes have newer data: ${cluster.why}. To stop using pgraft, run pgraft eject`,
+    );
   }
   if (cluster.members.some(isOther)) throw refusal;
 }

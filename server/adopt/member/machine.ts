@@ -62,7 +62,7 @@ export async function startDetached(
     directory,
     env,
   });
-  if (code !== 0) throw new Error(`${command[0]} was not started: ${stderr.trim()}`);
+  if (code !== 0) throw new Error(`Could not start ${command[0]}: ${stderr.trim()}`);
 }
 
 /** Waits until a condition holds. An error counts as "not yet", and the last one is reported. */
@@ -81,7 +81,7 @@ export async function waitOnMember(
     }
   };
   if (await pollUntil(poll, { clock: systemClock(), timeoutMs, everyMs: POLL_MS })) return;
-  throw new Error(`Waited ${timeoutMs / 1000} s in vain for ${what}${lastError}`);
+  throw new Error(`Timed out after ${timeoutMs / 1000} s waiting for ${what}${lastError}`);
 }
 
 /**
@@ -92,5 +92,7 @@ export function continueAs(user: string): void {
   // The user may have no access to the current directory.
   Deno.chdir("/");
   if (Deno.uid() === 0) return becomeUser(nodeAccount(user), { lowPorts: false });
-  if (currentUserAndGroup().user !== user) throw new Error(`The database is ${user}'s: run this as ${user} or as root`);
+  if (currentUserAndGroup().user !== user) {
+    throw new Error(`The database is owned by OS user ${user}. Run this command as ${user} or root`);
+  }
 }

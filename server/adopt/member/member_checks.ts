@@ -39,7 +39,9 @@ async function nodeDirProblems({ node, postgresql }: NodeConfig): Promise<string
   const others = (await listNames(node.dataDir)).filter((name) =>
     name !== "lost+found" && join(node.dataDir, name) !== postgresql.dataDir
   );
-  return others.length > 0 ? [`${node.dataDir} is not empty: move its content away, or give --node-data-dir`] : [];
+  return others.length > 0
+    ? [`Directory ${node.dataDir} is not empty. Move its contents elsewhere, or specify --node-data-dir`]
+    : [];
 }
 
 /** Verifies the operator's certificate as routers and standbys will. The source's clients may never have done so. */
@@ -100,12 +102,16 @@ function replicaChecks(
     const output = await client.queryAsClient("IDENTIFY_SYSTEM", { replication: "true" }).catch(messageOf);
     if (output.startsWith(`${systemId}|`)) return [];
     return [
-      `The source does not let this machine copy it: add a rule for replication to its pg_hba.conf. It said: ${output}`,
+      "Could not open a replication connection to the source server. " +
+      `Add a replication rule for this host to its pg_hba.conf. Detail: ${output}`,
     ];
   };
   const architectureProblems = (): string[] => {
     if (needs.architecture === arch) return [];
-    return [`The source runs on ${needs.architecture} and this machine on ${arch}: move in with a subscription`];
+    return [
+      `The source server runs on ${needs.architecture}, but this host runs on ${arch}. ` +
+      "Migrate with logical replication instead",
+    ];
   };
 
   const checks: Check[] = [

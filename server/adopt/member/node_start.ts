@@ -43,7 +43,7 @@ export async function waitForPrimary({ user, source }: AdoptionRecord, files: Ad
   const timeoutMs = source.kind === "local" ? SINGLE_NODE_START_MS : MEMBER_WAIT_MS;
   await waitForMembers(
     await files.config(),
-    "the primary to open",
+    "the primary to accept connections",
     (members) => members.some(isOpenPrimary),
     timeoutMs,
   );
@@ -53,7 +53,7 @@ export async function waitForPrimary({ user, source }: AdoptionRecord, files: Ad
 export function waitForStreaming(config: NodeConfig): Promise<void> {
   return waitForMembers(
     config,
-    "all standbys to stream",
+    "all standbys to start streaming",
     (members) => members.every((member) => isOpenPrimary(member) || member.state === "streaming"),
   );
 }

@@ -83,7 +83,8 @@ export class LocalPatroni {
     const configuredDir = keys.get("postgresql.data_dir") ?? "";
     if (!name || !keys.has("restapi.listen") || !isAbsolute(configuredDir)) {
       throw new Error(
-        `${file} needs name, restapi.listen and the full path of postgresql.data_dir: pgraft reads no PATRONI_ variables`,
+        `${file} must set name, restapi.listen and an absolute postgresql.data_dir. ` +
+          "pgraft does not read PATRONI_ environment variables",
       );
     }
     const dataDir = await Deno.realPath(configuredDir);
@@ -118,18 +119,20 @@ export class LocalPatroni {
       // The only POST is /restart, which responds once PostgreSQL has started.
       signal: AbortSignal.timeout(method === "POST" ? MEMBER_WAIT_MS : READ_TIMEOUT_MS),
     }).catch((cause) => {
-      throw new Error(`Patroni does not answer at ${url}: ${messageOf(cause)}`, { cause });
+      throw new Error(`Could not connect to Patroni at ${url}: ${messageOf(cause)}`, { cause });
     });
     const text = await response.text();
     if (response.ok) return text;
-    throw new Error(`Patroni answers ${method} ${url} with status ${response.status}: see its log`);
+    throw new Error(
+      `Patroni request ${method} ${url} failed with HTTP status ${response.status}. Check the Patroni log`,
+    );
   }
 
   /** Returns a client for the local PostgreSQL that connects as Patroni does. */
   async server(): Promise<ForeignServer> {
     const { keys, dataDir, binDir } = this;
     const listen = parseHostPort(importPatroniNode(keys).settings["postgresql.listen"] ?? "");
-    if (listen === null) throw new Error("Patroni's postgresql.listen is no address: correct it");
+    if (listen === null) throw new Error("Invalid address in the Patroni setting postgresql.listen");
     const pidFile = await readTextFileIfExists(join(dataDir, "postmaster.pid"));
     const usesSocket = isPatroniTrue(keys.get("postgresql.use_unix_socket"));
     const socketDir = pidFile?.split("\n")[SOCKET_LINE];
@@ -167,7 +170,7 @@ export class LocalPatroni {
     const expectedRole = this.name === primary.name ? "primary" : "following";
     const hasRole = await queryRole(await this.server()) === expectedRole;
     if (hasRole && (await this.cluster()).members.length === standbys.length + 1) return;
-    throw new Error("Its role or the list of members has changed: try again when the cluster has settled");
+    throw new Error("The node's role or the Patroni member list has changed. Try again when the cluster is stable");
   }
 
   /** Tells a paused Patroni to start PostgreSQL in its former role. */
@@ -195,7 +198,7 @@ export class LocalPatroni {
    */
   async resume(): Promise<void> {
     if (!(await this.cluster()).pause) return;
-    await waitOnMember("Patroni to have a leader", async () => await this.#leader() !== null, PATRONI_WAIT_MS);
+    await waitOnMember("Patroni to elect a leader", async () => await this.#leader() !== null, PATRONI_WAIT_MS);
     // Null removes the key from the dynamic configuration.
     await this.#send("PATCH", "/config", { pause: null });
   }

@@ -26,7 +26,7 @@ export async function findRunningPatroni(): Promise<string | null> {
     "*patroni*",
   );
   const [service = null, ...others] = text.match(/^\S+/gm) ?? [];
-  if (others.length > 0) throw new Error("Several services of Patroni run: name one with --patroni-service");
+  if (others.length > 0) throw new Error("Multiple Patroni services are running. Select one with --patroni-service");
   return service;
 }
 
@@ -47,7 +47,9 @@ export async function inspectPatroni(service: string): Promise<SourceReport> {
 
   const problems = await setupProblems(keys, server, { isPaused: pause, isLeader });
   if (await queryRole(postgres) === "lagging") {
-    problems.push("The standby does not stream, or its replay is paused, delayed or far behind: let it catch up");
+    problems.push(
+      "The standby is not streaming, or WAL replay is paused, delayed or lagging. Let the standby catch up first",
+    );
   }
   problems.push(...downMemberProblems(keys, idleSlots.map(({ name }) => name)));
 
@@ -60,7 +62,9 @@ export async function inspectPatroni(service: string): Promise<SourceReport> {
     server,
     node: mergeImported(importPatroniNode(nodeKeys), {
       settings: { "postgresql.data_dir": local.dataDir, "postgresql.bin_dir": local.binDir },
-      notes: otherSlots.map(({ name }) => `slot ${name}: it stays and follows no failover`),
+      notes: otherSlots.map(({ name }) =>
+        `replication slot ${name}: remains on this node, and does not move to a new primary after a failover`
+      ),
     }),
     members,
     tags: Object.fromEntries(keysBelow(keys, "tags")),
@@ -75,17 +79,19 @@ async function setupProblems(
   { isPaused, isLeader }: { readonly isPaused: boolean; readonly isLeader: boolean },
 ): Promise<string[]> {
   const problems: string[] = [];
-  if (isPaused) problems.push("Patroni is paused, so somebody may be at work: patronictl resume");
+  if (isPaused) {
+    problems.push("Patroni is paused, so maintenance may be in progress. When it is complete, run patronictl resume");
+  }
   if (isLeader !== server.isPrimary) {
-    problems.push("Patroni and PostgreSQL disagree on the role: wait until the cluster has settled");
+    problems.push("Patroni and PostgreSQL report different roles for this node. Try again when the cluster is stable");
   }
   for (const key of ["standby_cluster", "citus"]) {
-    if (keysBelow(keys, key).size > 0) problems.push(`pgraft cannot run a cluster with ${key}`);
+    if (keysBelow(keys, key).size > 0) problems.push(`pgraft does not support Patroni clusters that use ${key}`);
   }
 
   const startFile = join(dirname(server.running["config_file"]?.value ?? ""), "start.conf");
   if (/^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "")) {
-    problems.push(`Debian would start PostgreSQL at boot: write manual into ${startFile}`);
+    problems.push(`Debian would start PostgreSQL at boot. Change auto to manual in ${startFile}`);
   }
   return problems;
 }
@@ -95,10 +101,11 @@ async function inspectService(service: string): Promise<{ source: SourceOf<"patr
   const { MainPID, User, KillMode, UnitFileState } = await showUnit(service);
   // A stopped unit has the MainPID 0, which has no command line.
   const file = readCommandLine(Number(MainPID)).findLast((word) => word !== "");
-  if (file === undefined) throw new Error(`${service} does not run: start it`);
+  if (file === undefined) throw new Error(`${service} is not running. Start it first`);
   if (!User || !isAbsolute(file)) {
     throw new Error(
-      `${service} must have User=, and the full path of patroni.yml as its last argument: systemctl edit ${service}`,
+      `${service} must set User= and pass the absolute path of patroni.yml as the last argument. ` +
+        `Run systemctl edit ${service}`,
     );
   }
   if (KillMode !== "process") {
@@ -112,7 +119,8 @@ function downMemberProblems(keys: PatroniKeys, idleSlots: readonly string[]): st
   const isDeclared = (slot: string): boolean =>
     keys.has(`slots.${slot}.type`) || (keys.get("ignore_slots") ?? "").split("\n").includes(`name=${slot}`);
   return idleSlots.filter((slot) => !isDeclared(slot)).map((slot) =>
-    `The idle slot ${slot} may be that of a member that is down: start that member. If it is gone for good, run ` +
-    `patronictl edit-config -s member_slots_ttl=0; if the slot is yours, -s slots.${slot}.type=physical`
+    `Inactive replication slot ${slot} may belong to a Patroni member that is down. Start that member. If it was ` +
+    "permanently removed, run patronictl edit-config -s member_slots_ttl=0. " +
+    `If you created the slot, declare it with -s slots.${slot}.type=physical`
   );
 }

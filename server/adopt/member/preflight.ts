@@ -145,12 +145,17 @@ function distinct<T>(values: readonly T[]): T[] {
 
 function listProblems(facts: v.InferOutput<typeof SERVER>): string[] {
   const problems = facts.changed.map((path) =>
-    `${path} has changed since the server read it, so it is unclear which rules and values are meant: run select pg_reload_conf()`
+    `${path} was modified after the server loaded it, and may differ from the active configuration. ` +
+    "Run select pg_reload_conf()"
   );
   if (facts.has_errors) {
-    problems.push("The server's files have errors: see the views pg_file_settings and pg_hba_file_rules");
+    problems.push(
+      "The server's configuration files contain errors. Check the views pg_file_settings and pg_hba_file_rules",
+    );
   }
-  if (!facts.databases.includes("postgres")) problems.push("pgraft needs the database postgres: create it");
+  if (!facts.databases.includes("postgres")) {
+    problems.push("pgraft requires a database named postgres that accepts connections. Create it first");
+  }
   return problems;
 }
 
@@ -161,11 +166,12 @@ async function requireSupported(server: ForeignServer): Promise<number> {
   )).split("|");
   const major = Math.floor(Number(versionNumber) / 10_000);
   if (major < OLDEST_MAJOR) {
-    throw new Error(`The server is PostgreSQL ${major}: upgrade it to ${OLDEST_MAJOR} or later first`);
+    throw new Error(`PostgreSQL ${major} is not supported. Upgrade to version ${OLDEST_MAJOR} or later first`);
   }
   if (isSuperuser !== "on") {
     throw new Error(
-      "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/start/migrate.md",
+      "Adoption requires a superuser connection. If none is available, as on RDS, migrate with logical replication: " +
+        "see docs/start/migrate.md",
     );
   }
   return major;

@@ -78,7 +78,7 @@ export class AdoptionFiles {
     using resources = new DisposableStack();
     // The record doubles as the lock file. Without one there is no attempt to protect, and nothing is locked.
     const file = resources.use(await nullIfMissing(Deno.open(this.path(RECORD))));
-    if (file) await waitOnMember("another pgraft adopt to end its step", () => file.tryLock(true));
+    if (file) await waitOnMember("another pgraft adopt command to finish its current step", () => file.tryLock(true));
     return resources.move();
   }
 
@@ -86,11 +86,14 @@ export class AdoptionFiles {
   async requireUnused(): Promise<void> {
     if (await pathExists(this.path(RECORD))) {
       throw new Error(
-        "Another pgraft adopt runs or has run here: if it was cut off, run pgraft adopt --finish or --undo",
+        "An adoption is in progress or has already run on this host. " +
+          "If it was interrupted, run pgraft adopt --finish or --undo",
       );
     }
     for (const path of FILES.map((name) => this.path(name))) {
-      if (await pathExists(path)) throw new Error(`${path} exists, and pgraft adopt overwrites nothing: move it away`);
+      if (await pathExists(path)) {
+        throw new Error(`${path} already exists, and pgraft adopt does not overwrite files. Move it elsewhere`);
+      }
     }
   }
 

@@ -55,9 +55,7 @@ export async function inspectRemoteServer(
     node: { settings: { "postgresql.version": String(server.needs.major) }, notes: [] },
     members: [],
     tags: {},
-    problems: server.isPrimary
-      ? []
-      : ["The source is a standby, which can't say where the WAL ends: give the URL of its primary"],
+    problems: server.isPrimary ? [] : ["The source server is a standby. Specify the URL of its primary"],
   };
 }
 
@@ -85,7 +83,8 @@ export class RemoteServer extends ForeignServer {
     const output = await this.query("select system_identifier from pg_catalog.pg_control_system()").catch(messageOf);
     if (output === systemId) return;
     throw new Error(
-      `The copy may be the only one, because the source does not answer with its database: start it. It said: ${output}`,
+      "The source server is unreachable or has a different database, so the new nodes may have the only copy of the " +
+        `data. Start the source server before rolling back. Detail: ${output}`,
     );
   }
 
@@ -123,11 +122,11 @@ export class RemoteServer extends ForeignServer {
       }
     };
     await waitOnMember(
-      `${formatHostPort(address)} to refuse connections, as a source that is down does`,
+      `the source server at ${formatHostPort(address)} to refuse connections, which confirms that it is down`,
       isConclusive,
       DOWNTIME_WAIT_MS,
     );
-    if (isAccepting) throw new Error("The source answers again, and pgraft can't fence it");
+    if (isAccepting) throw new Error("The source server is accepting connections again, and pgraft cannot fence it");
   }
 
   /** Probes the source's port. A server that is starting or shutting down is "rejecting". */
@@ -148,7 +147,7 @@ export class RemoteServer extends ForeignServer {
     const prefix = quoteLiteral(slotPrefix(plan.id));
     const slots = `pg_catalog.pg_replication_slots where pg_catalog.starts_with(slot_name, ${prefix})`;
     // An active slot cannot be dropped, and its WAL sender takes a moment to exit, so retry.
-    await waitOnMember("the source to drop the slots", async () => {
+    await waitOnMember("the source server to drop the replication slots", async () => {
       await this.query(`select pg_catalog.pg_terminate_backend(active_pid) from ${slots}`);
       await this.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from ${slots}`);
       return true;

@@ -186,7 +186,7 @@ export class SourceReplica {
     );
     if (slots !== "") return { kind: "starting", log: await this.#logTail() };
     throw new Error(
-      "The source no longer keeps the WAL that this copy needs: run pgraft adopt --undo, and start again",
+      "The source server has already removed WAL that this node requires. Run pgraft adopt --undo and start again",
     );
   }
 
@@ -209,7 +209,9 @@ export class SourceReplica {
     const last = await recordAt(data.path, segmentBytes, end.checkpointLsn);
     const isShutdown = last !== null && isShutdownCheckpoint(last);
     if (isShutdown && !await hasRecordAfter(data.path, segmentBytes, last.endLsn)) return;
-    throw new Error(`The source's WAL does not end with a clean shutdown at ${formatLsn(end.checkpointLsn)}`);
+    throw new Error(
+      `The source server's WAL does not end with a shutdown checkpoint at LSN ${formatLsn(end.checkpointLsn)}`,
+    );
   }
 
   /** Turns the stopped standby into a stopped primary on the same timeline, so that the others can follow it. */
@@ -225,7 +227,7 @@ export class SourceReplica {
       [],
       files.parameters.loweredSettings,
     );
-    if (code !== 0) throw new Error(`The copy could not end its recovery: ${lastLines(stderr)}`);
+    if (code !== 0) throw new Error(`Could not complete recovery of the cloned data directory: ${lastLines(stderr)}`);
   }
 
   /** Deletes the replica and the slots, but only while the source still has the database. */

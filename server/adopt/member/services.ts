@@ -38,17 +38,19 @@ export async function usesPgraftService(directory: string): Promise<boolean> {
 /** Lists what would keep pgraft's service from running a database as `user` in these directories. */
 export async function pgraftServiceProblems(user: string, directories: readonly string[]): Promise<string[]> {
   const unit = await showUnit(PGRAFT_SERVICE);
-  if (unit.LoadState !== "loaded") return [`${PGRAFT_SERVICE} is missing or masked: install pgraft's package`];
+  if (unit.LoadState !== "loaded") return [`${PGRAFT_SERVICE} is missing or masked. Install the pgraft package`];
 
   const problems: string[] = [];
   if (unit.MainPID !== "0" || unit.UnitFileState === "enabled") {
-    problems.push(`${PGRAFT_SERVICE} runs or is enabled: systemctl disable --now pgraft`);
+    problems.push(`${PGRAFT_SERVICE} is already running or enabled. Run systemctl disable --now pgraft`);
   }
   if (unit.User !== user) problems.push(`PostgreSQL runs as ${user}: set User=${user} with systemctl edit pgraft`);
   for (const [option, pattern] of Object.entries(PROTECTED_PATHS)) {
     if (unit[option] === "no") continue;
     for (const path of directories.filter((directory) => pattern.test(directory))) {
-      problems.push(`${PGRAFT_SERVICE} may not write ${path}: set ${option}=no with systemctl edit pgraft`);
+      problems.push(
+        `${PGRAFT_SERVICE} is not allowed to write to ${path}. Set ${option}=no with systemctl edit pgraft`,
+      );
     }
   }
   return problems;
@@ -70,7 +72,8 @@ export async function disableUnit({ service }: FormerUnit): Promise<void> {
   const mayStartAtBoot = hasDependents && UnitFileState !== "masked";
   if (isStopped && !mayStartAtBoot) return;
   throw new Error(
-    `${service} still runs, or another unit would start it: see systemctl list-dependencies --reverse ${service}`,
+    `${service} is still running, or another unit would start it. ` +
+      `Check systemctl list-dependencies --reverse ${service}`,
   );
 }
 

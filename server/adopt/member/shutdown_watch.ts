@@ -89,12 +89,14 @@ async function awaitStreamStart(
   const sql = `select pg_catalog.pg_current_wal_insert_lsn() from pg_catalog.pg_stat_replication
     where application_name = '${applicationName}' and sent_lsn is not null`;
   let startLsn = "";
-  await waitOnMember("the source's WAL", async () => {
+  await waitOnMember("WAL streaming from the source server to start", async () => {
     if (receiver.exitReason !== null) return true;
     startLsn = await source.query(sql);
     return startLsn !== "";
   }, DOWNTIME_WAIT_MS);
-  if (receiver.exitReason !== null) throw new Error(`The source's WAL can't be streamed: ${receiver.exitReason}`);
+  if (receiver.exitReason !== null) {
+    throw new Error(`Could not stream WAL from the source server: ${receiver.exitReason}`);
+  }
   return startLsn;
 }
 
@@ -119,7 +121,7 @@ async function readUntilShutdown(
   await renamePartialSegments(scratch);
   await reader.read(Infinity);
   if (shutdownLsn !== null) return shutdownLsn;
-  throw new Error(`The source has not said that it shut down cleanly: ${receiver.exitReason}`);
+  throw new Error(`Could not confirm a clean shutdown of the source server: ${receiver.exitReason}`);
 }
 
 function redoLsnOf({ head }: WalRecord): Lsn {
@@ -158,6 +160,6 @@ async function receiveWal(
     return lastLines(stderr);
   } catch (error) {
     const isTimeout = error instanceof InstanceError && error.code === "timeout";
-    return isTimeout ? `it was still open after ${MEMBER_WAIT_MS / 1000} s` : messageOf(error);
+    return isTimeout ? `the replication connection was still open after ${MEMBER_WAIT_MS / 1000} s` : messageOf(error);
   }
 }

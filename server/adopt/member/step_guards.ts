@@ -37,10 +37,12 @@ export async function recordOf({ id }: AttemptInput, { files }: StepContext): Pr
 export function unlockedStep<I extends AttemptInput, O>(work: Work<I, O>): Step<I, O> {
   return async (input, context) => {
     const record = await recordOf(input, context);
-    if (record === null || await context.files.decision() === ROLL_BACK) throw new Error("This attempt was undone");
+    if (record === null || await context.files.decision() === ROLL_BACK) {
+      throw new Error("This adoption was rolled back");
+    }
     // The configuration file is written last, so it shows that the other files are complete.
     if (await pathExists(context.files.configFile)) return await work(record, context, input);
-    throw new Error("The attempt was cut off while it wrote its files: run pgraft adopt --undo, and start again");
+    throw new Error("The adoption was interrupted while writing its files. Run pgraft adopt --undo and start again");
   };
 }
 
@@ -63,7 +65,7 @@ export function rollbackStep(work: Work<AttemptInput, void>): Step<AttemptInput,
       // A single node can roll back even after it has started. The step `requireAlone` checks that it is still alone.
       await context.files.overwriteDecision(ROLL_BACK);
     } else if (await context.files.decide(ROLL_BACK) !== ROLL_BACK) {
-      throw new Error("The last step has begun, so there is no way back");
+      throw new Error("Cannot roll back: the final step of the adoption has started");
     }
     // No forward step can run without the configuration file, so without it there is nothing to undo.
     if (await pathExists(context.files.configFile)) await work(record, context, input);

@@ -20,7 +20,7 @@ export async function handleStepRequest(
   try {
     const { version, directory, step, input } = v.parse(STEP_REQUEST, JSON.parse(request));
     if (version !== ownVersion || !isStepName(step)) {
-      throw new Error(`It has pgraft ${ownVersion}: install ${version} on all members`);
+      throw new Error(`Version mismatch: this node has pgraft ${ownVersion}. Install version ${version} on all nodes`);
     }
     return JSON.stringify({ output: await runStep(step, input, { files: new AdoptionFiles(directory), loadParts }) });
   } catch (error) {

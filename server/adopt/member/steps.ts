@@ -45,7 +45,9 @@ const VERIFIED_LSN_FILE = "proven";
 
 function sourceOf<K extends Source["kind"]>({ source }: AdoptionRecord, kind: K): SourceOf<K> {
   if (source.kind !== kind) {
-    throw new Error("This step is for another kind of source: install one version of pgraft on all members");
+    throw new Error(
+      "This adoption step does not apply to this type of source server. Install the same pgraft version on all nodes",
+    );
   }
   return source as SourceOf<K>;
 }
@@ -89,7 +91,9 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
     const { instance } = await files.enterNode(user);
     const end = await stopPrimary(instance);
     if (await instance.wal.newestTimeline() === end.timeline) return end;
-    throw new Error(`pg_wal has the history of a timeline after ${end.timeline}: switch over once, and try again`);
+    throw new Error(
+      `pg_wal contains a history file for a timeline later than ${end.timeline}. Perform a switchover, then try again`,
+    );
   }),
   stopStandby: forwardStep(async (record, { files }, { end }) => {
     const patroni = await openPatroni(record);
@@ -142,7 +146,8 @@ export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOu
     const node = await files.enterNode(record.user);
     if (await hasTakeoverBegun(node)) {
       throw new Error(
-        "A cut-over has taken this copy, so it can't stream again: run pgraft adopt --cut-over --at LSN, or --undo",
+        "Cannot resume replication: the cutover has already started on this node. " +
+          "Run pgraft adopt --cut-over --at LSN, or roll back with --undo",
       );
     }
     await new SourceReplica(node, sourceOf(record, "remote")).start();
@@ -261,7 +266,7 @@ async function stopReplica(
     await writePrivateFile(lsnFile, String(end.checkpointLsn));
   } else if (await readTextFileIfExists(lsnFile) !== String(end.checkpointLsn)) {
     throw new Error(
-      "An earlier cut-over has taken this copy at another position: run pgraft adopt --undo, and start again",
+      "An earlier cutover stopped this node at a different LSN. Run pgraft adopt --undo and start again",
     );
   }
   await replica.source.requireDown({ isVouched });

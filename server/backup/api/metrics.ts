@@ -13,32 +13,32 @@ function secondsSince(atMs: number | null | undefined): number | null {
 export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
   gaugeOf(
     "pgraft_backup_problems",
-    "The problems that pgraft ctl backup list names; absent without a backup target",
+    "Number of problems reported by pgraft ctl backup list; absent if no backup repository is configured",
     ({ health }) => health?.problems.length ?? null,
   ),
   gaugeOf(
     "pgraft_backup_archive_lag_seconds",
-    "How far the archive is behind",
+    "WAL archiving lag in seconds",
     ({ archive }) => secondsSince(archive?.archived_at_ms),
   ),
   gaugeOf(
     "pgraft_backup_missing_wal_ranges",
-    "Gaps in the WAL since the oldest backup",
+    "Number of WAL ranges missing from the archive since the oldest base backup",
     ({ archive }) => archive?.gaps.length ?? null,
   ),
   gaugeOf(
     "pgraft_backup_age_seconds",
-    "Time since the last base backup ended",
+    "Seconds since the last base backup completed",
     ({ backups }) => secondsSince(backups.at(-1)?.ended_at_ms),
   ),
   gaugeOf(
     "pgraft_backup_test_age_seconds",
-    "Time since the last test restore that passed",
+    "Seconds since the last successful test restore",
     ({ archive }) => secondsSince(archive?.tested_at_ms),
   ),
   gaugeOf(
     "pgraft_backup_test_duration_seconds",
-    "How long that test restore took",
+    "Duration of the last successful test restore in seconds",
     ({ archive }) => archive?.test_took_ms ? archive.test_took_ms / 1000 : null,
   ),
 ];

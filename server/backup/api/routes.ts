@@ -33,14 +33,14 @@ async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   throw new Problem(
     "conflict",
     backupHealthToJson(ha.node)?.problems.join(". ") ??
-      "There is no backup target: run pgraft ctl backup setup REPOSITORY",
+      "No backup repository is configured. Run pgraft ctl backup setup REPOSITORY",
   );
 }
 
 function requireBackup({ backups }: WalArchive, idOrName: string): BaseBackup {
   const backup = findBackup(backups, idOrName);
   if (backup) return backup;
-  throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
+  throw new Problem("not_found", "The backup does not exist. List backups with pgraft ctl backup list");
 }
 
 /** Commits a change, or throws a conflict if it is refused. Returns the newest job afterwards. */
@@ -96,7 +96,8 @@ export function backupRoutes(ha: Ha): Route[] {
       if (isKept && !hasPermission(call.identity, "administer")) {
         throw new Problem(
           "forbidden",
-          "Keeping a backup for good needs the right administer: leave --keep out, or use such a token",
+          "Keeping a backup permanently requires the administer permission. " +
+            "Omit --keep, or use a token with that permission",
         );
       }
       await requireArchive(ha, call);
@@ -105,11 +106,11 @@ export function backupRoutes(ha: Ha): Route[] {
     },
     "DELETE /v1/backup-job": async (_input, call) => {
       const job = activeBackupJob(await requireArchive(ha, call));
-      if (!job) throw new Problem("not_found", "No backup or test restore is under way");
+      if (!job) throw new Problem("not_found", "No backup or test restore is in progress");
       return await changeBackups(ha.node, call, {
         type: "fail",
         id: job.id,
-        text: "It was cancelled",
+        text: "The job was canceled",
         atMs: Date.now(),
       });
     },

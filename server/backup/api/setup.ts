@@ -80,7 +80,7 @@ export class BackupSettings {
     const repository = configured ?? node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
     const isBucket = repository.startsWith("s3:");
     if (credentialsChange.kind === "set" && !isBucket) {
-      throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
+      throw new Problem("bad_request", "Credentials can be specified only for an s3:// repository");
     }
 
     const former = currentSetup(node);
@@ -114,7 +114,9 @@ export class BackupSettings {
     // The trial takes long, and credentials have no version number, so compare to detect a concurrent change.
     await ha.confirm();
     if (!isDeepStrictEqual(currentSetup(node), former)) {
-      throw setupRefused(["Somebody else has just changed the backup settings: see pgraft ctl backup settings"]);
+      throw setupRefused([
+        "The backup settings were changed concurrently. Review them with pgraft ctl backup settings",
+      ]);
     }
 
     const { archive } = node.state(ARCHIVE);

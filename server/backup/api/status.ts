@@ -67,7 +67,7 @@ export function backupSerializer(archive: WalArchive): (backup: BaseBackup) => B
   const intact = new Set(intactBackups(archive));
   const describeDamage = ({ id }: BaseBackup): string =>
     defectsOf(archive).find((defect) => defect.kind === "backup" && defect.id === id)?.why ??
-      "Its WAL, or a backup that it builds on, is missing or damaged";
+      "Required WAL or a parent backup is missing or corrupted";
   return (backup) => ({
     id: backup.id,
     name: backup.name,

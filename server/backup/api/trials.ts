@@ -18,9 +18,9 @@ import type { Trial, TrialResult } from "../repository/trial.ts";
 const CHECK_TIMEOUT_MS = 20_000;
 const REPLY_TIMEOUT_MS = CHECK_TIMEOUT_MS + 5000;
 
-const NO_ATOMIC_CREATE =
-  "This storage has no atomic create-if-absent. If a copy of this cluster claims the archive at " +
-  "the same moment as the original, both can write to it for one round of uploads or deletions";
+const NO_ATOMIC_CREATE = "This storage does not support atomic create-if-absent. " +
+  "If this cluster and a copy of it acquire the archive simultaneously, both can write to it for one round of " +
+  "uploads or deletions";
 
 const LOG = logger("backup");
 
@@ -48,7 +48,8 @@ async function serveTrialStep(node: LocalNode, trial: Trial): Promise<TrialReply
     const { runTrialStep } = await import("../repository/trial.ts");
     return { found: await runTrialStep(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
   } catch (error) {
-    const timedOut = `The target has not answered in ${CHECK_TIMEOUT_MS / 1000} s: check its address and the network`;
+    const seconds = CHECK_TIMEOUT_MS / 1000;
+    const timedOut = `The backup repository did not respond within ${seconds} s. Check its address and the network`;
     return { found: null, why: timeout.aborted ? timedOut : messageOf(error) };
   }
 }
@@ -62,7 +63,10 @@ export function setupRefused(reasons: readonly string[]): Problem {
 function requireSameProtection(checks: TrialReplies["answers"]): void {
   if (new Set(checks.map(({ answer }) => answer.found?.protection)).size <= 1) return;
   const values = checks.map(({ node, answer }) => `${node} has ${answer.found?.protection || "the defaults"}`);
-  throw setupRefused([`The nodes' files differ: ${values.join("; ")}`, "Set these values for the whole cluster too"]);
+  throw setupRefused([
+    `The backup settings differ between the nodes' configuration files: ${values.join("; ")}`,
+    "Specify these settings for the whole cluster as well",
+  ]);
 }
 
 /** Throws if a node has failed a step or has not replied. Nodes with the same error are named together. */
@@ -73,7 +77,8 @@ function requireSuccess({ answers, missing }: TrialReplies): void {
   }
   for (const { node } of missing) {
     reasons.push(
-      `${node} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl node remove ${node}`,
+      `${node} is unreachable, and a new repository must be checked from every database node. ` +
+        `Start the node, or remove it with pgraft ctl node remove ${node}`,
     );
   }
   if (reasons.length > 0) throw setupRefused(reasons);
@@ -106,7 +111,7 @@ export class RepositoryTrials {
     };
     const all = archivingMembers(this.#ha.state());
     if (all.length === 0) {
-      throw setupRefused(["No member has a database yet; pgraft ctl status shows what they wait for"]);
+      throw setupRefused(["No node has a database yet. Run pgraft ctl status for details"]);
     }
 
     // A new repository must be checked from every node. For the current one, which is recognized by the random ID in
@@ -125,7 +130,9 @@ export class RepositoryTrials {
       requireSuccess(await send(up, "find"));
     } finally {
       // A leftover probe is one byte, so a failure to remove it must not hide the result.
-      await send(writer, "remove").then(requireSuccess).catch(logAtDebug("The probe was not removed from the target"));
+      await send(writer, "remove").then(requireSuccess).catch(
+        logAtDebug("Could not remove the test object from the backup repository"),
+      );
     }
     const isAtomic = answers.every(({ answer }) => answer.found?.hasAtomicCreate);
     return { down: all.filter((id) => !up.includes(id)), warnings: isAtomic ? [] : [NO_ATOMIC_CREATE] };

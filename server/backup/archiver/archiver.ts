@@ -70,7 +70,9 @@ export class Archiver {
     if (!session || !archive) {
       // Having no session is normal on a standby, or with backups off. On a primary it means that WAL stays unarchived.
       const isPrimary = member.roleIn(newestEpoch(member.ha.state())) === "primary";
-      if (isPrimary && member.state().archive) throw new Error("This primary has not claimed the archive yet");
+      if (isPrimary && member.state().archive) {
+        throw new Error("This primary has not yet acquired ownership of the archive");
+      }
       return;
     }
 

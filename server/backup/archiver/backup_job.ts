@@ -30,14 +30,17 @@ async function waitUntilArchived(
   { member, archive, signal, onProgress }: JobContext,
   lsn: Lsn,
 ): Promise<ArchivedPosition> {
-  onProgress("Waiting for its WAL to be archived");
+  onProgress("Waiting for the required WAL to be archived");
   const reached = await pollUntil(() => {
     const { position } = member.state().archive ?? archive;
     return position.lsn >= lsn ? position : null;
   }, { clock: member.node.clock, everyMs: POLL_MS, timeoutMs: ARCHIVE_WAIT_MS, signal });
   signal.throwIfAborted();
   if (reached) return reached;
-  throw new Error(`Its WAL was not archived within ${ARCHIVE_WAIT_MS / 60_000} minutes; see pgraft ctl health`);
+  throw new Error(
+    `The WAL required by the backup was not archived within ${ARCHIVE_WAIT_MS / 60_000} minutes. ` +
+      "Check pgraft ctl health",
+  );
 }
 
 /** Scans the backup's WAL, and throws if a concurrent change to a database has made the backup unusable. */
@@ -46,7 +49,7 @@ async function refuseDamagedDatabase(
   { startLsn, endLsn }: Pick<BaseBackup, "startLsn" | "endLsn">,
 ): Promise<void> {
   const { id, history, segmentBytes } = archive;
-  onProgress("Reading its WAL, since a database has changed");
+  onProgress("Checking WAL, because a database was created, altered or dropped during the backup");
   const wal = await openArchivedWal(repository.archive(id), history, segmentBytes);
   const source = async (segment: number): Promise<Uint8Array | null> =>
     segment * segmentBytes < endLsn ? await wal.readSegment(segment, endLsn) : null;
@@ -54,7 +57,7 @@ async function refuseDamagedDatabase(
     { source, segmentBytes, startLsn, major: member.local.binaries.major },
     signal,
   );
-  if (damage !== null) throw new Error(`${damage}: make the backup again`);
+  if (damage !== null) throw new Error(`${damage}. Retry the backup`);
 }
 
 /** Takes a full or incremental backup. */

@@ -22,7 +22,7 @@ const LOG = logger("backup");
 /** Returns why a job must stop, or null. A backup depends on its primary, while a test survives a failover. */
 function whyAborted(member: BackupMember, { id, task, epoch }: BackupJob): string | null {
   const { archive } = member.state();
-  if (!archive || activeBackupJob(archive)?.id !== id) return "It was ended";
+  if (!archive || activeBackupJob(archive)?.id !== id) return "The job was aborted";
   if (task.kind === "test") return null;
   const isSamePrimary = newestEpoch(member.ha.state()) === epoch;
   return isSamePrimary ? null : "The primary has changed";
@@ -54,7 +54,7 @@ async function supervise(assignment: Omit<JobContext, "signal" | "onProgress">):
       reported = progress;
       // Progress is informational, so no failure to record it stops the job.
       await member.propose({ type: "progress", id, text: progress }).catch(
-        logAtDebug("The progress of a job was not recorded"),
+        logAtDebug("Could not record the progress of a backup job"),
       );
     }
   }
@@ -95,7 +95,7 @@ export async function runAssignedJob(
   // A job that is already running was interrupted, and is not repeated. Nor is a backup of an earlier epoch: if this
   // machine was started from a snapshot, it would redo, and then delete, a backup that the original has completed.
   if (job.state === "running" || whyAborted(member, job)) {
-    return await failJob(member, id, new Error(`It was interrupted on ${member.node.nameOf(job.member)}`));
+    return await failJob(member, id, new Error(`The job was interrupted on ${member.node.nameOf(job.member)}`));
   }
 
   await member.propose({ type: "progress", id, text: "Starting" });
@@ -108,7 +108,7 @@ export async function runAssignedJob(
     // A stopping node can't record the failure. The scheduler does, or this node after its restart.
     if (member.node.signal.aborted) return;
     LOG.warning("backup_job_failed", "Backup job failed", { job: id, reason: messageOf(error) });
-    await failJob(member, id, error).catch(logAtDebug("The failure of a job was not recorded"));
+    await failJob(member, id, error).catch(logAtDebug("Could not record the failure of a backup job"));
 
     // The primary removes a failed job's objects, but may have done so before our last uploads arrived.
     if (!isRecordedAsFailed(member, id)) return;

@@ -155,7 +155,7 @@ async function skipDroppedWal(
       member,
       archive,
       firstRetainedLsn,
-      `more WAL waited than max_backlog, ${formatRoundedBytes(maxBacklogBytes)}`,
+      `unarchived WAL exceeded max_backlog (${formatRoundedBytes(maxBacklogBytes)})`,
     );
   }
 }

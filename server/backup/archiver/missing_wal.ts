@@ -37,12 +37,12 @@ export class MissingWalWait {
     const isLongWaitOver = nowMs - sinceMs >= MISSING_WAIT_MS.someDown;
     const isShortWaitOver = nowMs - allServingSinceMs >= MISSING_WAIT_MS.allServing;
     if (isLongWaitOver || isShortWaitOver) {
-      return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
+      return await declareGap(member, archive, toLsn, "the WAL was not found on any reachable node");
     }
     const minutes = MISSING_WAIT_MS.someDown / 60_000;
     throw new Error(
-      `No member gives the WAL after ${formatLsn(archive.position.lsn)}: ` +
-        `start any that is down within ${minutes} minutes`,
+      `The WAL after ${formatLsn(archive.position.lsn)} was not found on any reachable node. ` +
+        `Start any stopped nodes within ${minutes} minutes, or that WAL will be skipped`,
     );
   }
 }

@@ -33,7 +33,7 @@ export class PositionCommitter {
     this.#isCommitting = true;
     node.background.spawn(async () => {
       // Any failure is harmless, because a later round commits the position again.
-      await this.#commit(archive, position).catch(logAtDebug("The archive's position was not committed"));
+      await this.#commit(archive, position).catch(logAtDebug("Could not commit the archived WAL position"));
       this.#isCommitting = false;
       // Catch up with the uploads that finished meanwhile. This relies on the writer returning the same object for as
       // long as its position is unchanged.

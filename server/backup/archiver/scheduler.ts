@@ -82,6 +82,11 @@ export class Scheduler {
     // The timeout also starts when this scheduler first sees a job, so its node gets the full time after a failover.
     if (isReachable || this.#lastContact?.jobId !== id) this.#lastContact = { jobId: id, atMs: node.clock.nowMs() };
     if (node.clock.nowMs() - this.#lastContact.atMs < MEMBER_WAIT_MS) return;
-    await this.member.propose({ type: "fail", id, atMs: Date.now(), text: `${node.nameOf(nodeId)} has gone` });
+    await this.member.propose({
+      type: "fail",
+      id,
+      atMs: Date.now(),
+      text: `${node.nameOf(nodeId)} became unreachable during the job`,
+    });
   }
 }

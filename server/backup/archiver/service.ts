@@ -173,7 +173,7 @@ export class BackupService {
         failures += 1;
         if (failures === WARN_AFTER_FAILURES) {
           LOG.warning("backup_task_failing", "Background backup task failed repeatedly", fields);
-        } else LOG.debug("A task of the backup service is tried again", fields);
+        } else LOG.debug("Retrying a background backup task", fields);
       }
 
       const needsTimer = failures > 0 || isWaitingForPostgres || this.#isArchivingEnabled(this.#member.state());

@@ -111,7 +111,7 @@ export class UploadSession {
     const { monitor, ownership } = this.context;
     if (this.serving.segmentBytes > MAX_SEGMENT_BYTES) {
       throw new Error(
-        `pgraft archives segments of up to ${formatByteSize(MAX_SEGMENT_BYTES)}: use archive_command instead`,
+        `Cannot archive WAL segments larger than ${formatByteSize(MAX_SEGMENT_BYTES)}. Use archive_command instead`,
       );
     }
 
@@ -162,7 +162,7 @@ export class UploadSession {
     const segmentEndLsn = (segmentOf(this.writer.positionIn(archive).lsn, segmentBytes) + 1) * segmentBytes;
     // Only whole segments can be skipped. After a gap, uploads resume in a folder named after the segment's start, and
     // within a segment that name may already be taken.
-    if (segmentEndLsn > flushedLsn) throw new Error("The current WAL segment can't be read: check the primary's disk");
+    if (segmentEndLsn > flushedLsn) throw new Error("Could not read the current WAL segment. Check the primary's disk");
     await this.#missingWal.skipOrThrow(archive, segmentEndLsn);
   }
 }

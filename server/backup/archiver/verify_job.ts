@@ -55,7 +55,7 @@ async function verifyObjects(
   keys: readonly string[],
 ): Promise<Map<string, Error>> {
   const errors = new Map<string, Error>();
-  const advance = startProgress("Reading all objects", keys.length, onProgress);
+  const advance = startProgress("Verifying repository objects", keys.length, onProgress);
   for (let index = 0; index < keys.length; index += KEYS_PER_READ) {
     for (const [key, error] of await repository.verify(archive.id, keys.slice(index, index + KEYS_PER_READ), signal)) {
       errors.set(key, error);
@@ -114,7 +114,8 @@ async function planTest(
   if (!plan || !isAcceptableBackup) {
     const refusal = content?.refused.findLast(({ id }) => wanted === null || id >= wanted.id);
     throw new ArchiveDamage(
-      refusal?.why ?? "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
+      refusal?.why ?? "The backup or its WAL is missing from the repository. " +
+          "Check what is deleting objects, and take a full backup",
     );
   }
   requireAgreement(plan, current);
@@ -127,8 +128,9 @@ function requireAgreement(plan: RestorePlan, current: WalArchive): void {
     if (findBackup(current.backups, id)?.manifestDigest === manifestDigest) continue;
     const key = `${current.id}/${backupKeys(id).entries[0]}`;
     throw new ArchiveDamage(
-      `The object ${key} is not in the cluster's catalog, so it may be forged or put back. ` +
-        "Find out who writes to the target, and make a full backup",
+      `The object ${key} is not in the cluster's backup catalog. ` +
+        "It may be forged, or a deleted object that was put back. " +
+        "Check who has write access to the repository, and take a full backup",
     );
   }
 
@@ -136,7 +138,7 @@ function requireAgreement(plan: RestorePlan, current: WalArchive): void {
   // The plan must reach the committed archive position, or the point at which its history forks from the cluster's.
   const expectedLsn = Math.min(current.position.lsn, sharedWalEnd(plan.wal.history, current.history));
   if (plan.stop.kind === "latest" && endLsn < expectedLsn) {
-    throw new ArchiveDamage(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
+    throw new ArchiveDamage(`The repository is missing WAL after ${formatLsn(endLsn)}. Take a new backup`);
   }
 }
 
@@ -146,9 +148,9 @@ async function verifyPages(
   manifest: BackupManifest,
   destination: RestoreDestination,
 ): Promise<string> {
-  if (plan.backup.badPage) return "it is known to have a bad page";
-  if (!manifest.hasChecksums) return "the database has no page checksums";
-  return `${await verifyPageChecksums(plan, destination)} pages have the right checksum`;
+  if (plan.backup.badPage) return "the backup is known to contain a corrupt page";
+  if (!manifest.hasChecksums) return "pages were not verified because data checksums are disabled";
+  return `${await verifyPageChecksums(plan, destination)} page checksums were verified`;
 }
 
 /** Restores a plan into a temporary instance, verifies it, and returns a summary. */
@@ -158,7 +160,7 @@ async function restoreAsTest({ member, signal, onProgress }: JobContext, plan: R
   const manifest = await readPlannedManifest(plan);
   try {
     const { lsn } = await restoreDatabase(plan, manifest, destination);
-    onProgress("Checking pages");
+    onProgress("Verifying page checksums");
     const pages = await verifyPages(plan, manifest, destination);
     const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
     return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
@@ -187,7 +189,7 @@ export async function testRestore(context: JobContext, task: TestTask): Promise<
   } catch (error) {
     // A full test has already verified every object, which is worth recording even without a restore.
     if (error instanceof InsufficientSpace && isFullTest) {
-      const text = `Every object was read and checked, but no backup was restored. ${error.message}`;
+      const text = `All objects were verified, but the test restore was skipped. ${error.message}`;
       return { text, result: { kind: "test", passed, isRestored: false } };
     }
     // Both of these show that a restore would fail, but only damage is attributed to the backup.

@@ -67,7 +67,7 @@ export class WalReader {
       }
     } catch (error) {
       // Whether that node lacks the segment, is unreachable or sends too much, the next node must still be tried.
-      logAtDebug("A WAL segment was not downloaded")(error);
+      logAtDebug("Could not download a WAL segment")(error);
     }
     if (length !== bytes.length) return null;
     // A recycled file has the right size too, but its pages carry the addresses of another segment.

@@ -159,7 +159,12 @@ export async function chooseArchive(
   }
   if (chosen) return chosen;
 
-  const wanted = describeRecoveryTarget(to) + (from === null ? "" : ` after a backup ${from}`);
-  const hint = current ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : "";
-  throw new Error(`${name} does not have ${wanted}. It has${await describeArchives(repository, ids)}${hint}`);
+  const wanted = describeRecoveryTarget(to) + (from === null ? "" : ` starting from backup ${from}`);
+  const hint = current
+    ? "\nRestoring from an archive that predates a major upgrade or its rollback requires --archive"
+    : "";
+  throw new Error(
+    `Cannot restore ${wanted} from ${name}. Available recovery ` +
+      `windows:${await describeArchives(repository, ids)}${hint}`,
+  );
 }

@@ -36,9 +36,11 @@ export async function requireArchives(
   const { name } = access;
   await requireKnownFormat(access);
   const ids = await listArchives(repository);
-  if (ids.length === 0) throw new Error(`${name} holds no archive of pgraft: check the target, and that it is mounted`);
+  if (ids.length === 0) {
+    throw new Error(`${name} contains no pgraft archive. Check that the repository location is correct and mounted`);
+  }
   if (wanted === null || ids.includes(wanted)) return ids;
-  throw new Error(`${name} has no archive ${wanted}, but: ${ids.join(", ")}`);
+  throw new Error(`Archive ${wanted} does not exist in ${name}. Available archives: ${ids.join(", ")}`);
 }
 
 /** Reads an archive's identity. Returns null if it is lost, damaged or has an unknown key. */
@@ -53,7 +55,7 @@ async function describeArchive(repository: BackupRepository, id: string): Promis
     const lines = content ? describeRestorable(content) : [];
     const refusal = content?.refused.at(-1);
     if (refusal) lines.push(refusal.why);
-    return lines.length > 0 ? lines : ["no finished backup"];
+    return lines.length > 0 ? lines : ["no completed backup"];
   } catch (error) {
     return [messageOf(error)];
   }

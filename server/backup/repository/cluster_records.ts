@@ -197,7 +197,9 @@ export async function readClusterPast(store: ObjectStore, atMs: number): Promise
   const index = listed.findLastIndex((entry) => entry.atMs <= atMs);
   const chosen = listed[index];
   const next = listed[index + 1];
-  if (!chosen) return { record: null, newest, doubts: ["The archive lacks the cluster's record of that time"] };
+  if (!chosen) {
+    return { record: null, newest, doubts: ["The cluster configuration for that time is missing from the archive"] };
+  }
   const record = await readRecord(store, chosen).catch(damageOf);
   if (record instanceof ArchiveDamage) return { record: null, newest, doubts: [record.message] };
 
@@ -207,7 +209,7 @@ export async function readClusterPast(store: ObjectStore, atMs: number): Promise
   // A skipped number is a lost record, which may have taken effect before the requested time.
   const isSuccessorLost = next !== undefined && next.number > chosen.number + 1;
   const doubts = isSuccessorLost
-    ? [`The archive has lost a change of the configuration or the tokens after ${new Date(chosen.atMs).toISOString()}`]
+    ? [`A configuration or API token change after ${new Date(chosen.atMs).toISOString()} is missing from the archive`]
     : [];
   return { record: { ...record, tokens }, newest, doubts };
 }

@@ -59,7 +59,7 @@ export async function verifyMarker(
   if (marker !== null) {
     if (marker.cluster !== cluster) {
       throw new Error(
-        `${name} belongs to the cluster ${marker.cluster}: give this one a directory or prefix of its own`,
+        `${name} belongs to the cluster ${marker.cluster}. Use a separate directory or prefix for each cluster`,
       );
     }
     // Another ID at the archive's location means that different storage is mounted there, or the marker was forged.
@@ -86,7 +86,9 @@ async function writeMarker(member: BackupMember, access: RepositoryAccess): Prom
   // With an outdated state, an unmounted directory could be mistaken for a new repository.
   await member.ha.confirm();
   const marker = await verifyMarker(access, clusterName, member.state());
-  if (member.settings.repository !== access.name) throw new Error("The backup target has just been changed");
+  if (member.settings.repository !== access.name) {
+    throw new Error("The backup repository setting was changed concurrently");
+  }
   await probeRepository(access);
 
   const { archive } = member.state();

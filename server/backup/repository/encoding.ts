@@ -54,7 +54,7 @@ function uint32(value: number): Buffer {
 async function unpack(name: string, packed: Bytes): Promise<Bytes> {
   const view = dataViewOf(packed);
   const length = view.getUint32(CONTENT_LENGTH_OFFSET);
-  if (view.getUint8(0) !== FORMAT || length > MAX_CONTENT_BYTES) throw new RangeError("Its header is wrong");
+  if (view.getUint8(0) !== FORMAT || length > MAX_CONTENT_BYTES) throw new RangeError("Invalid object header");
 
   const content = new Uint8Array(length);
   let crc = crc32(name);
@@ -76,8 +76,8 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
     if (plain !== stored && plain.length === BLOCK_BYTES) freeNow(plain as Bytes);
     crc = crc32(block, crc);
   }
-  if (frameOffset !== packed.length) throw new RangeError("Its length is wrong");
-  if (crc !== view.getUint32(CRC_OFFSET)) throw new RangeError("Its checksum is wrong");
+  if (frameOffset !== packed.length) throw new RangeError("Invalid object length");
+  if (crc !== view.getUint32(CRC_OFFSET)) throw new RangeError("Object checksum mismatch");
   return content;
 }
 

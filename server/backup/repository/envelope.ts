@@ -51,23 +51,25 @@ export interface Protection {
 /** The error for an object that fails a check. */
 export function damagedObject(name: string, cause?: unknown): Error {
   return new ArchiveDamage(
-    `The object ${name} is damaged or forged. Check the target's storage and who can write to it, and make a full backup`,
+    `The object ${name} is corrupted or forged. Check the repository's storage and who has write access, and take ` +
+      "a full backup",
     { cause },
   );
 }
 
 function whyUnknown(id: string, isPlain: boolean, waivers: Waivers | null): string {
-  const problem = `has the unknown key ${id}, so it may be forged`;
-  if (waivers === null) return `${problem}. Find out who writes to the target`;
+  const problem = `uses the unknown key ${id}, so it may be forged`;
+  if (waivers === null) return `${problem}. Check who has write access to the repository`;
   const advice = isPlain
-    ? "The object is not encrypted: if that is as you set it up, all copies are lost, and you trust everybody who could write to the target, add --unverified"
-    : "The object is encrypted, and can't be read without that key";
-  return `${problem}. Give a copy of the members' file ${BACKUP_KEYS_FILE} with --backup-key-file. ${advice}`;
+    ? "The object is not encrypted. If that is expected, all copies of the key are lost, and you trust everyone " +
+      "who had write access to the repository, add --unverified"
+    : "The object is encrypted and cannot be read without that key";
+  return `${problem}. Specify a copy of the cluster's ${BACKUP_KEYS_FILE} file with --backup-key-file. ${advice}`;
 }
 
 function whyRetired(id: string, waivers: Waivers | null): string {
-  const advice = waivers === null ? "" : ". If none of them could write to the target, add --old-keys";
-  return `has the replaced key ${id}, and whoever knows that key could have forged it${advice}`;
+  const advice = waivers === null ? "" : ". If no one with that key had write access to the repository, add --old-keys";
+  return `uses the retired key ${id}, and anyone with that key could have forged it${advice}`;
 }
 
 /** Signs, encrypts and opens the objects of one repository. */

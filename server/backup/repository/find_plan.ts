@@ -36,8 +36,8 @@ function findShortfall(content: ArchiveContent, plan: RestorePlan, choice: Resto
 
   // A running cluster knows how far it has archived, which also reveals the loss of the newest objects.
   if (known?.archive === content.identity.id && plan.stretch.endLsn < known.lsn) {
-    return `The cluster has archived WAL up to ${formatLsn(known.lsn)}, ` +
-      `but the target lacks it after ${formatLsn(plan.stretch.endLsn)}`;
+    return `The cluster has archived WAL up to ${formatLsn(known.lsn)}, but the repository is missing WAL after ` +
+      `${formatLsn(plan.stretch.endLsn)}`;
   }
   return whyShort(content, plan);
 }
@@ -67,13 +67,13 @@ export async function findRestorePlan(
     if (shortfall === null) shortfall = await readEndNotice(access, identity.id);
     if (shortfall !== null && !choice.allowShort) {
       throw new ArchiveDamage(
-        `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${endTime}`,
+        `${shortfall}. If the missing data cannot be recovered, add --allow-short to restore only up to ${endTime}`,
       );
     }
     if (shortfall !== null) notes.push(shortfall);
     if (identity.id !== ids.at(-1)) notes.push(`The newer archive ${ids.at(-1)} is not used`);
   }
-  if (choice.unverified) notes.push("With --unverified, a forged object is not noticed");
+  if (choice.unverified) notes.push("With --unverified, forged objects are not detected");
   return { plan: { ...plan, mayEndEarly: choice.allowShort === true }, identity, notes };
 }
 
@@ -102,7 +102,7 @@ function* notesOn(
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
 
   const followed = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
-  if (followed) yield `This follows ${describeAbandoned(followed)}, which a failover has left behind`;
+  if (followed) yield `The restore follows ${describeAbandoned(followed)}, which was superseded by a failover`;
 
   // An alternative must precede the whole chain of incremental backups, and lie on the history that is restored.
   const [fullBackup] = chain;
@@ -110,5 +110,5 @@ function* notesOn(
   const older = backups.findLast(({ endLsn, timeline }) =>
     endLsn < fullBackup.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
   );
-  if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
+  if (older) yield `If this backup is corrupted, use --from ${older.id} to start from an older backup`;
 }

@@ -89,7 +89,9 @@ export async function readKvSnapshot(store: ObjectStore, backup: string): Promis
   try {
     const { format, revision, count, parts } = await readJsonObject<SnapshotIndex>(store, indexKey(backup));
     if (format !== FORMAT) {
-      return new ArchiveDamage("Another version of pgraft has saved them: restore with that one to get them");
+      return new ArchiveDamage(
+        "The key-value store was saved by an incompatible pgraft version. Use that version to restore it",
+      );
     }
     const commands: Uint8Array[] = [];
     for (let part = 0; part < parts; part++) {

@@ -50,7 +50,7 @@ function refuseOtherFormat(name: string, markerText: string): void {
   const newer = v.safeParse(NEWER_MARKER, markerText);
   if (!newer.success) return;
   const { format, since } = newer.output;
-  throw new Error(`${name} has backups of format ${format}, which need pgraft ${since} or later: install that`);
+  throw new Error(`${name} has backups of format ${format}, which require pgraft ${since} or later. Upgrade pgraft`);
 }
 
 /** Throws if the marker names a format that this build can't read. A missing or damaged marker is accepted. */
@@ -67,13 +67,13 @@ export async function readMarker(access: RawRepository): Promise<v.InferOutput<t
 
   const { success, output } = v.safeParse(MARKER, text);
   if (success) return output;
-  throw new Error(`${MARKER_KEY} in ${access.name} is damaged: put a copy of it back`);
+  throw new Error(`${MARKER_KEY} in ${access.name} is corrupted. Replace the file with an intact copy`);
 }
 
 /** Records that the cluster has left an archive. `next` is the new repository, or empty if backups were turned off. */
 export async function writeEndNotice({ raw }: RawRepository, archive: string, next: string): Promise<void> {
   const where = next === "" ? "without backups" : `in ${next}`;
-  const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${where}`;
+  const text = `The cluster stopped writing to this archive at ${new Date().toISOString()}, and continued ${where}`;
   await raw.create(`${END_NOTICES_FOLDER}/${archive}`, new TextEncoder().encode(text));
 }
 
@@ -88,6 +88,8 @@ export async function readEndNotice({ raw }: RawRepository, archive: string): Pr
 /** The error for a repository whose marker has disappeared or changed. */
 export function missingMarkerError(name: string): Error {
   return new Error(
-    `${name} no longer holds this cluster's archive. Mount it. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
+    `${name} no longer contains this cluster's archive. Check that the repository is mounted. ` +
+      `If it is, ${MARKER_KEY} was deleted or forged. ` +
+      "Recover that file, or start over with pgraft ctl backup off and pgraft ctl backup setup",
   );
 }

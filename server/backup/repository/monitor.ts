@@ -39,7 +39,7 @@ async function shareCredentials({ node, settings }: BackupMember, file: string |
   if (isAlreadyDecided || !settings.repository?.startsWith("s3:")) return;
 
   const { readS3Credentials } = await import("../storage/s3_credentials.ts");
-  const local = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
+  const local = await readS3Credentials(file).catch(logAtDebug("Could not share the S3 credentials with the cluster"));
   // Credentials with a session token expire, so they are not shared.
   if (!local || local.sessionToken !== null) return;
   const credentials = formatCredentials(local.accessKeyId, local.secretAccessKey);
@@ -120,7 +120,8 @@ export class RepositoryMonitor {
 
     const name = this.#member.node.nameOf(this.#member.node.id);
     throw new Error(
-      `${name} has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
+      `${name} is not using the backup repository ${archive.target}. ` +
+        "Configure the same repository on all nodes with pgraft ctl backup setup",
     );
   }
 

@@ -21,7 +21,8 @@ export async function probeRepository({ raw, name }: RepositoryAccess): Promise<
   await raw.remove(key);
   if (stored?.length !== 1 || !isListed) {
     throw new UnsuitableRepository(
-      `${name} does not return and list what was just stored there: correct it, or use another target`,
+      `${name} does not provide read-after-write consistency for reads and listings. ` +
+        "Fix the storage, or use another repository",
     );
   }
 

@@ -67,7 +67,8 @@ export async function runTrialStep(
     case "find":
       if (await access.raw.read(key) !== null) return null;
       throw new Error(
-        `It does not see what another member has stored in ${access.name}: use a bucket, or a directory that all members share, such as an NFS mount`,
+        `A test object written by another node is not visible in ${access.name}. ` +
+          "Use a bucket, or a directory shared by all database nodes, such as an NFS mount",
       );
     case "remove":
       await access.raw.remove(key);

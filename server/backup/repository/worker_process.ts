@@ -168,7 +168,7 @@ export class WorkerProcess {
       this.#child.kill("SIGKILL");
     } catch (error) {
       // The process has normally exited already. This runs in timers, where an exception would crash the node.
-      logAtDebug("A backup worker was not killed")(error);
+      logAtDebug("Could not kill a backup worker")(error);
     }
   }
 
@@ -178,7 +178,7 @@ export class WorkerProcess {
       clock: this.#clock,
       timeoutMs: START_TIMEOUT_MS,
     });
-    return result ? result.value : notStarted("it does not start in time");
+    return result ? result.value : notStarted("startup timed out");
   }
 
   /** Reads replies until the process exits, then fails the remaining tasks. Returns why it exited. */
@@ -188,11 +188,11 @@ export class WorkerProcess {
       for await (const { message, bytes } of readFrames<WorkerReply>(this.#child.stdout)) {
         if (message.type !== "ready") this.#handleReply(message, bytes);
         else if (message.version === WORKER_VERSION) onStarted({ kind: "ready" });
-        else onStarted(notStarted(`the installed pgraft is ${message.version} by now`));
+        else onStarted(notStarted(`the installed pgraft version has changed to ${message.version}`));
       }
     } catch (error) {
       // Whatever broke the stream, no further reply can be read from it.
-      logAtDebug("A backup worker's reply was not read")(error);
+      logAtDebug("Could not read the response of a backup worker")(error);
       this.kill();
     }
 
@@ -227,7 +227,9 @@ export class WorkerProcess {
   }
 
   #failTasks(why: string): void {
-    const error = new Error(`A backup worker has ended (${why}): if memory is short, lower workers in [backup]`);
+    const error = new Error(
+      `A backup worker exited unexpectedly (${why}). If the host is low on memory, lower workers in [backup]`,
+    );
     for (const { reject } of this.#tasks.values()) reject(error);
   }
 }

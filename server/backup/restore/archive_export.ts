@@ -55,20 +55,20 @@ export async function exportFromRepository(source: ArchiveSource, options: Expor
   if (options.isDryRun) {
     await checkExportDirectories(manifest, dataDir);
     return [
-      `Dry run: backup ${backup.id} would be written to ${dataDir}, ` +
-      `in ${formatRoundedBytes(backup.databaseBytes)} without its WAL.`,
+      `Dry run: backup ${backup.id} would be exported to ${dataDir} (${formatRoundedBytes(backup.databaseBytes)}, ` +
+      "excluding WAL).",
     ];
   }
 
   const destination = { dataDir, purpose: "node", signal: source.signal, onProgress } as const;
   const { endLsn, newLocations } = await exportBackup(plan, manifest, destination);
-  const where = options.to ? "" : ", where the backup ends";
+  const where = options.to ? "" : " (the end of the backup)";
   return [
-    `Backup ${backup.id} is in ${dataDir}, with the WAL up to ${formatLsn(endLsn)}${where}.`,
-    ...manifest.tablespaces.map(({ location }) => `A tablespace is in ${location}.`),
+    `Exported backup ${backup.id} to ${dataDir}, with WAL up to ${formatLsn(endLsn)}${where}.`,
+    ...manifest.tablespaces.map(({ location }) => `Exported a tablespace to ${location}.`),
     ...newLocations.map((location) =>
-      `Its WAL makes a tablespace: make the empty directory ${location} before the start.`
+      `WAL replay will create a tablespace. Create the empty directory ${location} before starting PostgreSQL.`
     ),
-    `PostgreSQL ${manifest.major} can check it with pg_verifybackup, and start on it.`,
+    `You can verify the directory with pg_verifybackup and start PostgreSQL ${manifest.major} on it.`,
   ];
 }

@@ -32,7 +32,7 @@ export function accessSource(
   onProgress?: BackupProgress,
 ): Promise<RepositoryAccess> {
   if (backup.repository === null) {
-    throw new Error("No target is named: give --repository, or set repository in [backup]");
+    throw new Error("No backup repository is specified. Use --repository, or set repository in [backup]");
   }
   return accessRepository(backup.repository, backup, signal, onProgress);
 }

@@ -22,6 +22,6 @@ export async function readWalFile(
   const { store } = present(archives[0], "an archive");
   // Only WAL is needed, so no backup is selected for listing.
   const content = await readArchiveContent(store, () => null);
-  if (!content) throw new Error(`The archive ${ids} has no finished backup: see pgraft archive list`);
+  if (!content) throw new Error(`Archive ${ids} has no completed backup. Check pgraft archive list`);
   return await readStockWalFile(content, name);
 }

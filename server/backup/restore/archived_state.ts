@@ -23,13 +23,16 @@ export async function readKeyValues(
 ): Promise<{ commands: Uint8Array[]; note: RestoreNote }> {
   const snapshot = await readKvSnapshot(store, backup.id);
   if (snapshot instanceof ArchiveDamage) {
-    const text = `the key-value store is not restored; --from takes that of an older backup. ${snapshot.message}`;
+    const text = "the key-value store cannot be restored from this backup. Use --from to select an older backup. " +
+      `${snapshot.message}`;
     return { commands: [], note: warningNote(text) };
   }
   const commands = [...snapshot.commands];
   // Each command has to fit into one entry of the new cluster's Raft log.
   if (commands.some(({ length }) => length >= raft.maxEntrySizeBytes)) {
-    throw new Error("The key-value store needs larger entries than this node takes: raise max_entry_size in [raft]");
+    throw new Error(
+      "The saved key-value store has entries that exceed this node's size limit. Increase max_entry_size in [raft]",
+    );
   }
   const time = new Date(backup.endedAtMs).toISOString();
   return { commands, note: infoNote(`Restored the key-value store as it was at ${time}; keys: ${snapshot.count}`) };
@@ -67,11 +70,13 @@ export async function readRestoredCluster(
     restored.cluster.parameters,
   );
   if (conflict === null) return restored;
-  const text = `This machine has less than the cluster was set up for: ${conflict.text}`;
-  if (conflict.isFatal) throw new Error(`${text}. Mend that, or add --set postgresql.parameters.${conflict.setting}`);
+  const text = `This host has fewer resources than the restored configuration requires: ${conflict.text}`;
+  if (conflict.isFatal) {
+    throw new Error(`${text}. Provide more resources, or add --set postgresql.parameters.${conflict.setting}`);
+  }
   return {
     ...restored,
-    notes: [...restored.notes, warningNote(`${text}. Once it runs, run pgraft ctl config tune --all`)],
+    notes: [...restored.notes, warningNote(`${text}. After the cluster starts, run pgraft ctl config tune --all`)],
   };
 }
 
@@ -92,6 +97,7 @@ export async function refuseLostEncryption(
   const { newest } = await readClusterPast(store, Infinity);
   if (!newest?.encrypts) return;
   throw new Error(
-    "The former cluster encrypted its backups, and this node would not: set encrypt = true in [backup], or add --backup-encrypt=false",
+    "The original cluster encrypted its backups, but encryption is disabled on this node. " +
+      "Set encrypt = true in [backup], or add --backup-encrypt=false",
   );
 }

@@ -26,7 +26,8 @@ export async function binariesOfMajor(config: NodeConfig, major: number): Promis
   ).catch((cause) => {
     if (!hasCode(cause, "no_binaries")) throw cause;
     throw new Error(
-      `The backup is of PostgreSQL ${major}, whose programs were not found: install them, or add their directory to PATH`,
+      `The backup requires PostgreSQL ${major}, but its binaries were not found. ` +
+        "Install them, or add their directory to PATH",
       { cause },
     );
   });

@@ -78,7 +78,7 @@ export async function setUpForRestore(
   const planned = await checkNewNode(firstNodeSettings(choices, ["all"]));
   const { backup } = planned;
   if (backup.repository === null) {
-    throw new Error("This machine has no configuration, so no archive is named: give --repository");
+    throw new Error("--repository is required, because this host has no pgraft configuration");
   }
 
   const repository = backup.repository;
@@ -86,7 +86,8 @@ export async function setUpForRestore(
   // The node has no directory yet, so the secrets are copied to the system's temporary directory.
   const former = await withNamedSecrets(planned, secrets, null, inspect);
   if (options.isDryRun) {
-    const done = "Dry run: the key fits, and the target has that state. The version and the room were not checked.";
+    const done = "Dry run: the backup key is valid, and the repository covers the recovery target. " +
+      "The PostgreSQL version and disk space were not checked.";
     return { config: null, notes: [...former.notes, done] };
   }
 
@@ -107,11 +108,12 @@ export async function setUpForRestore(
   return {
     config: credentials === null ? restoring : withCachedCredentials(restoring),
     notes: [
-      `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${dirname(configFile)}. ` +
-      `Clients that verify the server need its ${INIT_FILES.caCertificates}`,
+      `Wrote the configuration of ${name}, a new cluster secret and a new certificate authority to ` +
+      `${dirname(configFile)}. Clients that verify the server certificate need the new ` +
+      `${INIT_FILES.caCertificates}`,
       name === formerName
-        ? `Backups go on to ${backup.repository}, in a new archive`
-        : `This cluster makes no backups, because ${backup.repository} belongs to ${formerName}`,
+        ? `Backups will continue in a new archive in ${backup.repository}`
+        : `Backups are disabled for this cluster, because ${backup.repository} belongs to the cluster ${formerName}`,
     ],
   };
 }

@@ -15,9 +15,9 @@ export type NamedSecrets = Partial<Readonly<Record<"keyFile" | "s3CredentialsFil
 
 async function readSecret(setting: string, path: string): Promise<string> {
   const text = await readConfigFileIfExists(path).catch((cause) => {
-    throw new Error(`${path} can't be read: ${messageOf(cause)}`, { cause });
+    throw new Error(`Could not read ${path}: ${messageOf(cause)}`, { cause });
   });
-  if (text === null) throw new Error(`There is no file ${path}: correct the path`);
+  if (text === null) throw new Error(`File ${path} does not exist`);
   // Validate now, while the error can still name the operator's file.
   if (setting === "keyFile") parseBackupKeys(text, path);
   return text;

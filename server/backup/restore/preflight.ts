@@ -35,8 +35,9 @@ export async function refuseUsedNode(config: NodeConfig): Promise<void> {
   const { node, postgresql } = config;
   if (!await hasData(config)) return;
   throw new Error(
-    `Node ${node.id} has data, and a restore bootstraps a new cluster. Use pgraft ctl backup restore to look at the past beside it, ` +
-      `or stop all members and move ${node.dataDir} and ${postgresql.dataDir} away on each`,
+    `Node ${node.id} already has data, and pgraft restore creates a new cluster. ` +
+      "To restore to a temporary instance instead, use pgraft ctl backup restore. " +
+      `Otherwise stop all nodes, and move ${node.dataDir} and ${postgresql.dataDir} aside on each node`,
   );
 }
 
@@ -71,8 +72,8 @@ async function refuseListening(addresses: readonly HostPort[]): Promise<void> {
   const address = await findListening(addresses);
   if (address === null) return;
   throw new Error(
-    `A node or its PostgreSQL runs at ${formatHostPort(address)}: ` +
-      "run pgraft stop --postgres on all members first, or there would be two clusters",
+    `pgraft or PostgreSQL is still running at ${formatHostPort(address)}. ` +
+      "To avoid split brain, run pgraft stop --postgres on all nodes first",
   );
 }
 
@@ -87,7 +88,7 @@ async function waitForFirstNode(
   onProgress(`Waiting until node ${first.id} has restored the database`);
   const limits = { clock: systemClock(), everyMs: FIRST_NODE_POLL_MS, timeoutMs: FIRST_NODE_WAIT_MS, signal };
   if (await pollUntil(() => findListening(members.map(({ address }) => address)), limits)) return;
-  throw new Error(`Node ${first.id} has not started: see its log`);
+  throw new Error(`Node ${first.id} has not started. Check its log`);
 }
 
 export type RestoreDecision = { readonly kind: "restore" } | { readonly kind: "skip"; readonly reason: string };
@@ -104,13 +105,15 @@ export async function runRestorePreflight(config: NodeConfig, options: Preflight
   const { node, cluster, postgresql } = config;
   const [first] = cluster.members;
   const { isHere, isIfEmpty } = options;
-  if (isIfEmpty && await hasData(config)) return skip(`Node ${node.id} has data, so nothing is restored`);
+  if (isIfEmpty && await hasData(config)) return skip(`Skipping the restore: node ${node.id} already has data`);
   await refuseUsedNode(config);
 
   // This must precede the choice of the restoring node: a first node that has lost its disk has to rejoin the running
   // cluster rather than restore a second one.
   const running = isIfEmpty ? await findRunningDatabase(config) : null;
-  if (running !== null) return skip(`The cluster runs on ${running}, so ${node.name} restores nothing, and joins`);
+  if (running !== null) {
+    return skip(`Skipping the restore: the cluster is running on ${running}, and ${node.name} will join it`);
+  }
 
   const isRestoringNode = isHere || first?.id === node.id;
   if (isRestoringNode) {
@@ -122,10 +125,12 @@ export async function runRestorePreflight(config: NodeConfig, options: Preflight
   await refuseListening([postgresql.advertise]);
   if (isIfEmpty) {
     await waitForFirstNode(config, options);
-    return skip(`Node ${node.id} restores nothing itself, and joins`);
+    return skip(`Skipping the restore: node ${node.id} will join the restored cluster`);
   }
-  const firstNode = first ? `node ${first.id}` : "the node that has members in [cluster]";
+  const firstNode = first ? `node ${first.id}` : "the node that sets members in [cluster]";
   return skip(
-    `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}, and follow its output; this node then clones it. If that node is a witness or gone, add --here on one node`,
+    `Node ${node.id} is ready to join, and was not restored. ` +
+      `Run pgraft restore on ${firstNode} and follow its instructions; this node will then be cloned from that ` +
+      "node. If that node is a witness or is lost, add --here on exactly one node",
   );
 }

@@ -78,9 +78,9 @@ export async function prepareRestore(
   stack: DisposableStack,
 ): Promise<PreparedRestore> {
   const { backup, postgresql } = config;
-  if (!postgresql.managed) throw new Error("This node is a witness: restore on one with PostgreSQL");
+  if (!postgresql.managed) throw new Error("Cannot restore on a witness. Run the command on a database node");
   if (backup.repository === null) {
-    throw new Error("No archive is named: give --repository, or set repository in [backup]");
+    throw new Error("No backup repository is specified. Use --repository, or set repository in [backup]");
   }
 
   const keys = await readRestoreKeys(config);

@@ -35,7 +35,7 @@ async function keepOpen(server: TemporaryServer, destination: TemporaryServerOpt
     // Asking for 0 bytes checks only the reserve that must stay free on the disk.
     await requireRestoreSpace(destination, 0);
     const ended = await withTimeout(server.ended, limits);
-    if (ended) throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
+    if (ended) throw new Error(`The temporary PostgreSQL instance exited: ${ended.value}`);
   }
 }
 

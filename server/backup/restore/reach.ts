@@ -98,7 +98,7 @@ export async function readReach(
     const marker = await readMarker(access);
     const isOtherRepository = archive !== null && archive.marker !== marker?.id;
     if (!marker || isOtherRepository) {
-      throw new Error(`${access.name} does not hold it; is it mounted?`);
+      throw new Error(`${access.name} does not contain the archive; check that it is mounted`);
     }
   }
   const successors = await findSuccessors(repository, machine);
@@ -111,7 +111,7 @@ export async function readArchiveReach(config: NodeConfig, machine: NodeMachine)
   // Even if this node knows no archive, an initialised cluster may have started one while the node was down.
   const mayHaveArchived = repository !== null && machine.get(CLUSTER).systemId !== null;
   if (machine.get(ARCHIVE).archive === null && !mayHaveArchived) return null;
-  if (repository === null) return { ok: false, reason: `node ${config.node.id} has no backup target` };
+  if (repository === null) return { ok: false, reason: `node ${config.node.id} has no backup repository configured` };
 
   await using scope = new Scope();
   const read = async (): Promise<ArchiveReach> => {
@@ -121,7 +121,7 @@ export async function readArchiveReach(config: NodeConfig, machine: NodeMachine)
   try {
     // A hung mount ignores the signal.
     const result = await withTimeout(read(), { clock: systemClock(), timeoutMs: REACH_TIMEOUT_MS });
-    return result ? { ok: true, value: result.value } : { ok: false, reason: `${repository} does not answer` };
+    return result ? { ok: true, value: result.value } : { ok: false, reason: `${repository} did not respond` };
   } catch (error) {
     return { ok: false, reason: messageOf(error) };
   }

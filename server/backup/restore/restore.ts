@@ -22,7 +22,8 @@ import { type PreparedRestore, prepareRestore, type RestoreOptions } from "./pre
 import { describeState, formatNote } from "./summary.ts";
 
 const NOT_RESTORED =
-  "Not restored: the members, the replicated log, scheduled jobs, Raft's timing, the archive_* parameters, and the settings of backups, such as their schedule and retention";
+  "Not restored: cluster membership, the replicated log, scheduled jobs, Raft timing settings, archive_* " +
+  "parameters, and backup settings such as the schedule and retention";
 
 /** Options of {@linkcode restoreLocalNode}. */
 export interface BootstrapOptions extends RestoreOptions {
@@ -79,7 +80,7 @@ export async function restoreLocalNode(config: NodeConfig, options: BootstrapOpt
   const { plan, manifest, instance } = prepared;
   const destination = { ...prepared.destination, purpose: "node", dataDir: instance.data.staging } as const;
   if (manifest.superuser !== postgresql.superuser) {
-    throw new Error(`The backup's superuser is ${manifest.superuser}: set superuser in [postgresql] to that`);
+    throw new Error(`The backup's superuser is ${manifest.superuser}. Set superuser in [postgresql] to that name`);
   }
 
   await checkDestination(manifest, destination);
@@ -89,7 +90,10 @@ export async function restoreLocalNode(config: NodeConfig, options: BootstrapOpt
   let restored = await readRestoredCluster(config, prepared, flags, time.atMs);
   if (options.isDryRun) {
     const warnings = [...restored.notes, keyValues.note].filter(({ level }) => level === "warning");
-    return { lines: [...warnings.map(formatNote), "Dry run: this can be restored here."], isRestored: false };
+    return {
+      lines: [...warnings.map(formatNote), "Dry run: the backup can be restored on this node."],
+      isRestored: false,
+    };
   }
 
   using _lock = await lockLocalNode(config);

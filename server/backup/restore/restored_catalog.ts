@@ -39,7 +39,7 @@ async function withServer<T>(
 ): Promise<T> {
   // The replica role keeps the ordinary triggers of the restored databases from firing.
   await using server = await startTemporaryServer(destination, { session_replication_role: "replica" });
-  if (!await server.untilReady()) throw new Error(`The restored copy does not start: ${await server.ended}`);
+  if (!await server.untilReady()) throw new Error(`Could not start the temporary instance: ${await server.ended}`);
 
   /** Returns a function that runs each statement in a new session in the database. */
   function queryIn(database: string): RunSql {
@@ -117,7 +117,8 @@ export function hideOtherDatabases(instance: StoppedInstance, wanted: string): P
     const database = databases.find(({ name }) => name === wanted);
     if (!database) {
       throw new Error(
-        `There was no database ${wanted} at that time, but: ${databases.map(({ name }) => name).join(", ")}`,
+        `Database ${wanted} did not exist at the recovery target. ` +
+          `Available databases: ${databases.map(({ name }) => name).join(", ")}`,
       );
     }
     // DROP DATABASE would refuse one with a subscription or a prepared transaction.

@@ -46,17 +46,19 @@ function* configurationNotes(
   const mode = cluster.synchronousMode;
   yield* doubts.map(warningNote);
   if (record) {
-    yield infoNote(`Restored version ${record.config.version} of the configuration, in the mode ${mode}`);
+    yield infoNote(`Restored version ${record.config.version} of the configuration, with synchronous mode ${mode}`);
   } else {
     yield warningNote(
-      `the parameters and pg_hba rules are those of the base backup, the mode is ${mode}, and no API token is restored`,
+      `the parameters and pg_hba rules were taken from the base backup, the synchronous mode is ${mode}, and no ` +
+        "API tokens were restored",
     );
   }
   if (doubts.length > 0) yield infoNote(`Check these pg_hba rules with pgraft ctl config show: ${namesOf(hba)}`);
-  if (mode === "strict") yield infoNote("In that mode, commits wait until a second node has joined");
+  if (mode === "strict") yield infoNote("In strict mode, commits wait until a second node has joined");
   if (cluster.survive === "zone") {
     yield infoNote(
-      "With survive=zone, each node needs a zone: set zone in [node] here, and give the others --node-zone NAME",
+      "With survive=zone, each node requires a zone. " +
+        "Set zone in [node] on this node, and use --node-zone NAME for the others",
     );
   }
 }
@@ -75,7 +77,9 @@ function* accessNotes(past: ClusterPast, { hba, tokens }: RestoredCluster): Gene
   const { newest } = past;
   const removed = reinstatedRules(past, hba);
   if (removed.length > 0) {
-    yield infoNote(`These pg_hba rules were removed or changed later, and are back: ${namesOf(removed)}`);
+    yield infoNote(
+      `These pg_hba rules were removed or changed after the recovery target, and apply again: ${namesOf(removed)}`,
+    );
   }
 
   if (tokens.length > 0) yield infoNote(`Restored these API tokens: ${namesOf(tokens)}`);
@@ -84,7 +88,8 @@ function* accessNotes(past: ClusterPast, { hba, tokens }: RestoredCluster): Gene
   if (revoked.length > 0) {
     const were = newest ? "were" : "may have been";
     yield infoNote(
-      `These tokens ${were} revoked later, and work again until you run pgraft ctl token revoke: ${namesOf(revoked)}`,
+      `These tokens ${were} revoked after the recovery target, and are valid again until you run pgraft ctl token ` +
+        `revoke: ${namesOf(revoked)}`,
     );
   }
 }
@@ -95,7 +100,9 @@ function* overrideNotes(local: RestoreSources["local"], { parameters, hba }: Res
     ...Object.entries(local.parameters).filter(([name, value]) => parameters[name] !== value).map(([name]) => name),
     ...rulesNotIn(local.hba, hba).map(({ name }) => `hba.${name}`),
   ];
-  if (unused.length > 0) yield infoNote(`The archive overrides these settings of this node: ${unused.join(", ")}`);
+  if (unused.length > 0) {
+    yield infoNote(`The restored configuration overrides these local settings: ${unused.join(", ")}`);
+  }
 }
 
 function isFlag({ flags }: RestoreSources, name: string): boolean {

@@ -85,9 +85,9 @@ export class TemporaryInstance implements AsyncDisposable {
   static async prepare(config: NodeConfig, options: TemporaryInstanceOptions): Promise<TemporaryInstance> {
     const { backup, postgresql } = config;
     const { signal, onProgress, dir } = options;
-    if (!postgresql.managed) throw new Error("This node is a witness: run this on one with PostgreSQL");
+    if (!postgresql.managed) throw new Error("Cannot restore on a witness. Run the command on a database node");
     if (backup.repository === null) {
-      throw new Error("This node knows no backup target: run pgraft ctl backup setup REPOSITORY");
+      throw new Error("No backup repository is configured on this node. Run pgraft ctl backup setup REPOSITORY");
     }
 
     using resources = new DisposableStack();
@@ -132,7 +132,7 @@ export class TemporaryInstance implements AsyncDisposable {
     const manifest = await readPlannedManifest(this.initial.plan);
     const drops = findTableDrops(this.initial.plan.wal, manifest.major, beforeDrop.name, () => {
       signal.throwIfAborted();
-      onProgress(`Searching the WAL for the drop of ${beforeDrop.name}`);
+      onProgress(`Searching the WAL for the transaction that dropped ${beforeDrop.name}`);
     });
 
     let restores = 0;
@@ -141,11 +141,13 @@ export class TemporaryInstance implements AsyncDisposable {
 
       const when = `${new Date(drop.atMs).toISOString()} (${formatLsn(drop.lsn)})`;
       if (restores === MAX_RESTORES) {
-        throw new Error(`The drop is not in the last commits before ${when}: give --time`);
+        throw new Error(
+          `Stopped searching at ${when} without finding the transaction that dropped the table. Use --time instead`,
+        );
       }
       restores += 1;
 
-      onProgress(`A commit at ${when} has dropped tables, and probably ${beforeDrop.name}`);
+      onProgress(`Found a commit at ${when} that probably dropped ${beforeDrop.name}`);
       const plan = await this.findPlan({ kind: "lsn", lsn: drop.lsn });
       const result = await this.#restorePlan(plan);
       if (result.kind === "dry_run") return result;
@@ -156,12 +158,12 @@ export class TemporaryInstance implements AsyncDisposable {
           `Restored to just before the commit at ${when}, which dropped ${dropped.table.sql} in ${dropped.database}`;
         return { kind: "restored", description };
       }
-      onProgress("That was another table");
+      onProgress("That commit dropped a different table. Continuing the search");
     }
     const where = database ? ` in ${database}` : "";
     throw new Error(
-      `The archive has no commit that dropped ${beforeDrop.name}${where}. Check the name. ` +
-        "After TRUNCATE, DELETE or DROP DATABASE, give --time",
+      `The archive has no commit that dropped ${beforeDrop.name}${where}. Check the table name. ` +
+        "To recover from TRUNCATE, DELETE or DROP DATABASE, use --time",
     );
   }
 
@@ -180,7 +182,7 @@ export class TemporaryInstance implements AsyncDisposable {
     await removeTemporaryInstance(this.destination.dataDir);
     await checkDestination(partialManifest, this.destination);
     if (isDryRun) {
-      onProgress("Dry run: this can be restored here.");
+      onProgress("Dry run: the backup can be restored on this node.");
       return { kind: "dry_run" };
     }
 
@@ -190,7 +192,7 @@ export class TemporaryInstance implements AsyncDisposable {
       // If the name now belongs to another database, its files may be among those that were skipped.
       const hasChangedOid = restoredOid !== oidOfDatabase(manifest, database);
       if (hasChangedOid && skippedOids.length > 0) {
-        onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
+        onProgress(`Database ${database} was created or renamed after the backup. Restoring all databases`);
         await removeTemporaryInstance(this.destination.dataDir);
         state = await restoreDatabase(plan, manifest, this.destination);
       }

@@ -19,7 +19,7 @@ const TIMEOUT_MS = 40_000;
 const ADVICE: Readonly<Record<RoleSource, string>> = {
   "web identity": "check AWS_ROLE_ARN, the role's trust policy, and that pgraft's user can read the token file",
   "container role": "check the role of the task or pod",
-  "instance role": "set s3_credentials_file in [backup], or on EC2 attach a role to the machine",
+  "instance role": "set s3_credentials_file in [backup], or attach an IAM role to the EC2 instance",
 };
 
 /** A short identifier that is safe to show. Any other value is parsed as null. */
@@ -33,11 +33,11 @@ const LIBRARY_ERROR = v.object({
 /** Describes an SDK error by its status or code only. Its message may quote a token or a secret. */
 function describe(error: unknown): string {
   const { success, output } = v.safeParse(LIBRARY_ERROR, error);
-  if (!success) return "no answer";
-  if (output.statusCode !== null) return `the service answers ${output.statusCode}`;
+  if (!success) return "no response";
+  if (output.statusCode !== null) return `HTTP status ${output.statusCode}`;
   if (output.code !== null) return output.code;
-  if (output.name === "ProviderError" || output.name === "CredentialsProviderError") return "no usable answer";
-  return output.name ?? "no answer";
+  if (output.name === "ProviderError" || output.name === "CredentialsProviderError") return "no valid response";
+  return output.name ?? "no response";
 }
 
 /** Picks the credential source from the environment, with the same precedence as AWS's own tools. */
@@ -48,7 +48,7 @@ function findSource(): RoleSource {
     return "container role";
   }
   if (Deno.env.get("AWS_EC2_METADATA_DISABLED") !== "true") return "instance role";
-  throw new Error("There are no credentials for S3: set s3_credentials_file in [backup]");
+  throw new Error("No S3 credentials are configured. Set s3_credentials_file in [backup]");
 }
 
 /** Whether credentials remain valid for longer than a duration. Those without an expiry time always do. */
@@ -90,7 +90,7 @@ export class AwsRole {
     const { clock, signal } = this;
     const source = findSource();
     const library = await importAwsModule<{ fetchRoleKeys: typeof fetchRoleKeys }>();
-    let why = "no answer in time";
+    let why = "timed out";
     try {
       const keys = await withTimeout(library.fetchRoleKeys(source, this.region), {
         clock,
@@ -105,7 +105,7 @@ export class AwsRole {
       this.#attemptedAtMs = clock.nowMs();
     }
     throw new RepositoryUnavailable(
-      `There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`,
+      `No S3 credentials are configured, and the ${source} provided none (${why}): ${ADVICE[source]}`,
     );
   }
 }

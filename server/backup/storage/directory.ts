@@ -39,7 +39,7 @@ const WAL_OR_BACKUP_FOLDER = /^(.+\/(?:wal|base))\/([^/]+)\//;
 /** The file system has not completed a call in time. */
 class MountTimeout extends RepositoryUnavailable {
   constructor() {
-    super("it does not answer");
+    super("the file system is not responding");
   }
 }
 
@@ -61,7 +61,7 @@ async function inFolder<T>(root: string, folder: string, run: (path: string) => 
   const path = resolve(await Deno.realPath(root), folder);
   await using handle = await openToRead(path, constants.O_DIRECTORY);
   const pinned = pinnedPath(handle, path);
-  if (await Deno.realPath(pinned) !== path) throw new Error(`${folder} is behind a symbolic link`);
+  if (await Deno.realPath(pinned) !== path) throw new Error(`the path ${folder} contains a symbolic link`);
   return await run(`${pinned}/`);
 }
 
@@ -142,7 +142,7 @@ function removeOldDrafts(root: string): Promise<void> {
 
 async function readFile(root: string, key: string): Promise<Bytes> {
   const path = join(root, key);
-  if (!(await Deno.lstat(path)).isFile) throw new Error(`${basename(path)} is no regular file`);
+  if (!(await Deno.lstat(path)).isFile) throw new Error(`${basename(path)} is not a regular file`);
 
   // The file may be replaced after that check. A link then fails to open, and a pipe has size 0, so it is not read.
   await using handle = await openToRead(path, constants.O_NOFOLLOW);
@@ -168,7 +168,7 @@ async function listFiles(path: string): Promise<string[]> {
   const names: string[] = [];
   for await (const { isFile, name } of Deno.readDir(path)) {
     if (isFile) names.push(name);
-    if (names.length > MAX_NAMES) throw new Error("a folder has too many objects");
+    if (names.length > MAX_NAMES) throw new Error("a directory contains too many objects");
   }
   return names.sort();
 }
@@ -214,7 +214,9 @@ export function createDirectoryStore(root: string, signal: AbortSignal, guard: M
     create: (key, bytes) =>
       call(async () => {
         // This cleanup runs once, and its failure must not prevent uploads.
-        cleaning ??= removeOldDrafts(root).catch(logAtDebug("Old drafts were not removed from the target"));
+        cleaning ??= removeOldDrafts(root).catch(
+          logAtDebug("Could not remove stale temporary files from the backup repository"),
+        );
         await cleaning;
         return await createFile(root, key, bytes, guard);
       }),

@@ -38,9 +38,9 @@ function failureOf(error: unknown): Failure {
 function adviceFor(error: unknown, root: string): string {
   const { user } = currentUserAndGroup();
   if (error instanceof Deno.errors.PermissionDenied || failureOf(error).errno === EACCES) {
-    return `let the user ${user} read and write it, with one user ID on all members`;
+    return `grant the user ${user} read and write access, and use the same user ID on all nodes`;
   }
-  if (isNotFound(error)) return `mount it, or make it with sudo install -d -o ${user} ${quoteShellWord(root)}`;
+  if (isNotFound(error)) return `mount it, or create it with sudo install -d -o ${user} ${quoteShellWord(root)}`;
   return "check its file system";
 }
 
@@ -57,7 +57,7 @@ export function nullIfNotFound(error: unknown): null {
 /** Wraps a failed call's error. The result is a {@linkcode RepositoryUnavailable} if a retry may succeed. */
 export function directoryError(root: string, cause: unknown): Error {
   const { errno, description } = failureOf(cause);
-  const message = `The directory ${root} can't be used (${description}): ${adviceFor(cause, root)}`;
+  const message = `Could not use the directory ${root} (${description}): ${adviceFor(cause, root)}`;
   const isTransient = cause instanceof RepositoryUnavailable || TRANSIENT_ERRNOS.has(errno);
   return isTransient ? new RepositoryUnavailable(message, { cause }) : new Error(message, { cause });
 }

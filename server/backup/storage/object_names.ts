@@ -62,7 +62,8 @@ export function maxBytesOf(key: string): number {
 /** The error for an object that is larger than {@linkcode maxBytesOf} allows. */
 export function oversizedObject(key: string): ArchiveDamage {
   return new ArchiveDamage(
-    `${key} is too large: it can have ${maxBytesOf(key)} bytes at most. Find out who else writes to the backup target`,
+    `${key} is too large: the limit is ${maxBytesOf(key)} bytes. ` +
+      "Check who else has write access to the backup repository",
   );
 }
 
@@ -71,11 +72,11 @@ export function withOwnObjects(store: ObjectStore, repository: string): ObjectSt
   let reportedMs = -Infinity;
   const validated = (key: string): string => {
     if (KEY.test(key)) return key;
-    throw new ArchiveDamage(`${printable(key)} is no name of an object; find out who else writes to ${repository}`);
+    throw new ArchiveDamage(`Invalid object name ${printable(key)}. Check who else has write access to ${repository}`);
   };
   return {
     async create(key, bytes): Promise<"created" | "exists"> {
-      if (bytes.length > maxBytesOf(validated(key))) throw new Error(`${key} would be too large to be read again`);
+      if (bytes.length > maxBytesOf(validated(key))) throw new Error(`Cannot store ${key}: the object is too large`);
       return await store.create(key, bytes);
     },
     read: async (key) => await store.read(validated(key)),

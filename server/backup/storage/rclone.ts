@@ -67,7 +67,7 @@ async function transfer(
   { srcFs, srcRemote, dstRemote }: { readonly srcFs: string; readonly srcRemote: string; readonly dstRemote: string },
 ): Promise<void> {
   const response = await operate(call, operation, { srcFs, srcRemote, dstFs: call.fs, dstRemote });
-  if (response === null) throw new Error("the bucket, the folder or the upload is missing");
+  if (response === null) throw new Error("the bucket, directory or uploaded file does not exist");
 }
 
 /**
@@ -177,7 +177,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
         this.#signal,
         (signal) =>
           run({ daemon, fs, signal }).catch((error) => {
-            throw signal.aborted ? new Error("it does not answer in time") : error;
+            throw signal.aborted ? new Error("the request timed out") : error;
           }),
       );
     } catch (error) {
@@ -188,7 +188,8 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
       // The random name of the upload folder would make each repeat of a failure look like a new one.
       const why = rcloneReason(messageOf(error).replaceAll(basename(daemon.folder), ""));
       throw new RepositoryUnavailable(
-        `rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`,
+        `rclone failed to ${verb} objects in ${fs} (${why}): check that "rclone lsf ${fs}" succeeds as the user ` +
+          "that runs pgraft",
       );
     } finally {
       this.#daemons.release(daemon);

@@ -48,7 +48,10 @@ function createUploadFolder(): string {
   try {
     return Deno.makeTempDirSync({ prefix: "pgraft-rclone-" });
   } catch (error) {
-    throw new Error(`rclone has no folder for uploads (${messageOf(error)}): set TMPDIR to a writable directory`);
+    throw new Error(
+      `Could not create a temporary directory for rclone uploads (${messageOf(error)}). ` +
+        "Set TMPDIR to a writable directory",
+    );
   }
 }
 
@@ -93,7 +96,7 @@ export class RcloneDaemon {
     const isDownload = request.kind === "download";
     const maxBytes = isDownload ? maxBytesOf(request.key) : MAX_TRANSFER_BYTES;
     const bytes = body ? await readBounded(body, maxBytes, signal) : new Uint8Array();
-    if (bytes === null) throw isDownload ? oversizedObject(request.key) : new Error("an answer is too large");
+    if (bytes === null) throw isDownload ? oversizedObject(request.key) : new Error("the response is too large");
     if (status === 200) return bytes;
 
     // rclone has no error codes, so only its message distinguishes a missing object from other causes of a 404.
@@ -117,7 +120,7 @@ export class RcloneDaemon {
       const body = JSON.stringify(request.input);
       return await fetch(`${origin}/operations/${request.name}`, { ...init, method: "POST", body });
     } catch (cause) {
-      throw new Error("it has ended", { cause });
+      throw new Error("the connection to rclone was lost", { cause });
     }
   }
 
@@ -143,9 +146,9 @@ export class RcloneDaemon {
     await child.stdin.close();
     const limits = { clock, timeoutMs: EXIT_TIMEOUT_MS };
     const status = await withTimeout(child.status, limits);
-    if (status?.value.code === EXIT_COMMAND_NOT_FOUND) return "it is not installed";
+    if (status?.value.code === EXIT_COMMAND_NOT_FOUND) return "rclone is not installed";
     const lastLogLine = (await log.text(limits)).split("\n").at(-1);
-    return lastLogLine || "it has ended";
+    return lastLogLine || "rclone exited";
   }
 }
 
@@ -159,5 +162,5 @@ function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
 export function parseResponse<T>(schema: v.GenericSchema<unknown, T>, bytes: Bytes | null): T {
   const result = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), new TextDecoder().decode(bytes ?? undefined));
   if (result.success) return result.output;
-  throw new Error("its answer is not that of rclone 1.60 or newer");
+  throw new Error("unexpected response; rclone 1.60 or later is required");
 }

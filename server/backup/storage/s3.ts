@@ -58,7 +58,7 @@ async function listPrefix(session: S3Session, prefix: string): Promise<string[]>
     if (!token || token === query["continuation-token"]) throw s3Error(session, NOT_S3);
     query["continuation-token"] = token;
   }
-  throw s3Error(session, permanentFailure(`${prefix} has too many objects`, "remove old ones"));
+  throw s3Error(session, permanentFailure(`${prefix} has too many objects`, "delete old objects"));
 }
 
 function awsEndpoint(region: string): string {
@@ -148,7 +148,7 @@ export async function openS3Repository(
 ): Promise<ObjectStore & Disposable> {
   const { s3Endpoint: endpoint, s3Region: region, s3CaFile, s3CredentialsFile } = settings;
   if (settings.s3KmsKey !== null && settings.s3Encryption !== "aws:kms") {
-    throw new Error("s3_kms_key has no effect by itself: set s3_encryption to aws:kms, or leave the key empty");
+    throw new Error("s3_kms_key requires KMS encryption. Set s3_encryption to aws:kms, or leave s3_kms_key empty");
   }
   const role = new AwsRole(region, systemClock(), signal);
   const [, bucket = "", prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ?? [];

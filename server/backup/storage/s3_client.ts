@@ -88,7 +88,7 @@ async function fetchBuffered(
     if (!signal.aborted) return explainS3FetchError(error);
     return {
       kind: "timeout",
-      why: "the server does not answer in time",
+      why: "the request timed out",
       advice: "check the endpoint, the network and the server's load",
     };
   }
@@ -106,7 +106,7 @@ async function sendS3Request(session: S3Session, request: S3Request): Promise<S3
   const hasInvalidCharacter = /[^!-~]/.test(credentials.accessKeyId + sessionToken);
   if (hasInvalidCharacter) {
     return permanentFailure(
-      "the access key or the session token has a space or a strange character",
+      "the access key or session token contains a space or an invalid character",
       "correct the credentials",
     );
   }
@@ -143,7 +143,7 @@ async function checksumHeaders(body: Bytes | null): Promise<Record<string, strin
 
 /** Turns a failure into the store's error, which is a {@linkcode RepositoryUnavailable} unless it is permanent. */
 export function s3Error({ bucket, base }: S3Session, { kind, why, advice }: S3Failure): Error {
-  const message = `The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`;
+  const message = `Could not use the bucket ${bucket} at ${base.origin} (${why}): ${advice}`;
   return kind === "final" ? new Error(message) : new RepositoryUnavailable(message);
 }
 

@@ -44,7 +44,7 @@ function parseProfiles(text: string): Map<string, Map<string, string>> {
 export function parseS3Credentials(text: string): S3Credentials {
   const profiles = parseProfiles(text);
   if (profiles.size > 1 && !profiles.has("default")) {
-    throw new Error("The S3 credentials have several profiles: name one of them [default]");
+    throw new Error("The S3 credentials file has several profiles but no default. Rename one profile to [default]");
   }
   const values = profiles.get("default") ?? [...profiles.values()][0];
   const required = (name: string): string => {

@@ -36,8 +36,8 @@ export function permanentFailure(why: string, advice: string): S3Failure {
 
 /** The failure for a response that S3 would never give. */
 export const NOT_S3: S3Failure = permanentFailure(
-  "the server does not answer as S3 does",
-  "check that the endpoint is that of the S3 API, without the bucket's name",
+  "the server did not return a valid S3 response",
+  "check that the endpoint is the S3 API URL, without the bucket name",
 );
 
 const ENTITIES: Readonly<Record<string, string>> = { amp: "&", lt: "<", gt: ">", quot: '"', apos: "'" };
@@ -69,7 +69,7 @@ function errorField({ body }: S3Response, name: string): string | null {
 
 /** Describes clock skew coarsely, so that repeats of the failure have the same message. */
 function describeSkew(minutes: number): string {
-  if (Number.isNaN(minutes)) return "far from";
+  if (Number.isNaN(minutes)) return "out of sync with";
   const size = Math.abs(minutes);
   const amount = size < 100 ? `${Math.max(1, Math.round(size / 5)) * 5} min` : `${Math.round(size / 60)} h`;
   return `about ${amount} ${minutes > 0 ? "ahead of" : "behind"}`;
@@ -85,32 +85,35 @@ function explainCode(code: string | null): S3Failure | null {
     case "ExpiredToken":
     case "InvalidToken":
     case "InvalidTokenId":
-      return permanentFailure("the session token is wrong or has expired", "renew the credentials");
+      return permanentFailure("the session token is invalid or has expired", "renew the credentials");
     case "NoSuchBucket":
     case "InvalidBucketName":
-      return permanentFailure("it does not exist", "create it, or correct its name");
+      return permanentFailure("the bucket does not exist", "create it, or correct its name");
     case "AuthorizationHeaderMalformed":
     case "InvalidRegion":
     case "PermanentRedirect":
-      return permanentFailure("the region is refused", "set the region and the endpoint of the bucket");
+      return permanentFailure("the server rejected the region", "set the region and the endpoint of the bucket");
     case "NotImplemented":
       return permanentFailure(
-        "the server lacks If-None-Match, ListObjectsV2 or the encryption that is asked for",
-        "upgrade it, leave s3_encryption empty, or use another target",
+        "the server does not support If-None-Match, ListObjectsV2 or the requested encryption",
+        "upgrade the server, leave s3_encryption empty, or use another repository",
       );
     case "InvalidStorageClass":
-      return permanentFailure("the server lacks the storage class", "correct s3_storage_class, or leave it empty");
+      return permanentFailure(
+        "the server does not support the storage class",
+        "correct s3_storage_class, or leave it empty",
+      );
     case "InvalidObjectState":
       return permanentFailure(
-        "an object was moved to an archive class",
-        "restore it there, and remove that lifecycle rule",
+        "an object was moved to an archival storage class",
+        "restore the object in S3, and remove the lifecycle rule",
       );
   }
 
   const isKmsError = code !== null && /^kms\b/i.test(code);
   if (!isKmsError || code.includes("Throttling")) return null;
   return permanentFailure(
-    `the KMS key can't be used: ${code}`,
+    `the KMS key is unusable: ${code}`,
     "check s3_kms_key, and that the key is enabled in this region",
   );
 }
@@ -146,8 +149,8 @@ function explainClockSkew({ status, headers }: S3Response, code: string | null):
   const isDeniedWithSkew = status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES;
   if (code !== "RequestTimeTooSkewed" && !isDeniedWithSkew) return null;
   return permanentFailure(
-    `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
-    "set both clocks with NTP",
+    `this host's clock is ${describeSkew(skewMinutes)} the server's`,
+    "synchronize both clocks with NTP",
   );
 }
 
@@ -156,17 +159,21 @@ function explainWrongRegion(response: S3Response, code: string | null, region: s
   if (response.status > 400 || UPLOAD_CODES.includes(code)) return null;
   const actualRegion = wordOrNull(response.headers.get("x-amz-bucket-region")) ?? errorField(response, "Region");
   if (actualRegion === null || actualRegion === region) return null;
-  return permanentFailure(`it is not in the region ${region}`, `set the region to ${actualRegion}`);
+  return permanentFailure(`the bucket is not in the region ${region}`, `set the region to ${actualRegion}`);
 }
 
 function explainStatus(status: number, code: string | null, permission: string): S3Failure {
-  const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
-  if (status < 400) return permanentFailure("the server redirects", "set the endpoint to the bucket's final address");
-  if (status === 401 || status === 403) return permanentFailure(why, `give the access key the right ${permission}`);
+  const why = `the server returned HTTP ${status}${code ? ` ${code}` : ""}`;
+  if (status < 400) {
+    return permanentFailure("the server returned a redirect", "set the endpoint to the bucket's final address");
+  }
+  if (status === 401 || status === 403) {
+    return permanentFailure(why, `grant the access key permission for ${permission}`);
+  }
   // Insufficient Storage is the only server error that is not retried.
-  if (status === 507) return permanentFailure(why, "make room on it");
+  if (status === 507) return permanentFailure(why, "free up space on the server");
   if (status >= 500 || TRANSIENT_CLIENT_STATUSES.includes(status) || UPLOAD_CODES.includes(code)) {
-    return { kind: "busy", why, advice: "check its health and its load" };
+    return { kind: "busy", why, advice: "check the server's health and load" };
   }
   return permanentFailure(why, "check the endpoint and the bucket's settings");
 }
@@ -178,26 +185,35 @@ export function explainS3FetchError(error: unknown): S3Failure {
     case "closed":
       return {
         kind: "broken",
-        why: "the server is unreachable or drops the connection",
+        why: "the server is unreachable or closed the connection",
         advice: "check the endpoint, DNS and the network",
       };
     case "not_tls":
     case "unexpected_tls":
-      return permanentFailure("the server speaks another protocol", "check the endpoint's port, and its http or https");
+      return permanentFailure(
+        "the server uses a different protocol",
+        "check the endpoint's port and scheme (http or https)",
+      );
     case "expired":
     case "not_yet_valid":
-      return permanentFailure("the server's certificate is not valid now", "renew it, or set this machine's clock");
+      return permanentFailure(
+        "the server's certificate has expired or is not yet valid",
+        "renew the certificate, or correct this host's clock",
+      );
     case "wrong_name":
-      return permanentFailure("the server's certificate is for another name", "use that name in the endpoint");
+      return permanentFailure(
+        "the server's certificate does not match the host name",
+        "use a host name from the certificate in the endpoint",
+      );
     case "ca_as_server":
     case "wrong_purpose":
-      return permanentFailure("the certificate is not made for a server", "issue one with CA:FALSE and serverAuth");
+      return permanentFailure("the certificate is not a server certificate", "issue one with CA:FALSE and serverAuth");
     case "client_certificate_required":
     case "client_certificate_refused":
-      return permanentFailure("the server wants a client certificate", "use an endpoint that needs none");
+      return permanentFailure("the server requires a client certificate", "use an endpoint that does not require one");
     case "unknown_issuer":
     case "invalid_certificate":
-      return permanentFailure("the server's certificate is not trusted", "configure the certificate of its CA");
+      return permanentFailure("the server's certificate is not trusted", "set s3_ca_file to the certificate of its CA");
   }
 }
 

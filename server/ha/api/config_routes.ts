@@ -77,7 +77,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
     "POST /v1/config/rollback": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
       const edit = rollbackTo(getConfigVersion(confirmed.state(), body.version));
-      const comment = body.comment || `Back to version ${body.version}`;
+      const comment = body.comment || `Rollback to version ${body.version}`;
       return await applyChange(confirmed, commit, call, edit, { ...body, comment });
     },
     "POST /v1/config/adopt": async ({ body }, call) => {
@@ -89,7 +89,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
       const adopted = body.discard ? [] : Object.entries(altered).filter(([name]) => ownedReason(name) === null);
 
       const edit = { ...NO_CHANGE, parameters: Object.fromEntries(adopted) };
-      const options = { ...body, comment: body.comment || "Taken over from ALTER SYSTEM" };
+      const options = { ...body, comment: body.comment || "Adopted from ALTER SYSTEM" };
       try {
         const response = await applyChange(confirmed, commit, call, edit, options, Object.keys(altered));
         return { ...response, altered };
@@ -136,8 +136,8 @@ function withAlteredOrigins(error: Problem, { answers }: MemberResponses<Paramet
   }
   return new Problem(
     error.code,
-    `ALTER SYSTEM has set ${origins.join("; ")}. Undo the wrong value there with ALTER SYSTEM RESET, ` +
-      `or all with pgraft ctl config adopt --discard. ${error.message}`,
+    `ALTER SYSTEM has set ${origins.join("; ")}. Reset the invalid value on that node with ALTER SYSTEM RESET, ` +
+      `or reset all values with pgraft ctl config adopt --discard. ${error.message}`,
   );
 }
 

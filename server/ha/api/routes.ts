@@ -96,7 +96,7 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
     "PUT /v1/nodes/:id/tags": async ({ id, body }, call) => {
       // Both tags take a node out of the synchronous standbys, which can weaken durability.
       if (body.nosync || body.cascade_from) {
-        requirePermission(call.identity, "administer", "A tag that keeps a standby from confirming commits");
+        requirePermission(call.identity, "administer", "Setting the nosync or cascade_from tag");
       }
       const tags = await setTags(shared.forCall(call), id, tagChangesOf(body), { allowDowntime: body.allow_downtime });
       return { id, tags: tagsToJson(tags) };
@@ -127,7 +127,7 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
         requirePermission(
           call.identity,
           "administer",
-          "Stopping one of two members, after which commits wait for no standby,",
+          "Stopping one of two database nodes, which leaves no synchronous standby,",
         );
       }
       await stopMember(ha, id);
@@ -147,7 +147,7 @@ export function requireRaftQuorum(ha: Ha): void {
   if (service?.code !== "no_quorum") return;
   throw new Problem(
     "no_quorum",
-    `${service.text}. pgraft ctl status says how to restore the quorum, or when to use pgraft recover`,
+    `${service.text}. Run pgraft ctl status to see how to restore the quorum, or when to use pgraft recover`,
   );
 }
 

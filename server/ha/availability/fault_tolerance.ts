@@ -25,7 +25,7 @@ import type { Evidence } from "./evidence.ts";
  * @param spareNodes How many nodes may fail without stopping writes.
  */
 export function describeSpareNodes(code: string, spareNodes: number): string {
-  if (code === "protection_unknown") return "It is unknown whether writes go on if a node is lost";
+  if (code === "protection_unknown") return "Fault tolerance is unknown";
   if (spareNodes === 0) return "Writes may stop if a node is lost";
   return `Survives the loss of ${spareNodes === 1 ? "one node" : `${spareNodes} nodes`}`;
 }
@@ -50,7 +50,7 @@ export function whyUnreachable(
 ): string | null {
   const from = cutOffFrom(observations, id).map(nameOf).join(", ");
   if (from === "") return null;
-  return `${from} can't connect to PostgreSQL on ${nameOf(id)}, and could not follow it as the primary`;
+  return `${from} cannot connect to PostgreSQL on ${nameOf(id)}, and could not replicate from it after a failover`;
 }
 
 /** Describes why the loss of a node or zone would stop writes. */
@@ -58,7 +58,7 @@ export function describeObstacle(obstacle: FailoverBlocker, evidence: Evidence):
   const { nameOf } = evidence;
   switch (obstacle.kind) {
     case "no_quorum":
-      return "no quorum would be left";
+      return "the quorum would be lost";
     case "paused":
       return "failover is paused";
     case "no_successor":
@@ -66,11 +66,11 @@ export function describeObstacle(obstacle: FailoverBlocker, evidence: Evidence):
     case "uncovered":
       return "acknowledged commits could be missing";
     case "commits_wait":
-      return "commits would wait for a standby";
+      return "commits would wait for a synchronous standby";
     case "disk_full":
       return `${nameOf(obstacle.member)} could not vote, because its disk is full`;
     case "cut_off":
-      return `${nameOf(obstacle.member)} does not reach ${obstacle.from.map(nameOf).join(", ")}, ` +
+      return `${nameOf(obstacle.member)} cannot reach ${obstacle.from.map(nameOf).join(", ")}, ` +
         "and would have no quorum";
     case "agent_refused":
       return obstacle.detail;
@@ -79,7 +79,7 @@ export function describeObstacle(obstacle: FailoverBlocker, evidence: Evidence):
     case "unreachable":
     case "unknown":
       return whyUnreachable(evidence, obstacle.member) ??
-        `no recent connection to PostgreSQL on ${nameOf(obstacle.member)} shows that it is reachable`;
+        `PostgreSQL on ${nameOf(obstacle.member)} has not recently been confirmed reachable`;
   }
 }
 
@@ -91,7 +91,7 @@ export function describeZones(
   const { state, observations } = evidence;
   // First the faults of the layout itself and the general risks, which do not depend on which nodes are up.
   const unfit = whyUnfitForZones(state, voters) ?? describeFailoverRisk(evidence);
-  if (unfit) return { survives: false, text: `Does not survive the loss of every zone: ${unfit}` };
+  if (unfit) return { survives: false, text: `Does not survive every single-zone failure: ${unfit}` };
 
   // Then simulate the loss of each zone, with the nodes in their current condition.
   const stop = whyZoneLossStops(state, observations, voters);
@@ -100,7 +100,7 @@ export function describeZones(
   const setting = mustSurviveZone(state) ? "" : " (survive=zone is not set)";
   const why = `without zone ${stop.zone}, ${describeObstacle(stop.obstacle, evidence)}${setting}`;
   const verdict = stop.obstacle.kind === "unknown" ? "Not known to survive" : "Does not survive";
-  return { survives: false, text: `${verdict} the loss of every zone: ${why}` };
+  return { survives: false, text: `${verdict} every single-zone failure: ${why}` };
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two database nodes. */

@@ -30,7 +30,7 @@ export function whyMisplaced(ha: Ha, id: MemberId, place: Locality = {}): string
   // A replacement cannot move a database node to another site.
   const member = ha.state().members.get(id);
   if (member && siteOf(member) !== siteOf(place)) {
-    return `${ha.node.nameOf(id)} is in site ${siteOf(member)}: ${howToSet("site")}, or remove the member first`;
+    return `${ha.node.nameOf(id)} is in site ${siteOf(member)}: ${howToSet("site")}, or remove that node first`;
   }
 
   // Where sites are named, a node that omits its site would silently land in the default one. A known node is judged
@@ -39,16 +39,16 @@ export function whyMisplaced(ha: Ha, id: MemberId, place: Locality = {}): string
   const nodes = placedNodes(ha);
   const needsSite = former ? siteOf(former) !== DEFAULT_SITE : nodes.some((node) => siteOf(node) !== DEFAULT_SITE);
   if (needsSite && !place.site) {
-    return `The cluster names its sites (${sitesOf(nodes).join(", ")}), so this node needs one: ${howToSet("site")}`;
+    return `The cluster uses sites (${sitesOf(nodes).join(", ")}), so this node requires a site: ${howToSet("site")}`;
   }
 
   // To show that a quorum survives the loss of any zone, the zone of every voter must be known.
   const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
-  return needsZone ? `The cluster has survive=zone, so this node needs a zone: ${howToSet("zone")}` : null;
+  return needsZone ? `The cluster has survive=zone, so this node requires a zone: ${howToSet("zone")}` : null;
 }
 
 function howToSet(key: keyof Locality): string {
-  return `give pgraft init --node-${key} NAME, or set ${key} in [node] of a node that is set up and restart it`;
+  return `run pgraft init with --node-${key} NAME, or, on an initialized node, set ${key} in [node] and restart pgraft`;
 }
 
 /**
@@ -63,13 +63,13 @@ export function locateJoiningNode(ha: Ha, replacedId = 0, requested: Locality = 
   const inherits = former !== undefined && (requested.site ?? siteOf(former)) === siteOf(former);
   const place = inherits ? { ...former, ...requested } : requested;
   const blocker = whyMisplaced(ha, replacedId, place);
-  if (blocker !== null) throw new Problem("conflict", `${blocker}. The token stays valid`);
+  if (blocker !== null) throw new Problem("conflict", `${blocker}. The join token is still valid`);
 
   const zones = zonesOf(placedNodes(ha).filter((node) => siteOf(node) === siteOf(place)));
   // A replacement may lack a zone if its predecessor did.
   const mustNameZone = zones.length > 0 && !inherits;
   if (place.zone || !mustNameZone) return place;
 
-  const why = `The cluster names its zones (${zones.join(", ")}), so this node needs one`;
-  throw new Problem("conflict", `${why}: give --node-zone NAME. The token stays valid`);
+  const why = `The cluster uses zones (${zones.join(", ")}), so this node requires a zone`;
+  throw new Problem("conflict", `${why}: specify --node-zone NAME. The join token is still valid`);
 }

@@ -51,7 +51,10 @@ function whyZoneRuleBroken(ha: Ha, state: ClusterState, leaving?: MemberId): str
 export function refuseUnfitLayout(ha: Ha, next: ClusterState, leaving?: MemberId): void {
   const why = whyZoneRuleBroken(ha, next, leaving);
   if (why === null || whyZoneRuleBroken(ha, ha.state()) !== null) return;
-  throw new Problem("conflict", `The cluster would not survive the loss of a zone, as survive=zone asks: ${why}`);
+  throw new Problem(
+    "conflict",
+    `The cluster would not survive the loss of a zone, which survive=zone requires: ${why}`,
+  );
 }
 
 /** Throws if the removal of a node would violate `survive=zone`. */
@@ -79,7 +82,7 @@ export function layoutToJson(ha: Ha, service: ServiceJson | null): LayoutJson | 
 
   const zones = service?.writable
     ? describeZones(evidenceOf(ha), voters)
-    : { survives: false, text: "Does not survive the loss of every zone: it is not writable now" };
+    : { survives: false, text: "Does not survive a zone failure: the cluster is not writable" };
   return {
     survive,
     zones: hasZones ? { ...zones, degraded: isInOneZone(state) } : null,

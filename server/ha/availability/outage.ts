@@ -53,36 +53,39 @@ export function describeOutage(
     case "writable":
       return { code: "writable", text: `Writable on ${name}` };
     case "electing":
-      return { code: "no_leader", text: "Not writable: the nodes elect a leader" };
+      return { code: "no_leader", text: "Not writable: a Raft leader election is in progress" };
     case "no_quorum": {
       const { voters } = evidence.group;
       const missing = voters.filter(({ isReached }) => !isReached).map(({ id }) => nameOf(id));
       const names = missing.join(", ");
       return {
         code: "no_quorum",
-        text: `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
-          `${quorumSize(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
+        text: `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reachable and a ` +
+          `quorum requires ${quorumSize(voters)}; ${names} ${missing.length === 1 ? "is" : "are"} unreachable`,
       };
     }
     case "no_database":
       return {
         code: "no_database",
-        text: `There is no database yet${claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} makes it` : ""}`,
+        text: `There is no database yet${claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} is creating it` : ""}`,
       };
     case "upgrading":
-      return { code: "no_primary", text: "Not writable: clients wait for a major upgrade" };
+      return { code: "no_primary", text: "Not writable: a major upgrade is in progress" };
     case "no_usable_data":
-      return { code: "no_primary", text: "Not writable: no member has usable data" };
+      return { code: "no_primary", text: "Not writable: no node has a usable data directory" };
     case "choosing":
-      return { code: "no_primary", text: "Not writable: the next primary is being chosen" };
+      return { code: "no_primary", text: "Not writable: a new primary is being selected" };
     case "open_failed":
       return { code: "no_primary", text: `Not writable. ${describeEpochEnd(claim.detail, nameOf)}` };
     case "promoting":
-      return { code: "no_primary", text: `Not writable: ${name} becomes the primary` };
+      return { code: "no_primary", text: `Not writable: ${name} is being promoted` };
     case "awaits_standby":
-      return { code: "no_primary", text: `Not writable: ${name} becomes the primary, and waits for a standby` };
+      return { code: "no_primary", text: `Not writable: the new primary ${name} is waiting for a synchronous standby` };
     case "unheard":
-      return { code: "primary_silent", text: `The primary ${name} is unreachable: its agent does not answer` };
+      return {
+        code: "primary_silent",
+        text: `The primary ${name} is unreachable: pgraft on that node is not responding`,
+      };
     case "no_commits":
       return {
         code: "primary_silent",
@@ -91,39 +94,39 @@ export function describeOutage(
     case "not_serving":
       return {
         code: "primary_silent",
-        text: `Not known to be writable: ${name} is the primary, and its PostgreSQL does not serve as one`,
+        text: `Write availability is unknown: PostgreSQL on the primary ${name} is not running as a primary`,
       };
     case "stalled":
       return {
         code: "primary_silent",
-        text: `Not known to be writable: ${name} is the primary. ${describeEpochEnd(claim.detail, nameOf)}`,
+        text: `Write availability of the primary ${name} is unknown. ${describeEpochEnd(claim.detail, nameOf)}`,
       };
     case "logins_unknown":
       return {
         code: "primary_silent",
-        text: `Not known to be writable: ${name} is the primary, and keeps the check that clients can log in waiting`,
+        text: `Write availability is unknown: the primary ${name} has not responded to a test login`,
       };
     case "closed":
-      return { code: "no_primary", text: `Not writable: ${name} is the primary and is closed to clients` };
+      return { code: "no_primary", text: `Not writable: the primary ${name} is rejecting connections` };
     case "logins_refused":
-      return { code: "logins_refused", text: `${name} is the primary, and no client can log in: ${claim.detail}` };
+      return { code: "logins_refused", text: `Clients cannot log in to the primary ${name}: ${claim.detail}` };
     case "system_error":
       return { code: "logins_refused", text: `Not writable: the primary ${name} has a system error. ${claim.detail}` };
     case "full":
       return {
         code: "logins_refused",
-        text: `${name} is the primary, and no further client can log in: all connection slots are taken`,
+        text: `New clients cannot log in to the primary ${name}: all connection slots are in use`,
       };
     case "wraparound":
       return {
         code: "wraparound",
-        text: `Reads work on ${name}, writes fail: PostgreSQL has run out of transaction IDs`,
+        text: `Reads work on ${name}, but writes are failing: PostgreSQL has run out of transaction IDs`,
       };
     case "commits_wait":
       return {
         code: "commits_wait",
-        text: `Reads work on ${name}, commits wait: ` +
-          `${claim.required} standbys must confirm them and ${claim.streaming} stream`,
+        text: `Reads work on ${name}, but commits are waiting for synchronous standbys: ${claim.required} required, ` +
+          `${claim.streaming} streaming`,
       };
   }
 }

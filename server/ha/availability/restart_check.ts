@@ -27,6 +27,6 @@ export function whyNotRestart(evidence: Evidence, node: MemberId | null): string
   if (remaining >= quorumSize(voters)) return whyNotSettled(state, observations, node);
 
   const without = node === null ? "one more node" : nameOf(node);
-  return `Without ${without} there would be ${remaining} of ${voters.length} voting nodes, ` +
-    `and ${quorumSize(voters)} are needed`;
+  return `Without ${without}, only ${remaining} of ${voters.length} voting nodes would remain, ` +
+    `and a quorum requires ${quorumSize(voters)}`;
 }

@@ -32,36 +32,36 @@ export function whyNotSettled(state: ClusterState, observations: Observations, n
 }
 
 function whyClusterBusy({ phase, members, upgrade }: ClusterState): string | null {
-  if (upgrade && isUncommitted(upgrade)) return "A major upgrade is under way";
-  if (phase.kind !== "open" && members.size > 0) return "No primary is open";
-  return phase.kind === "open" && phase.switchover !== null ? "A switchover is under way" : null;
+  if (upgrade && isUncommitted(upgrade)) return "A major upgrade is in progress";
+  if (phase.kind !== "open" && members.size > 0) return "No primary is accepting connections";
+  return phase.kind === "open" && phase.switchover !== null ? "A switchover is in progress" : null;
 }
 
 function whyNodeBusy(state: ClusterState, { id, task, leaving }: DatabaseNode): string | null {
   if (leaving) return `${nameOf(state, id)} is being removed`;
   const isTaskPending = task !== null && task.outcome === null;
-  return isTaskPending ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
+  return isTaskPending ? `A ${task.kind} task is in progress on ${nameOf(state, id)}` : null;
 }
 
 function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observations: Observations): string | null {
   const observation = observations.get(id);
   if (away) return `pgraft is stopped on ${nameOf(state, id)}`;
-  if (observation?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;
+  if (observation?.agent !== "alive") return `pgraft on ${nameOf(state, id)} is not responding`;
 
   const { report } = observation;
-  if (report === null) return `${nameOf(state, id)} has not reported yet`;
+  if (report === null) return `${nameOf(state, id)} has not reported its status yet`;
 
   const { primary } = report;
   if (primary !== null) {
-    if (!primary.open) return `${nameOf(state, id)} is closed to clients`;
+    if (!primary.open) return `${nameOf(state, id)} is rejecting connections`;
     return report.agentRefused ?? null;
   }
   if (isStreaming(observations, id)) return null;
 
   // The standby is not healthy. Its own state only selects the message.
   const server = report.state;
-  if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} does not keep up with the primary`;
-  if (server === "running") return `PostgreSQL on ${nameOf(state, id)} does not stream yet`;
+  if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} is not keeping up with the primary`;
+  if (server === "running") return `PostgreSQL on ${nameOf(state, id)} is not streaming yet`;
 
   const condition = server === "failed" ? "has failed" : `is ${server}`;
   return `PostgreSQL on ${nameOf(state, id)} ${condition}`;
@@ -76,18 +76,18 @@ function whyNotServing(state: ClusterState, { id, away }: DatabaseNode, observat
  */
 export function whyIrreplaceable(state: ClusterState, id: MemberId, report: AgentReport | null): string | null {
   if (state.members.get(id)?.leaving) {
-    return `${nameOf(state, id)} is being removed: let pgraft ctl node remove finish, then try again`;
+    return `${nameOf(state, id)} is being removed: wait for pgraft ctl node remove to finish, then try again`;
   }
   // A node without a registered data directory has nothing to lose.
   if (dataDirIdOf(state, id) === null) return null;
   if (primaryId(state) === id) {
-    return `${nameOf(state, id)} is the primary: ` +
-      "run pgraft ctl switchover and stop it, or if it is down, wait for the failover";
+    return `${nameOf(state, id)} is the primary: run pgraft ctl switchover, then stop the node. ` +
+      "If the node is down, wait for the failover";
   }
   // A live primary has every acknowledged commit, so this node's data is not needed.
   if (isOpenPrimary(state, report) || awaitsStandby(state, report)) return null;
-  return `No primary is open, and the cluster may need the data of ${nameOf(state, id)}: ` +
-    "pgraft ctl failover status says what to do first";
+  return `No primary is accepting connections, and the cluster may need the data on ${nameOf(state, id)}; ` +
+    "see pgraft ctl failover status";
 }
 
 /**

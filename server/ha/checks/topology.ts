@@ -40,7 +40,7 @@ export function chooseSiteTarget(
   const direct = eligible.find((id) => observations.get(id)?.report?.following?.upstream === primary);
   const value = direct ?? eligible[0];
   return value === undefined
-    ? { ok: false, reason: `No member of site ${site} may become the primary; see their tags` }
+    ? { ok: false, reason: `No node in site ${site} can be promoted; check the node tags` }
     : { ok: true, value };
 }
 
@@ -51,12 +51,14 @@ function whyNoSiteSwitch(
   site: string,
 ): string | null {
   const siteNodes = nodes.filter((node) => siteOf(node) === site);
-  if (siteNodes.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
-  if (site === activeSite(state)) return `The primary is in site ${site} already`;
+  if (siteNodes.length === 0) {
+    return `Site ${site} does not exist. Available sites: ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
+  }
+  if (site === activeSite(state)) return `The primary is already in site ${site}`;
   if (state.paused) return "Failover is paused; run pgraft ctl failover resume first";
 
   const missing = siteNodes.find(({ isReached }) => !isReached);
-  if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
+  if (missing) return `${nameOf(state, missing.id)} in site ${site} is unreachable; start or remove the node`;
 
   const primary = primaryId(state);
   // Only the primary and the target site must be healthy: a failure in the active site may be the reason to leave it.
@@ -69,16 +71,16 @@ function whyNoSiteSwitch(
   // The target needs a primary and a synchronous standby, unless the active site has no such standby either.
   const minimumMembers = Math.min(2, countedMembers(state).length);
   if (counted.length < minimumMembers) {
-    return `In site ${site}, commits would wait for no standby; add a data member there first`;
+    return `Site ${site} would have no synchronous standby; add a database node there first`;
   }
   const unfit = mustSurviveZone(state) ? whyUnfitForZones(after, siteNodes) : null;
-  if (unfit !== null) return `Site ${site} would not survive a zone: ${unfit}, or set survive=node`;
+  if (unfit !== null) return `Site ${site} would not survive the loss of a zone: ${unfit}, or set survive=node`;
 
   // All of these nodes have reported, as checked above. A report without an LSN counts as the start of the WAL.
   const replayLsnOf = (id: MemberId): number => observations.get(id)?.report?.replayLsn ?? 0;
   const behind = counted.find(({ id }) => replayLsnOf(primary) - replayLsnOf(id) > MAX_SITE_LAG_BYTES);
   return behind
-    ? `${nameOf(state, behind.id)} of site ${site} is more than 16 MB behind; wait until it has caught up`
+    ? `${nameOf(state, behind.id)} in site ${site} is more than 16 MB behind the primary; wait for it to catch up`
     : null;
 }
 
@@ -93,13 +95,13 @@ export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNod
     ...new Set([...voters, ...counted].filter(({ zone }) => !zone).map(({ id, name }) => name ?? `node ${id}`)),
   ];
   if (unplaced.length > 0) {
-    return `the zone of ${unplaced.join(", ")} is not known. Set zone in [node] there, and restart pgraft`;
+    return `the zone of ${unplaced.join(", ")} is unknown. Set zone in [node] there and restart pgraft`;
   }
 
   const eligibleZones = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
   if (eligibleZones.length < 2) {
-    return "fewer than two zones have a member that confirms commits and may become the primary. " +
-      "Add a data member in another zone";
+    return "fewer than two zones have a node that can be a synchronous standby and can be promoted. " +
+      "Add a database node in another zone";
   }
 
   // The voters outside the largest zone must outnumber it to form a quorum. Zones of 2 and 1 need 2 more voters.
@@ -111,5 +113,6 @@ export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNod
   if (missing <= 0) return null;
 
   const witnesses = missing === 1 ? "a witness" : `${missing} witnesses`;
-  return `zone ${largest.zone} has ${largest.size} of the ${voters.length} votes. Add ${witnesses} in a further zone`;
+  return `zone ${largest.zone} has ${largest.size} of the ${voters.length} votes. ` +
+    `Add ${witnesses} in an additional zone`;
 }

@@ -77,7 +77,8 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   if (expectedVersion !== null && expectedVersion !== current.version) {
     throw new Problem(
       "precondition_failed",
-      `The configuration has version ${current.version} by now, not ${expectedVersion}; decide anew`,
+      `The configuration is now at version ${current.version}, expected ${expectedVersion}; ` +
+        "review the changes and try again",
       { extra: { version: current.version } },
     );
   }
@@ -96,8 +97,8 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
         "conflict",
-        `Writes would stop: too few standbys stream for mode ${cluster.synchronousMode}. ` +
-          `Bring one back first, or remove it`,
+        `Writes would stop: too few standbys are streaming for synchronous mode ${cluster.synchronousMode}. ` +
+          "Fix or remove the unavailable standbys first",
       );
     }
     await validateOnNodes(ha, current, next);
@@ -173,5 +174,5 @@ function refuseZoneSettings(ha: Ha, current: ConfigVersion, { cluster }: ConfigV
   // An unchanged preference is accepted even if its zone is empty by now, so that it blocks no unrelated change.
   if (!zone || zone === current.cluster.preferredZone) return;
   if (zones.includes(zone)) return;
-  throw new Problem("bad_request", `No data member is in zone ${zone}${didYouMean(findNearestWord(zone, zones))}`);
+  throw new Problem("bad_request", `Zone ${zone} has no database node${didYouMean(findNearestWord(zone, zones))}`);
 }

@@ -43,13 +43,16 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
 
     const isNew = !rules.has(name);
     if (isNew && !RULE_NAME.test(name)) {
-      throw refusal(name, "needs another name: a letter, then letters, digits, _, . and -");
+      throw refusal(
+        name,
+        "has an invalid name: use a letter followed by letters, digits, underscores, periods or hyphens",
+      );
     }
     const why = whyMalformed(rule);
     if (why !== null) throw refusal(name, why);
     rules.set(name, rule);
   }
-  if (rules.size > MAX_RULES) throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
+  if (rules.size > MAX_RULES) throw new Problem("bad_request", `Too many pg_hba rules (maximum: ${MAX_RULES})`);
 
   // A set keeps the first occurrence of each name, which moves the names in `order` to the top.
   return [...new Set([...change.order, ...rules.keys()])].map((name) => requireRule(rules, name));
@@ -60,11 +63,11 @@ function requireRule(rules: ReadonlyMap<string, string>, name: string): NamedHba
   if (rule !== undefined) return { name, rule };
 
   const hint = didYouMean(findNearestWord(name, rules.keys()));
-  throw refusal(name, `does not exist${hint}: pgraft ctl config show lists the rules`);
+  throw refusal(name, `does not exist (see pgraft ctl config show)${hint}`);
 }
 
 function whyMalformed(rule: string): string | null {
-  return rule.length > MAX_RULE_CHARS ? `has more than ${MAX_RULE_CHARS} characters` : whyInvalidHbaRule(rule);
+  return rule.length > MAX_RULE_CHARS ? `is longer than ${MAX_RULE_CHARS} characters` : whyInvalidHbaRule(rule);
 }
 
 function refusal(name: string, why: string): Problem {

@@ -36,7 +36,9 @@ export async function validateOnNodes(ha: Ha, current: ConfigVersion, next: Conf
     errors.push(nodes.length === answers.length ? error : `on ${names}, ${error}`);
   }
   if (rulesError !== null) errors.push(rulesError);
-  if (errors.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${errors.join("; ")}`);
+  if (errors.length > 0) {
+    throw new Problem("bad_request", `PostgreSQL rejected the configuration: ${errors.join("; ")}`);
+  }
 
   requireEnoughResponses(responses, current, next);
 }
@@ -55,7 +57,8 @@ function requireEnoughResponses(
   const subject = newLibrary ?? "The change";
   throw new Problem(
     "conflict",
-    `${subject} can't be checked on ${unreachable.node}. ${unreachable.reason}. Start it, or remove it from the cluster`,
+    `${subject} could not be validated on ${unreachable.node}. ${unreachable.reason}. ` +
+      "Start the node or remove it from the cluster",
   );
 }
 

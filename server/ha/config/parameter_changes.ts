@@ -43,7 +43,7 @@ export function changeParameters(
     else parameters.set(name, value);
   }
 
-  if (parameters.size > MAX_PARAMETERS) errors.push(`more than ${MAX_PARAMETERS} parameters`);
+  if (parameters.size > MAX_PARAMETERS) errors.push(`too many parameters (maximum: ${MAX_PARAMETERS})`);
   if (errors.length > 0) throw new Problem("bad_request", errors.join("; "));
   return Object.fromEntries([...parameters].toSorted(([a], [b]) => a < b ? -1 : 1));
 }
@@ -68,17 +68,17 @@ function whyRejected(current: ParameterValues, name: string, value: string | nul
  * null value, which is a reset, only the name is checked.
  */
 export function whyInvalid(name: string, value: string | null): string | null {
-  if (!PARAMETER_NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
+  if (!PARAMETER_NAME.test(name)) return `${JSON.stringify(name)} is not a valid parameter name`;
   const reason = ownedReason(name);
-  if (reason !== null) return `${name} is pgraft's own: ${reason}`;
-  if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;
+  if (reason !== null) return `${name} is managed by pgraft: ${reason}`;
+  if (isClusterSetting(name)) return `${name} is a pgraft setting: send it in "cluster", not in "parameters"`;
 
   const why = whyRemoved(name) ?? whyInvalidParameterName(name);
   if (why !== null) return why;
   if (value === null) return null;
   if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
-  if (value.length > MAX_VALUE_CHARS) return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
+  if (value.length > MAX_VALUE_CHARS) return `${name}: the value is longer than ${MAX_VALUE_CHARS} characters`;
 
   // deno-lint-ignore no-control-regex
-  return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
+  return /[\x00-\x1f]/.test(value) ? `${name}: the value must not contain line breaks or control characters` : null;
 }

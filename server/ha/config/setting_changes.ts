@@ -28,13 +28,13 @@ export const TIMING_SETTINGS = [HEARTBEAT_INTERVAL, ELECTION_TIMEOUT];
 
 /** Parses the value of a setting. Throws for null, so callers must first handle the settings that can be unset. */
 function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
-  if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
+  if (text === null) throw new Problem("bad_request", `${name} cannot be unset: specify a value`);
   const parsed = type.parse(text);
   if (parsed.ok) return parsed.value;
 
   // A URL may hold a password.
-  const shown = isRepositorySetting(name) ? "wrong" : JSON.stringify(text);
-  throw new Problem("bad_request", `${name} is ${shown}; allowed: ${type.allowed}`);
+  const shown = isRepositorySetting(name) ? "" : ` ${JSON.stringify(text)}`;
+  throw new Problem("bad_request", `Invalid value${shown} for ${name}; allowed: ${type.allowed}`);
 }
 
 /**
@@ -78,7 +78,7 @@ export function changeClusterSettings(
 function normalizeSharedSetting(node: LocalNode, name: string, text: string | null): string | null {
   const setting = SHARED_SETTINGS.get(name);
   if (!setting) {
-    const unknown = `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`;
+    const unknown = `Unknown cluster setting ${JSON.stringify(name)}${didYouMean(findNearestSetting(name))}`;
     throw new Problem("bad_request", whyRemoved(name) ?? unknown);
   }
 

@@ -38,7 +38,8 @@ export function getConfigVersion(state: ClusterState, version: number): ConfigVe
   const oldest = state.configs[0]?.version ?? 0;
   throw new Problem(
     "not_found",
-    `Version ${version} of the configuration is not known; there are ${oldest} to ${newestConfig(state)?.version ?? 0}`,
+    `Configuration version ${version} does not exist; available versions: ` +
+      `${oldest} to ${newestConfig(state)?.version ?? 0}`,
   );
 }
 

@@ -24,43 +24,43 @@ import { describeRollback, describeUpgradeFailure } from "./upgrade.ts";
 
 /** Why a node was not chosen. Each phrase follows the node's name. */
 const SHORTCOMINGS: Readonly<Record<Shortcoming, string>> = {
-  not_target: "was not the one asked for",
-  just_failed: "has just failed",
-  stopped: "does not run",
-  unreachable: "can't be reached by all",
-  refuses_logins: "refuses logins",
+  not_target: "was not the requested target",
+  just_failed: "failed recently",
+  stopped: "is not running",
+  unreachable: "is unreachable from some nodes",
+  refuses_logins: "is rejecting logins",
   steps_down: "is stepping down",
-  fewer_slots: "has fewer logical slots",
-  replay_backlog: "has much WAL to replay",
-  lower_priority: "has a lower priority",
+  fewer_slots: "has fewer logical replication slots",
+  replay_backlog: "has a large WAL replay backlog",
+  lower_priority: "has a lower failover priority",
   other_zone: "is not in the preferred zone",
-  not_former_primary: "was not the primary",
-  further_away: "is further from the old primary",
-  higher_id: "is as good, and has a higher ID",
+  not_former_primary: "was not the previous primary",
+  further_away: "is farther from the old primary",
+  higher_id: "is equally suitable but has a higher node ID",
   behind: "is behind",
-  unheard: "does not answer",
+  unheard: "is unreachable",
   remote: "is in another site",
-  ineligible: "has the tag nofailover, is in maintenance or is leaving",
-  unregistered: "has a copy that is not registered yet",
-  needs_recovery: "needs a recovery first",
-  no_candidate: "was no candidate",
+  ineligible: "has the nofailover tag, is in maintenance or is being removed",
+  unregistered: "has a data directory that is not registered yet",
+  needs_recovery: "requires crash recovery first",
+  no_candidate: "was not a candidate",
 };
 
-/** Formats a position: `epoch 3, 0/3000060`. */
+/** Formats a position: `LSN 0/3000060 (primary change 3)`. */
 export function formatPosition({ epoch, lsn }: Position): string {
-  return `epoch ${epoch}, ${formatLsn(lsn)}`;
+  return `LSN ${formatLsn(lsn)} (primary change ${epoch})`;
 }
 
-/** Formats a sync rule, which says who must confirm a commit: `db1 needs 1 of db2, db3 (epoch 3)`. */
+/** Formats a sync rule, which says who must confirm a commit. */
 export function describeRule({ primary, standbys, required, epoch }: SyncRule, nameOf: NameOf): string {
   const names = standbys.map(({ id }) => id).toSorted((a, b) => a - b).map(nameOf).join(", ");
-  const quorum = required === 0 ? "nobody" : `${required} of ${names || "nobody yet"}`;
-  return `${nameOf(primary.id)} needs ${quorum} (epoch ${epoch})`;
+  const quorum = required === 0 ? "no standby" : `confirmation from ${required} of ${names || "its future standbys"}`;
+  return `${nameOf(primary.id)} requires ${quorum} (primary change ${epoch})`;
 }
 
 /** Describes an agent that no longer reports. `isGone` means that it is known to be down, not merely silent. */
 export function describeLostAgent(name: string, isGone: boolean): string {
-  return `The agent of ${name} is ${isGone ? "gone" : "silent"}`;
+  return `pgraft on ${name} is ${isGone ? "down" : "unreachable"}`;
 }
 
 /** Says why the primary of an epoch was replaced or restarted. */
@@ -72,50 +72,49 @@ export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string
     case "no_database":
       return "The cluster has no database yet";
     case "failover_requested":
-      return "An operator asked for a failover";
+      return "An operator requested a failover";
     case "wal_mismatch":
-      return "The winner's WAL position no longer matches the grant";
+      return "The WAL position of the node selected for promotion has changed";
     case "shut_down":
-      return "PostgreSQL was shut down by hand";
+      return "PostgreSQL was shut down manually";
     case "stopped":
       return "PostgreSQL has stopped";
     case "error":
       return detail.text;
     case "switchover":
-      return `A switchover to ${detail.target === null ? "the best standby" : nameOf(detail.target)} was asked for`;
+      return `A switchover to ${detail.target === null ? "the best standby" : nameOf(detail.target)} was requested`;
     case "stopping":
       return `${name} is being stopped`;
     case "data_gone":
       return `${name} no longer has the primary's data directory`;
     case "site_switch_stuck":
-      return `Too few standbys in the site of ${name} stream, so the switch of site is given up`;
+      return `The site switchover was aborted: too few standbys are streaming in the site of ${name}`;
     case "restart_requested":
-      return `An operator asked for a restart of ${name}`;
+      return `An operator requested a restart of ${name}`;
     case "started_again":
-      return `${name} has started again after a clean shutdown`;
+      return `${name} restarted after a clean shutdown`;
     case "lost_before_opening":
-      return `${describeLostAgent(name, detail.isGone)} before it had opened`;
+      return `${describeLostAgent(name, detail.isGone)}, and its promotion did not complete`;
     case "wal_stopped":
-      return `${describeLostAgent(name, detail.isGone)} and its write-ahead log has stopped`;
+      return `${describeLostAgent(name, detail.isGone)}, and the standbys stopped receiving WAL`;
     case "agent_absent":
-      return `The agent of ${name} had not answered for at least ${time}`;
+      return `pgraft on ${name} did not respond for at least ${time}`;
     case "hung":
-      return `Neither its agent nor the standbys have had an answer from PostgreSQL ` +
-        `on ${name} (${detail.address}) for ${time}`;
+      return `PostgreSQL on ${name} (${detail.address}) did not respond to pgraft or to the standbys for ${time}`;
     case "unreached":
-      return `The standbys have not reached PostgreSQL on ${name} (${detail.address}) for ${time}`;
+      return `The standbys could not reach PostgreSQL on ${name} (${detail.address}) for ${time}`;
     case "open_failed":
-      return `${name} can't open: ${detail.text}`;
+      return `${name} could not start accepting connections: ${detail.text}`;
     case "standstill":
-      return `The takeover of ${name} has stood still for ${time}: ${detail.server}`;
+      return `The promotion of ${name} made no progress for ${time}: ${detail.server}`;
     case "majority_lost":
-      return `The majority was lost, and ${detail.site ? `site ${detail.site}` : name} goes on without it`;
+      return `The quorum was lost, and the cluster was recovered from ${detail.site ? `site ${detail.site}` : name}`;
     case "upgrade":
-      return `PostgreSQL is upgraded from ${detail.oldMajor} to ${detail.newMajor}`;
+      return `Major upgrade from PostgreSQL ${detail.oldMajor} to ${detail.newMajor}`;
     case "rollback":
       return describeRollback(detail.oldMajor, detail.newMajor);
     case "upgrade_failed":
-      return `A major upgrade was given up. ${describeUpgradeFailure(detail.why, nameOf)}`;
+      return `A major upgrade was aborted. ${describeUpgradeFailure(detail.why, nameOf)}`;
   }
 }
 
@@ -125,19 +124,19 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
     case undefined:
       return "";
     case "created":
-      return "It has made the database";
+      return "The node bootstrapped the database";
     case "adopted":
-      return "It has the database that is adopted";
+      return "The node's existing database was adopted";
     case "highest":
     case "named": {
       const { kind, winner, others, archive } = why;
-      const reason = kind === "highest" ? "has the highest position" : "was named by an operator";
+      const reason = kind === "highest" ? "has the most recent WAL" : "was selected by an operator";
       const losers = others.map(({ id, position, lacks }) =>
         `${nameOf(id)}, at ${formatPosition(position)}, ${SHORTCOMINGS[lacks]}`
       );
-      const rest = losers.join("; ") || "nobody else is sealed";
+      const rest = losers.join("; ") || "no other node reported its final WAL position";
       const comparison = archive ? `. ${describeArchive(archive, nameOf)}` : "";
-      return `${nameOf(winner.id)} ${reason}, ${formatPosition(winner.position)}; ${rest}${comparison}`;
+      return `${nameOf(winner.id)} ${reason}, at ${formatPosition(winner.position)}; ${rest}${comparison}`;
     }
   }
 }
@@ -148,11 +147,11 @@ export function describeLoss(loss: PossibleLoss): string {
     case "rollback":
       return "a major upgrade was rolled back";
     case "lost_alone":
-      return "its disk lost WAL while commits waited for no standby";
+      return "the primary's disk lost WAL while there was no synchronous standby";
     case "forced":
-      return "it was forced";
+      return "the failover was forced";
     case "below_flushed":
-      return `it was forced at ${formatPosition(loss.position)}, ` +
+      return `the failover was forced at ${formatPosition(loss.position)}, ` +
         `although standbys had flushed WAL up to ${formatPosition(loss.flushed)}`;
   }
 }
@@ -160,8 +159,8 @@ export function describeLoss(loss: PossibleLoss): string {
 /** Describes the nodes whose disks have lost WAL that they had already sent, in one sentence each. */
 export function describeDamage(damage: readonly Damage[], nameOf: NameOf): string {
   return damage.map(({ id, position, sent }) =>
-    `The disk of ${nameOf(id)} has lost WAL: it ends at ${formatPosition(position)}, ` +
-    `but standbys had received it up to ${formatPosition(sent)}`
+    `The disk of ${nameOf(id)} has lost WAL: its WAL ends at ${formatPosition(position)}, ` +
+    `but standbys had received WAL up to ${formatPosition(sent)}`
   ).join(". ");
 }
 
@@ -169,7 +168,8 @@ export function describeDamage(damage: readonly Damage[], nameOf: NameOf): strin
 export function describeArchive({ comparison, successor, outcome }: ArchiveFinding, nameOf: NameOf): string {
   const consequence = describeArchiveOutcome(outcome, comparison);
   const later = successor &&
-    `The cluster, or a copy of it, has continued in archive ${successor}, whose commits are missing here`;
+    `The cluster, or a copy of it, has continued in archive ${successor}, ` +
+      "whose commits are missing from the surviving nodes";
   return [describeComparison(comparison, nameOf), later, consequence].filter(Boolean).join(". ");
 }
 
@@ -181,9 +181,9 @@ function describeArchiveOutcome(outcome: ArchiveFinding["outcome"], comparison: 
       return "With --skip-archive, the cluster continues without those commits";
     case "refused": {
       const remedy = comparison.kind === "unreadable"
-        ? "Make the target reachable and try again"
-        : "To keep those commits, create a new cluster from the archive with pgraft restore. " +
-          "Check first with its --dry-run that a backup reaches them";
+        ? "Restore access to the backup repository and try again"
+        : "To keep those commits, create a new cluster from the WAL archive with pgraft restore. " +
+          "Run it with --dry-run first to check that they can be restored";
       return `${remedy}. To continue without them, add --skip-archive`;
     }
   }
@@ -191,22 +191,25 @@ function describeArchiveOutcome(outcome: ArchiveFinding["outcome"], comparison: 
 
 function describeComparison(comparison: ArchiveComparison, nameOf: NameOf): string {
   const reach = "endLsn" in comparison
-    ? `The archive has the commits up to ${new Date(comparison.atMs).toISOString()} (${formatLsn(comparison.endLsn)})`
+    ? `The WAL archive contains commits up to ${new Date(comparison.atMs).toISOString()} (LSN ` +
+      `${formatLsn(comparison.endLsn)})`
     : "";
   switch (comparison.kind) {
     case "empty":
-      return "The archive has no WAL";
+      return "The WAL archive is empty";
     case "unreadable":
-      return `The archive may have commits that are missing here, but it can't be read (${comparison.text})`;
+      return "The WAL archive may contain commits that are missing from the surviving nodes, " +
+        `but could not be read (${comparison.text})`;
     case "history_lost":
-      return `The archive has WAL of timeline ${comparison.timeline}, but has lost that timeline's history`;
+      return `The WAL archive contains timeline ${comparison.timeline}, ` +
+        "but the history file of that timeline is missing";
     case "unknown_timeline":
-      return `${reach}, on a timeline that the surviving nodes do not know`;
+      return `${reach}, on a timeline unknown to the surviving nodes`;
     case "held":
-      return `${reach}, and nothing that ${nameOf(comparison.survivor.id)} lacks`;
+      return `${reach}, all of which are on ${nameOf(comparison.survivor.id)}`;
     case "ahead": {
       const { id, position } = comparison.survivor;
-      return `${reach}, and is ahead of ${nameOf(id)}, which ends at ${formatPosition(position)}`;
+      return `${reach}, and is ahead of ${nameOf(id)}, whose WAL ends at ${formatPosition(position)}`;
     }
     case "no_survivor":
       return `${reach}, and no node has valid data`;

@@ -45,15 +45,15 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
   switch (finding.kind) {
     // The condition of the current primary.
     case "fine":
-      return aboutCluster(`${name} says that it serves`);
+      return aboutCluster(`${name} reports that it is operating normally`);
     case "watch":
       return aboutCluster(describeWatch(finding, name, nodeName));
     case "lost":
       return aboutCluster(describeEpochEnd(finding.detail, nodeName), finding.reason);
     case "paused":
-      return aboutCluster("Failover is paused; pgraft ctl failover resume lets it go on");
+      return aboutCluster("Failover is paused; resume it with pgraft ctl failover resume");
     case "crash_loop":
-      return aboutCluster("The primary was lost again and again; the next attempt waits");
+      return aboutCluster("The primary has failed repeatedly; the next failover is delayed");
     case "upgrade":
       return aboutCluster(
         finding.failure
@@ -62,72 +62,76 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
       );
     // The creation or adoption of the first database.
     case "no_bootstrap_node":
-      return aboutCluster("No data member with an empty directory has registered yet", "bootstrap");
+      return aboutCluster("No database node with an empty data directory has registered yet", "bootstrap");
     case "gathering":
-      return aboutCluster("Waiting for the members to report", "bootstrap");
+      return aboutCluster("Waiting for the nodes to report their status", "bootstrap");
     case "awaits_adoption":
-      return aboutCluster("Waiting for the member whose database is adopted", "bootstrap");
+      return aboutCluster("Waiting for the node with the database to adopt", "bootstrap");
     case "initializing":
-      return aboutCluster(`${name} makes the database`, "bootstrap");
+      return aboutCluster(`${name} is creating the database`, "bootstrap");
     case "adopting":
-      return aboutCluster(`${name} has its database adopted`, "bootstrap");
+      return aboutCluster(`Adopting the database on ${name}`, "bootstrap");
     case "awaits_bootstrap_node":
       return aboutCluster(`Waiting for ${name}`, "bootstrap");
     case "bootstrap_node_lost":
-      return aboutCluster(`${name} is lost before it made the database`, "bootstrap");
+      return aboutCluster(`${name} became unreachable before creating the database`, "bootstrap");
     case "several_databases":
       return aboutCluster(
-        `${list(finding.members)} have a database each, and one can be adopted: move the others away`,
+        `${list(finding.members)} each have a database, but only one can be adopted: ` +
+          "move the other data directories away",
         "bootstrap",
       );
     // The condition of a standby.
     case "degraded":
-      return aboutNode(finding.member, `${name} is lost; the primary goes on alone`);
+      return aboutNode(
+        finding.member,
+        `${name} is unavailable; the primary is continuing without a synchronous standby`,
+      );
     case "lacks_slots":
       return aboutNode(
         finding.member,
-        `If ${name} took over now, these logical slots would be lost: ${finding.slots.join(", ")}`,
+        `If ${name} were promoted now, these logical replication slots would be lost: ${finding.slots.join(", ")}`,
       );
     // The choice of the next primary.
     case "no_data":
-      return aboutCluster("No sealed member has valid data");
+      return aboutCluster("No node that is ready for the primary change has valid data");
     case "awaits_seals":
       return aboutCluster(
-        "Waiting for the reachable members to seal",
+        "Waiting for the reachable nodes to stop receiving WAL",
         phase.kind === "sealing" ? phase.attempt.kind : finding.kind,
       );
     case "awaits_target":
-      return aboutCluster("Waiting for the standby that should take over to seal", "planned");
+      return aboutCluster("Waiting for the target standby to report its final WAL position", "planned");
     case "best_copy":
       return aboutCluster(
-        `Waiting for ${target}, which has the best copy. ` +
-          "To go on without it: pgraft ctl failover NODE --allow-data-loss",
+        `Waiting for ${target}, which has the most recent data. To continue without that node, ` +
+          "run pgraft ctl failover NODE --allow-data-loss",
       );
     case "restart": {
-      const hint = state.paused ? "; after pgraft ctl failover resume, another node may take over" : "";
-      return aboutCluster(`Waiting for ${target} to start again with all of its WAL${hint}`);
+      const hint = state.paused ? "; to allow promotion of another node, run pgraft ctl failover resume" : "";
+      return aboutCluster(`Waiting for ${target} to restart with all of its WAL${hint}`);
     }
     case "recovery":
-      return aboutCluster(`${name} has WAL that no running member has, and is still in recovery`);
+      return aboutCluster(`${name} is still in recovery and has WAL that no running node has`);
     case "highest_unreachable":
-      return aboutCluster(`${name} has the highest position, and nobody who may win can get it from there`);
+      return aboutCluster(`${name} has the most recent WAL, but no failover candidate can fetch it from that node`);
     case "evidence":
       return aboutCluster(
-        `Waiting for the end of WAL on ${list(finding.members)}, which shows whether the old primary has lost any`,
+        `Waiting for the final WAL position of ${list(finding.members)} to check whether the old primary has lost WAL`,
       );
     case "catching_up":
       return aboutNode(
         finding.member,
-        `${name} takes from ${nodeName(finding.source)} what it lacks before it can win`,
+        `${name} is fetching missing WAL from ${nodeName(finding.source)} before promotion`,
       );
     case "catch_up_lost":
-      return aboutNode(finding.member, `${name} did not get what it lacks from ${nodeName(finding.source)}`);
+      return aboutNode(finding.member, `${name} could not fetch missing WAL from ${nodeName(finding.source)}`);
     case "uncovered": {
       const rules = finding.rules.map((rule) => describeRule(rule, nodeName)).join("; ");
-      const missing = finding.missing.length > 0 ? `not sealed yet: ${list(finding.missing)}; and ` : "";
+      const missing = finding.missing.length > 0 ? `No final WAL position yet from ${list(finding.missing)}. ` : "";
       return aboutCluster(
-        `Epoch ${"epoch" in phase ? phase.epoch : 0} waits until no acknowledged commit can be missing: ` +
-          `${missing}what is sealed does not cover ${rules}`,
+        "Promotion is blocked because acknowledged commits could be lost. " +
+          `${missing}Too few nodes are available from this synchronous replication configuration: ${rules}`,
       );
     }
     case "wal_lost": {
@@ -135,11 +139,11 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
         `${nodeName(id)} has WAL up to ${formatPosition(position)}`
       );
       return aboutCluster(sentences(
-        "No copy that is here is known to have every acknowledged commit, so all are kept as they are",
+        "No available node is known to have every acknowledged commit, so all data directories are left unchanged",
         flushed && `Standbys had flushed WAL up to ${formatPosition(flushed)}`,
-        `Now ${holdings.join("; ") || "no node has valid data"}`,
-        finding.missing.length > 0 && `Start ${list(finding.missing)}, which may have more`,
-        "To go on with the best copy and accept the loss: pgraft ctl failover --allow-data-loss",
+        `Currently, ${holdings.join("; ") || "no node has valid data"}`,
+        finding.missing.length > 0 && `Start ${list(finding.missing)}, which may have more WAL`,
+        "To promote the most advanced node and accept the data loss, run pgraft ctl failover --allow-data-loss",
       ));
     }
     case "chosen":
@@ -161,22 +165,22 @@ function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary
     : describeLostAgent(primary, "isGone" in watch && watch.isGone);
   switch (watch.why) {
     case "unreported":
-      return `${primary} has not reported yet`;
+      return `${primary} has not reported its status yet`;
     case "others_failed":
-      return `${symptom}. Another primary has not helped, so this one stays`;
+      return `${symptom}. An earlier failover did not fix the problem, so the primary is not replaced`;
     case "no_successor":
-      return watch.failure.reason === "open_failed" ? symptom : `${symptom}, and nobody could take over`;
+      return watch.failure.reason === "open_failed" ? symptom : `${symptom}, and no standby can be promoted`;
     case "too_early":
-      return `${symptom} for ${Math.round(watch.silentMs)} ms`;
+      return `${symptom} (no response for ${Math.round(watch.silentMs)} ms)`;
     case "uncovered":
-      return `${symptom}, and nobody could take over without losing commits`;
+      return `${symptom}, and no standby can be promoted without risking data loss`;
     case "no_standby":
       return `${symptom}, and no standby can be promoted`;
     case "away":
-      return `${symptom}, on purpose`;
+      return `${symptom} because it was stopped intentionally`;
     case "flows":
-      return `${symptom}; its write-ahead log flows`;
+      return `${symptom}, but standbys are still receiving WAL`;
     case "unseen":
-      return `${symptom}; its write-ahead log is seen by nobody`;
+      return `${symptom}, and no reachable standby is replicating from that node`;
   }
 }

@@ -46,106 +46,105 @@ export function troubleTextOf(state: ClusterState, { id, trouble }: AgentReport)
   return trouble && describeTrouble(state, id, trouble);
 }
 
-/** Formats the condition of node `id`, without a final period. "It" in a message is that node. */
+/** Formats the condition of node `id`, without a final period. */
 export function describeTrouble(state: ClusterState, id: MemberId, trouble: NodeCondition): string {
   // The peer that the condition refers to, in the cases that have one.
   const other = "member" in trouble ? nameOf(state, trouble.member) : "";
   switch (trouble.kind) {
     case "no_leader":
-      return "Waiting for a leader";
+      return "Waiting for a Raft leader";
     case "no_database":
-      return "Waiting for a member to make the database";
+      return "Waiting for a node to create the database";
     case "pledged_ahead":
-      return "Waiting for news of a change of primary";
+      return "Waiting to receive the latest primary change from the Raft leader";
     case "no_grant":
-      return "The cluster state no longer has the grant of this epoch";
+      return "The cluster state no longer contains the record of this promotion";
     case "unmanaged_data":
-      return "The data directory holds a database that pgraft did not make";
+      return "The data directory contains a database that pgraft did not create";
     case "awaits_opening":
-      return "Waiting for the primary to open";
+      return "Waiting for the primary to accept connections";
     case "start_delayed":
-      return "Delaying the start while the winner takes over";
+      return "Delaying startup while the new primary is being promoted";
     case "starting":
-      return "PostgreSQL starts";
+      return "PostgreSQL is starting";
     case "recovering_rewind":
       return "Recovering after the rewind";
     case "replay_blocked":
-      return "Queries on this standby block its replay, and it streams only when it has replayed all its WAL";
+      return "Queries on this standby are blocking WAL replay. Streaming starts only after all local WAL is replayed";
     case "disk_full":
-      return "Its disk has no room for more WAL";
+      return "No disk space is left for WAL";
     case "unregistered":
       return "Waiting to be registered";
     case "awaits_promotion":
-      return "Waiting for the primary to promote";
+      return "Waiting for the new primary to be promoted";
     case "primary_failed":
-      return "The primary has failed; waiting for the next epoch";
+      return "The primary has failed; waiting for a failover or restart";
     case "primary_stopped":
-      return "PostgreSQL has stopped; waiting for the next epoch";
+      return "PostgreSQL has stopped; waiting for a failover or restart";
     case "no_rule":
-      return "There is no sync rule";
+      return "Synchronous replication is not configured yet";
     case "fenced":
-      return "Closed: no leader is known, and no standby acknowledges";
+      return "Rejecting connections: no Raft leader is known and no standby is confirming commits";
     case "no_data":
-      return "No valid data to seal";
+      return "No valid data directory; cannot take part in the primary change";
     case "sealed_shut_down":
-      return "Sealed after a clean shutdown";
+      return "Shut down cleanly; waiting for a primary to be selected";
     case "recovery_delayed":
-      return "Delaying crash recovery while the standbys seal";
+      return "Delaying crash recovery while the standbys report their final WAL positions";
     case "awaits_last_wal":
-      return "Waiting for the end of the old primary's log";
+      return "Waiting for the remaining WAL from the old primary";
     case "sealed":
-      return "Sealed";
+      return "Stopped receiving WAL; waiting for a primary to be selected";
     case "removed":
       return "This node was removed from the cluster";
     case "reading_wal":
       return "Reading the local WAL to find its end";
     case "replaying":
-      return "It replays its local WAL";
+      return "Replaying local WAL";
     case "fetching_wal":
-      return "It takes WAL from the archive";
+      return "Fetching WAL from the archive";
     case "kept_stopped":
-      return `Stopped by an operator until pgraft ctl node start ${argumentFor(state, id)}`;
+      return `Stopped by an operator. To start PostgreSQL, run pgraft ctl node start ${argumentFor(state, id)}`;
     case "error":
       return trouble.text;
     case "job":
-      return `Under way: ${trouble.job}`;
+      return `In progress: ${trouble.job}`;
     case "bootstrap":
-      return `${other} makes the database`;
+      return `${other} is creating the database`;
     case "unreached": {
       const upstream = state.members.get(trouble.member);
-      return `It does not reach PostgreSQL on ${other}${upstream ? ` (${formatHostPort(upstream)})` : ""}`;
+      return `Could not connect to PostgreSQL on ${other}${upstream ? ` (${formatHostPort(upstream)})` : ""}`;
     }
     case "source_unheard":
-      return `Waiting to hear ${other}, to clone it`;
+      return `Waiting for ${other} to respond before cloning from it`;
     case "shut_out":
-      return `Waiting until ${other} accepts this member's replication role`;
+      return `Waiting for ${other} to accept this node's replication role`;
     case "catching_up":
-      return `It takes WAL from ${other}`;
+      return `Fetching WAL from ${other}`;
     case "awaits_checkpoint":
-      return `The standby must be rewound: waiting for a checkpoint of ${other}`;
+      return `Waiting for a checkpoint on ${other} before rewinding this standby`;
     case "foreign_data":
-      return `The data directory is of another cluster (system identifier ${trouble.systemId}, ` +
-        `this one has ${state.systemId})`;
+      return `The data directory belongs to another cluster (system identifier ${trouble.systemId}, ` +
+        `expected ${state.systemId})`;
     case "replay_backlog":
-      return `It must replay ${Math.ceil(trouble.bytes / 2 ** 20)} MB of WAL before it can stream`;
+      return `Replaying ${Math.ceil(trouble.bytes / 2 ** 20)} MB of WAL before streaming can start`;
     case "awaits_standbys":
-      return `Waiting for ${trouble.required} standbys that hold commits`;
+      return `Waiting for synchronous standbys (${trouble.required} required)`;
     case "keeps_old_version":
-      return `It keeps PostgreSQL ${trouble.major} as the way back from the upgrade`;
+      return `Staying on PostgreSQL ${trouble.major} so that the upgrade can be rolled back`;
     case "start_failed":
-      return `The standby keeps failing, and is retried. ${trouble.text.replace(/\.$/, "")}. ` +
-        `Fix the cause, or replace its data with pgraft ctl node reinit ${argumentFor(state, id)}`;
+      return `The standby keeps failing; retrying. ${trouble.text.replace(/\.$/, "")}. Fix the cause, ` +
+        `or reinitialize the standby with pgraft ctl node reinit ${argumentFor(state, id)}`;
     case "holds_lost_wal": {
       // The primary that wrote this WAL. The placeholder ID 0 stands in if its grant is no longer retained.
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
       const argument = argumentFor(state, id);
-      return `Its WAL reaches ${formatPosition(trouble.position)}, ` +
-        `beyond what ${writer} had left of the WAL that it wrote. ` +
-        "That node's disk has lost writes, and acknowledged commits may exist only here, " +
-        "so this copy is kept as it is. " +
-        `Save what you need over its local socket, then run pgraft ctl node reinit ${argument}. ` +
-        "Or make it the primary, and give up all commits since the failover: " +
-        `pgraft ctl failover ${argument} --allow-data-loss`;
+      return `This node has WAL up to ${formatPosition(trouble.position)}, more than remained on ${writer}, ` +
+        `which wrote it. The disk of ${writer} has lost writes, and acknowledged commits may exist only here, ` +
+        "so this data directory is left unchanged. Export the data you need through the local socket, " +
+        `then run pgraft ctl node reinit ${argument}. ` +
+        "To promote this node instead and discard all commits since the failover, " +
+        `run pgraft ctl failover ${argument} --allow-data-loss`;
     }
   }
 }

@@ -11,8 +11,8 @@ import type { NameOf } from "../../../base/mod.ts";
 import { MAX_ANALYSES, type Upgrade, type UpgradeEvent, type UpgradeFailure } from "../../../pg/cluster/mod.ts";
 
 /** Shown once every attempt to run ANALYZE after the upgrade has failed. */
-export const ANALYSIS_ADVICE = "The planner's statistics are incomplete, so queries may be slow. " +
-  "Mend the cause, and run vacuumdb --all --analyze-only";
+export const ANALYSIS_ADVICE =
+  "Planner statistics are incomplete, so queries may be slow. Fix the cause, then run vacuumdb --all --analyze-only";
 
 type UpgradeFacts = Pick<Upgrade, "primary" | "formerMajor" | "to" | "steps">;
 
@@ -21,35 +21,35 @@ export function describeUpgradeEvent(event: UpgradeEvent, upgrade: UpgradeFacts,
   const { primary, formerMajor, to } = upgrade;
   switch (event.kind) {
     case "preparing":
-      return "The members check the new programs, and the primary rehearses";
+      return "Checking the new binaries on each node and running a trial upgrade on the primary";
     case "rehearsed":
-      return "The rehearsal has passed, and nothing was changed";
+      return "The trial upgrade succeeded; nothing was changed";
     case "holding":
-      return "The rehearsal has passed, and the primary makes a checkpoint";
+      return "The trial upgrade succeeded; running a checkpoint on the primary";
     case "paused":
-      return "The routers hold the sessions";
+      return "The routers have paused client sessions";
     case "stopped":
-      return `${nameOf(primary.id)} has stopped, and runs pg_upgrade`;
+      return `${nameOf(primary.id)} has stopped PostgreSQL and is running pg_upgrade`;
     case "linked":
       return event.member === primary.id
         ? "pg_upgrade has finished"
-        : `${nameOf(event.member)} has replayed all, and has linked its files`;
+        : `${nameOf(event.member)} has replayed all WAL and linked its data files`;
     case "left_out":
       return `${nameOf(event.member)} will be cloned: ${event.text}`;
     case "committed":
       return event.kept
-        ? `The upgrade is committed; ${nameOf(event.kept.id)} stays on PostgreSQL ${formerMajor} for now`
+        ? `The upgrade is committed; ${nameOf(event.kept.id)} stays on PostgreSQL ${formerMajor} to allow a rollback`
         : "The upgrade is committed";
     case "open":
-      return `PostgreSQL ${to.major} takes clients`;
+      return `PostgreSQL ${to.major} is accepting connections`;
     case "released":
-      return `${nameOf(event.member)} goes over to PostgreSQL ${to.major}`;
+      return `${nameOf(event.member)} is switching to PostgreSQL ${to.major}`;
     case "analyzed":
-      return "The planner's statistics are complete";
+      return "Planner statistics are complete";
     case "analysis_failed":
-      return `Try ${event.count} of ${MAX_ANALYSES} at the planner's statistics has failed: ${event.text}`;
+      return `ANALYZE failed (attempt ${event.count} of ${MAX_ANALYSES}): ${event.text}`;
     case "finished":
-      return "The members remove the old files";
+      return "Removing the old version's files from all nodes";
     case "rolled_back":
       return describeRollback(formerMajor, to.major);
     case "failed":
@@ -65,7 +65,7 @@ export function describeLastEvent(upgrade: UpgradeFacts | undefined, nameOf: Nam
 
 /** Describes a return to the old version. The upgrade's steps and the failover history share this text. */
 export function describeRollback(oldMajor: number, newMajor: number | null): string {
-  return `An operator went back to PostgreSQL ${oldMajor}, and gave up all commits made on ${newMajor}`;
+  return `An operator rolled back to PostgreSQL ${oldMajor}, discarding all commits made on PostgreSQL ${newMajor}`;
 }
 
 /** Says why an upgrade was abandoned, with the remedy if there is one. */
@@ -73,30 +73,30 @@ export function describeUpgradeFailure(why: UpgradeFailure, nameOf: NameOf): str
   const name = "member" in why ? nameOf(why.member) : "";
   switch (why.kind) {
     case "cancelled":
-      return "An operator has cancelled it";
+      return "An operator canceled the upgrade";
     case "not_ready":
-      return "The primary's checkpoint, or a standby, was not ready in time";
+      return "Timed out waiting for the primary's checkpoint or for a standby";
     case "primary_changes":
-      return "The primary is being changed";
+      return "A primary change is in progress";
     case "too_few_standbys":
-      return "Too few standbys are left that can take the new version without a clone";
+      return "Too few standbys can be upgraded without being cloned";
     case "member_lost":
-      return `${name} does not answer: start it, and try again`;
+      return `${name} is unreachable: start the node and try again`;
     case "primary_lost":
-      return `${name}, the primary, was lost during the pause`;
+      return `The primary ${name} became unavailable while sessions were paused`;
     case "checksums_on":
     case "checksums_off":
-      return `Data checksums are ${why.kind === "checksums_on" ? "on" : "off"} on ${name}, ` +
-        "and not on another member: make them equal with pg_checksums or a clone";
+      return `Data checksums are ${why.kind === "checksums_on" ? "on" : "off"} on ${name}, but not on all nodes: ` +
+        "make the nodes match with pg_checksums or by cloning";
     case "error":
       return `On ${name}: ${why.text}`;
     case "other_major":
-      return `${name} finds PostgreSQL ${why.major} in that directory, and another member ${why.expected}`;
+      return `The new binaries are PostgreSQL ${why.major} on ${name}, but PostgreSQL ${why.expected} on another node`;
     case "pause_too_long":
-      return `By the rehearsal, clients would wait about ${Math.ceil(why.expectedMs / 1000)} s, ` +
-        `and the limit is ${why.limitMs / 1000} s: allow more with --max-pause`;
+      return `Based on the trial upgrade, clients would wait about ${Math.ceil(why.expectedMs / 1000)} s, ` +
+        `but the limit is ${why.limitMs / 1000} s: increase --max-pause`;
     case "pause_over":
-      return `The pause has reached its limit of ${why.limitMs / 1000} s: allow more with --max-pause`;
+      return `Sessions were paused for the maximum of ${why.limitMs / 1000} s: increase --max-pause`;
   }
 }
 
@@ -106,7 +106,9 @@ export function upgradeNotes({ notes, failedAnalyses, failedRemovals = {} }: Upg
   if (failedAnalyses >= MAX_ANALYSES) lines.push(ANALYSIS_ADVICE);
   for (const [id, why] of Object.entries(failedRemovals)) {
     const name = nameOf(Number(id));
-    lines.push(`${name} can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`);
+    lines.push(
+      `${name} could not remove the files left by the upgrade: ${why}. Fix the cause, then restart pgraft on that node`,
+    );
   }
   return lines;
 }

@@ -39,15 +39,17 @@ async function readPassword(key: string, path: string | null): Promise<string | 
   try {
     return await readPasswordFile(path);
   } catch (error) {
-    throw new Error(`${messageOf(error)} (${key} in [postgresql]); no database is made until then`, { cause: error });
+    throw new Error(`${messageOf(error)} (${key} in [postgresql]); fix this so that the database can be created`, {
+      cause: error,
+    });
   }
 }
 
 async function readSql(path: string): Promise<string> {
-  const hint = "mend it, or take first_sql_file out of [postgresql]; no database is made until then";
+  const hint = "fix the file or remove first_sql_file from [postgresql] so that the database can be created";
   try {
     const { size } = await Deno.stat(path);
-    if (size > MAX_SQL_BYTES) throw new Error(`it is larger than ${MAX_SQL_BYTES / 1024 / 1024} MB`);
+    if (size > MAX_SQL_BYTES) throw new Error(`the file is larger than ${MAX_SQL_BYTES / 1024 / 1024} MB`);
     return await Deno.readTextFile(path);
   } catch (error) {
     throw new Error(`${path} cannot be read: ${messageOf(error)}; ${hint}`, { cause: error });

@@ -43,7 +43,7 @@ export function createInspectConnection(
 }
 
 function busy(): Problem {
-  return new Problem("busy", "PostgreSQL is still answering earlier requests");
+  return new Problem("busy", "PostgreSQL is still processing earlier requests");
 }
 
 /** Runs `use` on a new connection, and closes it afterwards. The timeout applies to the login and to each query. */

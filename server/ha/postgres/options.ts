@@ -95,7 +95,7 @@ export async function validatePostgresSettings(config: NodeConfig): Promise<Sett
     return faults.map((fault) => {
       const section = `postgresql.${fault.of}`;
       const setting = fault.name === null ? section : `${section}.${fault.name}`;
-      return { setting, message: `${setting} is refused: ${fault.why}` };
+      return { setting, message: `${setting} is invalid: ${fault.why}` };
     });
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;

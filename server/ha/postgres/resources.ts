@@ -74,7 +74,7 @@ async function fileSystemBytes(path: string): Promise<number> {
 }
 
 function logUnknown(error: unknown): null {
-  logger("postgresql").debug("A property of the machine is unknown", { reason: messageOf(error) });
+  logger("postgresql").debug("Could not detect a host resource", { reason: messageOf(error) });
   return null;
 }
 

@@ -177,10 +177,10 @@ function roleOf(report: AgentReport, former: ClientVisibleRole | null): ClientVi
 export function describeHookFailure({ state, exitCode, said }: RoleChange): string {
   switch (state) {
     case "timed_out":
-      return "did not end in time and was killed: see on_role_change_timeout";
+      return "timed out and was terminated: see on_role_change_timeout";
     case "not_started":
       return `could not be run: ${said}`;
     default:
-      return `ended with ${exitCode ?? "a signal"}`;
+      return `exited with ${exitCode === null ? "a signal" : `code ${exitCode}`}`;
   }
 }

@@ -25,7 +25,7 @@ export function refuseOwnedParameters(names: Iterable<string>): void {
     if (reason === null) continue;
     throw new InstanceError(
       "bad_setting",
-      `[postgresql.parameters] sets ${name}, which pgraft owns: ${reason}; remove it`,
+      `[postgresql.parameters] sets ${name}, which is managed by pgraft: ${reason}; remove it`,
     );
   }
 }
@@ -59,8 +59,8 @@ export async function refuseForeignData(instance: Instance, dataDir: string): Pr
   if (data.kind === "unusable") throw new InstanceError("unreadable_data", data.reason);
   throw new InstanceError(
     "foreign_data",
-    `${dataDir} holds a database that pgraft did not make (system identifier ${data.systemId}): ` +
-      "choose an empty directory in [postgresql] data_dir, move that one away, or start it and run pgraft adopt",
+    `${dataDir} contains a database that pgraft did not create (system identifier ${data.systemId}): ` +
+      "set data_dir in [postgresql] to an empty directory, move the database away, or start it and run pgraft adopt",
   );
 }
 
@@ -74,8 +74,8 @@ export async function refuseTakenPort(instance: Instance, { host, port }: HostPo
     if (!(error instanceof Deno.errors.AddrInUse)) throw error;
     throw new InstanceError(
       "port_taken",
-      `Port ${formatHostPort({ host, port })} is taken by another process: ` +
-        "stop that one, or set listen in [postgresql] to HOST:PORT",
+      `Address ${formatHostPort({ host, port })} is already in use: stop the process that is using it, ` +
+        "or set listen in [postgresql] to another HOST:PORT",
     );
   }
 }
@@ -93,7 +93,7 @@ export async function requireDiskSpace(instance: Instance, dataDir: string): Pro
   const neededMebibytes = MIN_FREE_BYTES / 1024 / 1024;
   throw new InstanceError(
     "disk_full",
-    `${dataDir} has ${mebibytes} MB free, and PostgreSQL needs ${neededMebibytes} MB to begin with: ` +
-      "free some, or choose another directory",
+    `${dataDir} has ${mebibytes} MB free, but PostgreSQL requires at least ${neededMebibytes} MB: ` +
+      "free disk space or choose another directory",
   );
 }

@@ -14,7 +14,7 @@ export function refuseSyncRace(version: string, mode: string): void {
   if (fixedIn === null || mode === "off") return;
   throw new InstanceError(
     "bad_version",
-    `PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixedIn} or later, ` +
+    `PostgreSQL ${version} can lose acknowledged commits during startup: install ${fixedIn} or later, ` +
       "or set synchronous_mode = off in [cluster]",
   );
 }
@@ -27,8 +27,8 @@ export function refuseSyncRaces(state: ClusterState): void {
     if (fixedIn === null) continue;
     throw new Problem(
       "conflict",
-      `${nameOf(state, id)} runs PostgreSQL ${version}, which can lose acknowledged commits at its start; ` +
-        `install ${fixedIn} or later there first`,
+      `${nameOf(state, id)} runs PostgreSQL ${version}, which can lose acknowledged commits during startup; ` +
+        `install ${fixedIn} or later on that node first`,
     );
   }
 }

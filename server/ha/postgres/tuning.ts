@@ -65,38 +65,38 @@ function loadsStatements(parameters: Parameters): boolean {
 export function tuneFor(machine: Machine, current: Parameters): TunedParameter[] {
   const { memoryBytes, cores, diskBytes, shmBytes, isRotating, hasStatements } = machine;
   const connections = Number(current["max_connections"]) || DEFAULT_MAX_CONNECTIONS;
-  const disk = isRotating ? "the disk rotates" : "the disk does not rotate";
+  const disk = isRotating ? "rotational disk" : "solid-state disk";
   const rows: (readonly [name: string, value: string | number, reason: string])[] = [
-    ["shared_buffers", roundedSize(memoryBytes / 4, 16 * MB), "a quarter of the memory"],
-    ["effective_cache_size", roundedSize(0.75 * memoryBytes, MB), "three quarters, with the system's cache"],
+    ["shared_buffers", roundedSize(memoryBytes / 4, 16 * MB), "25% of memory"],
+    ["effective_cache_size", roundedSize(0.75 * memoryBytes, MB), "75% of memory, including the OS cache"],
     [
       "work_mem",
       roundedSize(Math.min(memoryBytes / 8 / connections, shmBytes / 16), 4 * MB, 64 * MB),
-      `an eighth for ${connections} sessions, within /dev/shm`,
+      `1/8 of memory across ${connections} connections, limited by /dev/shm`,
     ],
     [
       "maintenance_work_mem",
       roundedSize(Math.min(memoryBytes / 16, shmBytes / 2), 16 * MB, GB),
-      "a sixteenth, within /dev/shm and 1 GB",
+      "1/16 of memory, limited by /dev/shm, at most 1 GB",
     ],
     [
       "max_wal_size",
       roundedSize(Math.min(diskBytes / 10, 2 * memoryBytes), 256 * MB, 8 * GB),
-      "a tenth of the disk, within twice the memory and 8 GB",
+      "10% of disk space, at most twice the memory or 8 GB",
     ],
     ["random_page_cost", isRotating ? 4 : 1.1, disk],
     ["effective_io_concurrency", isRotating ? 2 : 32, disk],
     ["autovacuum_vacuum_cost_limit", isRotating ? 400 : 1000, disk],
-    ["autovacuum_vacuum_scale_factor", 0.05, "vacuum at 5 % of dead rows, not at 20 %"],
-    ["autovacuum_max_workers", clamp(cores / 4, 3, 6), "a quarter of the cores, from 3 to 6"],
-    ["max_worker_processes", Math.max(8, cores + 4), "the cores and 4 more, at least 8"],
-    ["max_parallel_workers", cores, "one for each core"],
-    ["max_parallel_workers_per_gather", clamp(cores / 2, 0, 4), "half of the cores, at most 4"],
-    ["max_parallel_maintenance_workers", clamp(cores / 2, 0, 4), "half of the cores, at most 4"],
-    ["log_line_prefix", "%m [%p] %q%u@%d ", "the log names user and database"],
-    ["log_lock_waits", "on", "the log shows who waits for whom"],
-    ["log_min_duration_statement", "1s", "the log shows slow statements"],
-    ["log_parameter_max_length", 0, "but not the values of their parameters"],
+    ["autovacuum_vacuum_scale_factor", 0.05, "vacuum at 5% dead rows instead of 20%"],
+    ["autovacuum_max_workers", clamp(cores / 4, 3, 6), "25% of CPU cores, between 3 and 6"],
+    ["max_worker_processes", Math.max(8, cores + 4), "CPU cores plus 4, at least 8"],
+    ["max_parallel_workers", cores, "one per CPU core"],
+    ["max_parallel_workers_per_gather", clamp(cores / 2, 0, 4), "50% of CPU cores, at most 4"],
+    ["max_parallel_maintenance_workers", clamp(cores / 2, 0, 4), "50% of CPU cores, at most 4"],
+    ["log_line_prefix", "%m [%p] %q%u@%d ", "log the user and database"],
+    ["log_lock_waits", "on", "log lock waits"],
+    ["log_min_duration_statement", "1s", "log slow statements"],
+    ["log_parameter_max_length", 0, "do not log bind parameter values"],
   ];
   if (hasStatements) {
     const preloaded = current[PRELOAD] ?? "";
@@ -104,8 +104,8 @@ export function tuneFor(machine: Machine, current: Parameters): TunedParameter[]
       ? preloaded
       : [...splitLibraries(current[PRELOAD]), STATEMENTS].join(",");
     rows.push(
-      [PRELOAD, libraries, "finds the slowest statements"],
-      [`${STATEMENTS}.track_utility`, "off", "ALTER ROLE may hold a password"],
+      [PRELOAD, libraries, "collect statement statistics"],
+      [`${STATEMENTS}.track_utility`, "off", "ALTER ROLE may contain a password"],
     );
   }
   return rows.map(([name, value, reason]) => ({ name, value: String(value), reason }));
@@ -121,7 +121,7 @@ export function tuneUnsetParameters(machine: Machine, configured: ReadonlyMap<st
 export function describeMachine({ memoryBytes, cores, diskBytes }: Machine): string {
   const memory = formatRoundedBytes(memoryBytes);
   const disk = formatRoundedBytes(diskBytes);
-  return `${memory} of memory, ${cores} ${cores === 1 ? "core" : "cores"} and ${disk} of disk`;
+  return `${memory} of memory, ${cores} CPU ${cores === 1 ? "core" : "cores"} and ${disk} of disk space`;
 }
 
 /** Formats a proposal as one line of a table, with the reasons aligned. */
@@ -171,7 +171,7 @@ export function findResourceConflict({ memoryBytes, hasStatements }: Machine, pa
     const otherLibraries = splitLibraries(parameters[PRELOAD]).filter((library) => !library.includes(STATEMENTS));
     return {
       isFatal: true,
-      text: `PostgreSQL can't start without ${STATEMENTS}, which is in its contrib package and not installed`,
+      text: `PostgreSQL cannot start because ${STATEMENTS}, from its contrib package, is not installed`,
       setting: `${PRELOAD}=${otherLibraries.join(",")}`,
     };
   }
@@ -185,8 +185,8 @@ export function findResourceConflict({ memoryBytes, hasStatements }: Machine, pa
 
   return {
     isFatal,
-    text: `shared_buffers takes ${formatRoundedBytes(buffers)} of the ${formatRoundedBytes(memoryBytes)} of memory, ` +
-      `so PostgreSQL ${isFatal ? "would not start, or be killed" : "may run short under load"}`,
+    text: `shared_buffers uses ${formatRoundedBytes(buffers)} of the ${formatRoundedBytes(memoryBytes)} of memory, ` +
+      `so PostgreSQL ${isFatal ? "would not start or would be killed" : "may run out of memory under load"}`,
     setting: `shared_buffers=${roundedSize(memoryBytes / 4, 16 * MB)}`,
   };
 }

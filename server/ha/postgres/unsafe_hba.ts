@@ -80,7 +80,8 @@ function findTypo(rule: ParsedHbaRule, context: HbaCheckContext): string | null 
     for (const { text, isQuoted } of unknownNames(rule, field, context)) {
       const similar = ["all", ...existing].find((name) => editDistance(name, text) === 1);
       if (!similar || isQuoted) continue;
-      return `${text} is none of the ${field}${didYouMean(similar)}? If it is yet to be made, put it in double quotes`;
+      return `${text} is not one of the existing ${field}${didYouMean(similar)}? If you will create it later, ` +
+        "enclose the name in double quotes";
     }
   }
   return null;
@@ -100,8 +101,9 @@ export function whyUnsafeHbaChange(
 
   // If the current rules admit nobody either, the change makes nothing worse.
   if (admitsAnyClient(next, context) || !admitsAnyClient(current, context)) return null;
-  const routers = context.routers.length === 0 ? "" : `, also from the routers at ${context.routers.join(", ")}`;
-  return `No client could log in by these pg_hba rules: keep one that admits an existing user${routers}`;
+  const routers = context.routers.length === 0 ? "" : `, including from the routers at ${context.routers.join(", ")}`;
+  return "No client could log in with these pg_hba rules: " +
+    `keep a rule that allows an existing user to connect${routers}`;
 }
 
 /** Appends a suggestion to PostgreSQL's error for a misspelled method, which it names only in the text. */

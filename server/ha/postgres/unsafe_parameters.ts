@@ -45,8 +45,8 @@ function checkTimeout(name: string, value: string): string | null {
   const ms = Number(number) / (unit === "us" ? 1000 : 1);
   // Zero disables a timeout.
   if (ms > 0 && ms < MIN_TIMEOUT_MS) {
-    return `${name} = ${value} is less than ${MIN_TIMEOUT_MS} ms, and would cut every client off: ` +
-      `give a unit, as in ${number}s`;
+    return `${name} = ${value} is less than ${MIN_TIMEOUT_MS} ms and would time out every client: specify a unit, ` +
+      `such as ${number}s`;
   }
   return null;
 }
@@ -56,19 +56,19 @@ function checkRouterQueue(name: string, value: string): string | null {
   // pgraft's settings arrive in canonical form, so one or two digits and "ms" mean less than MIN_TIMEOUT_MS.
   const isWaitTooShort = name === "router.wait_timeout" && /^\d\d?ms$/.test(value);
   if (isQueueTooShort || isWaitTooShort) {
-    return `${name} = ${value} would turn clients away while all is well: ` +
-      `allow ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms at least`;
+    return `${name} = ${value} would reject clients even in a healthy cluster: ` +
+      `allow at least ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms`;
   }
   return null;
 }
 
 function checkLogin(name: string, value: string): string | null {
   if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
-    return `${name} is for debuggers, and holds up every login`;
+    return `${name} is a debugging option that delays every login`;
   }
   const requiredTls = Object.hasOwn(USUAL_TLS, name) ? USUAL_TLS[name] : null;
   if (requiredTls && !requiredTls.test(value)) {
-    return `${name} = ${value} has nothing that usual clients offer, so none could connect`;
+    return `${name} = ${value} is not supported by common clients, so they could not connect`;
   }
   return null;
 }
@@ -78,7 +78,7 @@ function checkTransactionMode(name: string, value: string): string | null {
     return `${name} = ${value} makes every statement on a standby fail: set it for the application with ALTER ROLE`;
   }
   if (/^transaction_(?:read_only|isolation|deferrable)$/.test(name)) {
-    return `${name} would do nothing${didYouMean(`default_${name}`)}`;
+    return `${name} would have no effect${didYouMean(`default_${name}`)}`;
   }
 
   return null;
@@ -89,5 +89,5 @@ function checkMinimum(name: string, value: string): string | null {
   // Compute what pgraft would write for this parameter alone, independent of any node or PostgreSQL version.
   const overrides = fixedSettings({ parameters: new Map([[name, value]]), least: new Map(), major: 0 });
   const fixed = overrides.get(name) ?? value;
-  return fixed === value ? null : `${name} would stay ${fixed}, which pgraft needs at least`;
+  return fixed === value ? null : `${name} would remain ${fixed}, the minimum that pgraft requires`;
 }

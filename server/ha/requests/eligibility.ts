@@ -24,10 +24,10 @@ const MAX_TARGET_LAG_BYTES = 16 * 1024 * 1024;
 function whyExcludedByOperator(state: ClusterState, id: MemberId): string | null {
   const name = nameOf(state, id);
   const member = state.members.get(id);
-  if (!member) return `${name} is no member with PostgreSQL`;
-  if (member.tags.nofailover) return `${name} has the tag nofailover`;
+  if (!member) return `${name} is not a database node`;
+  if (member.tags.nofailover) return `${name} has the nofailover tag`;
   if (member.maintenance) return `${name} is in maintenance`;
-  return member.leaving ? `${name} is leaving` : null;
+  return member.leaving ? `${name} is being removed` : null;
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */
@@ -38,14 +38,14 @@ export function whyIneligible(ha: Ha, id: MemberId): string | null {
 
   const member = state.members.get(id);
   if (member?.isRemote) {
-    return `${name} is in another site: pgraft ctl switchover --site ${siteOf(member)} moves the primary there`;
+    return `${name} is in another site: to move the primary there, run pgraft ctl switchover --site ${siteOf(member)}`;
   }
 
   const exclusion = whyExcludedByOperator(state, id);
   if (exclusion !== null) return exclusion;
 
   const observation = ha.reports.observations().get(id);
-  if (observation?.agent !== "alive") return `the agent of ${name} does not answer`;
+  if (observation?.agent !== "alive") return `pgraft on ${name} is not responding`;
   return observation.report === null || !dataDirIdOf(state, id) ? `${name} has no data yet` : null;
 }
 
@@ -62,7 +62,7 @@ export function whyNoSwitchoverTo(ha: Ha, id: MemberId): string | null {
 
   const report = ha.reports.report(id);
   if (!report?.following?.streaming || whyUnconfirmed(ha.reports.observations(), id) === "stalled") {
-    return `${name} does not stream`;
+    return `${name} is not streaming`;
   }
 
   const primaryReport = ha.reports.report(primaryId(state));
@@ -75,7 +75,7 @@ export function whyNoSwitchoverTo(ha: Ha, id: MemberId): string | null {
   const confirmed = primaryStatus?.standbys.find(({ copy }) => copy.id === id);
   const standbyLsn = Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   const lagBytes = (primaryStatus?.flushLsn ?? 0) - standbyLsn;
-  if (lagBytes > MAX_TARGET_LAG_BYTES) return `${name} is ${lagBytes} bytes behind`;
+  if (lagBytes > MAX_TARGET_LAG_BYTES) return `${name} is ${lagBytes} bytes behind the primary`;
 
   return whyUnreachable({ observations: ha.reports.observations(), nameOf: ha.node.nameOf }, id);
 }
@@ -89,16 +89,15 @@ export function whyNoFailoverTo(
   const state = ha.state();
   const observation = ha.reports.observations().get(id);
   const report = observation?.agent === "alive" ? observation.report : null;
-  if (!report?.position) return "its agent does not answer, or it has no valid data";
+  if (!report?.position) return "the node is unreachable or has no valid data";
 
   const exclusion = whyExcludedByOperator(state, id);
   if (exclusion !== null) return exclusion;
 
   // The node may have the only copy of commits that the current primary lacks, so it was not rewound.
   if (report.isKept) {
-    return allowDataLoss
-      ? null
-      : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
+    return allowDataLoss ? null : "this would discard all commits after the end of its WAL. To accept the data loss, " +
+      "add allow_data_loss (ctl: --allow-data-loss)";
   }
 
   // Until a new primary accepts clients (phase "open"), it has acknowledged nothing, so a node whose WAL has diverged
@@ -107,5 +106,5 @@ export function whyNoFailoverTo(
   if (phase.kind !== "open") return null;
 
   const hasDiverged = relationTo(state, report.position, phase.epoch).kind !== "prefix";
-  return hasDiverged ? "its WAL has diverged from the primary's; wait until it streams" : null;
+  return hasDiverged ? "its WAL has diverged from the primary's; wait until the node is streaming" : null;
 }

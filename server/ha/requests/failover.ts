@@ -100,7 +100,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   if (target !== null) {
     memberOf(ha, target);
     const why = whyNoFailoverTo(ha, target, { allowDataLoss });
-    if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target)} can't take over: ${why}`);
+    if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target)} cannot be promoted: ${why}`);
   }
 
   if (allowDataLoss) {
@@ -113,11 +113,13 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   const candidates = target === null ? [...state.members.keys()] : [target];
   const reasons = candidates.map((id) => whyIneligible(ha, id));
   const hasCandidate = reasons.includes(null);
-  if (!hasCandidate) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+  if (!hasCandidate) throw new Problem("conflict", `No standby can be promoted: ${reasons.join("; ")}`);
   if (phase.kind !== "sealing") return;
 
-  const advice = state.paused ? "after pgraft ctl failover resume, any node may win it" : "see /v1/explain";
-  throw new Problem("conflict", `An attempt is under way; ${advice}`);
+  const advice = state.paused
+    ? "to allow promotion of any node, run pgraft ctl failover resume"
+    : "see pgraft ctl failover status";
+  throw new Problem("conflict", `A primary change is in progress; ${advice}`);
 }
 
 /** Refuses a failover that could lose commits. Names the missing members and the sync rules at risk. */
@@ -143,9 +145,9 @@ function refuseCommitLoss(ha: Ha, state: ClusterState): void {
   );
   throw new Problem(
     "conflict",
-    `Acknowledged commits could be lost: ${missing.map(ha.node.nameOf).join(", ")} can't be sealed, ` +
-      `and what is left does not cover: ${rules.join("; ")}. ${hints.join("")}` +
-      "Allow it with allow_data_loss (ctl: --allow-data-loss)",
+    `Acknowledged commits could be lost: the final WAL position of ${missing.map(ha.node.nameOf).join(", ")} ` +
+      "cannot be determined, and too few nodes remain from this synchronous replication configuration: " +
+      `${rules.join("; ")}. ${hints.join("")}To accept the data loss, add allow_data_loss (ctl: --allow-data-loss)`,
     { extra: { missing, rules } },
   );
 }

@@ -28,7 +28,7 @@ export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number
   if (atMs !== null && (atMs <= nowMs || atMs > nowMs + MAX_AHEAD_MS)) {
     throw new Problem(
       "bad_request",
-      `The time must be within the next year; on this node it is ${new Date(nowMs).toISOString()}`,
+      `The start time must be within the next year; the current time on this node is ${new Date(nowMs).toISOString()}`,
     );
   }
   refuseIf(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
@@ -48,7 +48,7 @@ export function checkJob(ha: Ha, action: JobAction, atMs: number | null): number
 function checkRestart(ha: Ha, action: RestartAction, view: JobView, atMs: number | null): number[] {
   const { state, observations } = view;
   const unknown = action.nodes?.find((id) => !state.members.has(id));
-  if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
+  if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is not a database node`);
 
   const nodes = membersToRestart(action, view);
   // Only an immediate restart needs a healthy cluster now. The first node is exempt, since it is about to stop anyway.

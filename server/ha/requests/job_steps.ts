@@ -42,7 +42,7 @@ export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
   if (isFinal || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
 
   const reason = step.kind === "wait" ? step.why : "the cluster was down or busy";
-  return finish("failed", `Given up after a delay of 10 minutes: ${reason}`);
+  return finish("failed", `Timed out after waiting 10 minutes: ${reason}`);
 }
 
 function continueJob(job: ScheduledJob, view: JobView): JobStep {
@@ -83,8 +83,8 @@ function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
 function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const { state, observations } = view;
   // A pause suspends unattended actions. A job without a start time was requested just now, and still runs.
-  if (state.paused && atMs !== null) return finish("failed", "The cluster was paused at the scheduled time");
-  if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is open" };
+  if (state.paused && atMs !== null) return finish("failed", "Failover was paused at the scheduled time");
+  if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is accepting connections" };
   if (action.kind !== "restart") return advance({ epoch: newestEpoch(state) }, view);
 
   // Which nodes need a restart is known only once all have applied, or rejected, the newest configuration.
@@ -115,7 +115,7 @@ function continueSwitchover(
   { state }: JobView,
 ): JobStep {
   const { phase, history } = state;
-  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
+  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "A primary change is in progress" };
   if (phase.epoch === job.epoch) return action;
 
   // A new epoch has opened, through this job or otherwise. Judge by the result, and do not switch again.
@@ -123,8 +123,8 @@ function continueSwitchover(
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
   const isRequestedNode = action.target === null || action.target === primary;
   return primary !== former && isRequestedNode
-    ? finish("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
-    : finish("failed", `The target did not take over; ${nameOf(state, primary)} is the primary`);
+    ? finish("done", `${nameOf(state, primary)} is the primary`)
+    : finish("failed", `The target was not promoted; ${nameOf(state, primary)} is the primary`);
 }
 
 /**
@@ -134,21 +134,22 @@ function continueSwitchover(
  */
 function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
   const { phase } = state;
-  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
+  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "A primary change is in progress" };
 
   const primary = primaryId(state);
   if (activeSite(state) === site) {
     const change = nextVoteChange(state, nodes, primary);
-    if (!change) return finish("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
+    if (!change) return finish("done", `Site ${site} is active, and ${nameOf(state, primary)} is the primary`);
 
-    const verb = change.kind === "promote" ? "get" : "give up";
+    const role = change.kind === "promote" ? "voting" : "non-voting";
     return {
       kind: "wait",
-      why: `${nameOf(state, primary)} is the primary, and ${nameOf(state, change.id)} has yet to ${verb} its vote`,
+      why: `${nameOf(state, primary)} is the primary; ` +
+        `waiting for ${nameOf(state, change.id)} to become a ${role} Raft member`,
     };
   }
   if (phase.epoch !== job.epoch) {
-    return finish("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
+    return finish("failed", `The switchover to site ${site} failed; ${nameOf(state, primary)} is the primary`);
   }
 
   const target = chooseSiteTarget(state, observations, nodes, site);
@@ -165,7 +166,7 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   // Task numbers increase across the cluster, so a higher one was assigned during this node's turn.
   const isAssigned = task && task.number > job.afterTask;
   if (!isAssigned) {
-    if (state.paused && job.atMs !== null) return finish("failed", "The cluster was paused meanwhile");
+    if (state.paused && job.atMs !== null) return finish("failed", "Failover was paused while the job was running");
     // Skip a standby that has been promoted since the job started.
     if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
 
@@ -174,16 +175,18 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   }
 
   // It is assigned. Move on only when it is done, and all nodes are back in service.
-  if (task.kind !== "restart") return finish("failed", `${nameOf(state, id)} was asked for a ${task.kind} meanwhile`);
-  if (task.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
-  if (!task.outcome.done) return finish("failed", `${nameOf(state, id)} refuses: ${task.outcome.why}`);
+  if (task.kind !== "restart") {
+    return finish("failed", `A ${task.kind} task was requested on ${nameOf(state, id)} while the job was running`);
+  }
+  if (task.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} is restarting` };
+  if (!task.outcome.done) return finish("failed", `${nameOf(state, id)} rejected the restart: ${task.outcome.why}`);
 
   const why = whyNotSettled(state, observations, null);
   if (why !== null) return { kind: "wait", why };
 
   const fault = observations.get(id)?.report?.config.fault;
   // The node could not apply the new configuration. Stop here, because the others would fail too.
-  if (fault) return finish("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
+  if (fault) return finish("failed", `${nameOf(state, id)} is still running with its previous settings: ${fault}`);
 
   const restarted = [...job.restarted, id];
   return advance({ queue, restarted, text: `Restarted so far: ${listNames(state, restarted)}` }, view);
@@ -204,6 +207,6 @@ function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobSt
   // The second pass selects nodes by their reports, which must first reflect the restart of the primary.
   const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
   return isStale || awaitsLowerLimits(view)
-    ? { kind: "wait", why: "The primary has not lowered its limits yet" }
+    ? { kind: "wait", why: "The primary has not applied the lower parameter values yet" }
     : advance({ queue: membersToRestart(action, view), hasSecondPass: false }, view);
 }

@@ -38,7 +38,7 @@ export async function runScheduledJobs(ha: Ha): Promise<void> {
 
     const isBusy = dueJob(node.state(SCHEDULE), Date.now()) !== null;
     if (isBusy) {
-      await takeStep(ha).catch((error) => LOG.debug("A job's step is tried again", { error: messageOf(error) }));
+      await takeStep(ha).catch((error) => LOG.debug("Job step failed; retrying", { error: messageOf(error) }));
     }
     await pause(clock, isBusy ? BUSY_POLL_MS : IDLE_POLL_MS, signal);
   }

@@ -29,7 +29,7 @@ import type { Ha } from "../ha.ts";
 import { checkSwitchover, switchOver } from "./switchover.ts";
 import { memberOf, proposeRequest } from "./propose.ts";
 
-const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
+const ALLOW_DOWNTIME = "accept the downtime with allow_downtime (ctl: --allow-downtime)";
 
 /** Refuses a change to a node after which commits would block. `override` tells the operator how to force it. */
 export function refuseWriteStop(
@@ -43,10 +43,11 @@ export function refuseWriteStop(
   const stopped = ha.state().members.values().find((other) => other.stopped && other.id !== id);
   const remedy = stopped
     ? `Run pgraft ctl node start ${argumentFor(ha.state(), stopped.id)} first`
-    : "Wait until another streams";
+    : "Wait until another standby is streaming";
   throw new Problem(
     "conflict",
-    `Writes would stop: without ${ha.node.nameOf(id)}, too few standbys confirm commits. ${remedy}, or ${override}`,
+    `Writes would stop: without ${ha.node.nameOf(id)}, too few synchronous standbys would remain. ${remedy}, ` +
+      `or ${override}`,
   );
 }
 
@@ -122,7 +123,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     if (kind === "reinit") {
       throw new Problem(
         "conflict",
-        `${ha.node.nameOf(id)} is the primary, whose data is what others copy; switch over first`,
+        `${ha.node.nameOf(id)} is the primary and cannot be reinitialized; switch over first`,
       );
     }
     // An in-place restart interrupts writes by definition, so there is no availability to protect.
@@ -137,7 +138,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   if (kind === "reinit" && state.paused && isSyncStandby) {
     throw new Problem(
       "conflict",
-      "During a pause, no member can leave the sync rule; run pgraft ctl failover resume first",
+      "The synchronous standbys cannot be changed while failover is paused; run pgraft ctl failover resume first",
     );
   }
   if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
@@ -151,14 +152,15 @@ function checkDiscard(ha: Ha, id: MemberId): void {
   if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
     throw new Problem(
       "conflict",
-      `No primary is open, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
+      `No primary is accepting connections, and the cluster may need the data on ${ha.node.nameOf(id)}; ` +
+        "see pgraft ctl failover status",
     );
   }
 
   const position = ha.reports.report(id)?.position;
   const hasDiverged = position && relationTo(state, position, newestEpoch(state)).kind !== "prefix";
   if (hasDiverged) {
-    throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);
+    throw new Problem("conflict", `${ha.node.nameOf(id)} was not reinitialized. ${MAY_HAVE_OWN_WAL}`);
   }
 }
 
@@ -176,8 +178,8 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
   memberOf(ha, id); // Throws for an unknown node.
   requireLiveAgent(ha, id);
   const why = whyNotSettled(state, ha.reports.observations(), id);
-  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
-  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
+  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} cannot be stopped now. ${why}`);
+  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that host");
   if (primaryId(state) === id) checkSwitchover(ha, null);
 }
 
@@ -192,5 +194,5 @@ export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
 /** Throws if a node's agent is unreachable. It would run the task at some unexpected later time. */
 function requireLiveAgent(ha: Ha, id: MemberId): void {
   if (!ha.reports.isLost(id)) return;
-  throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);
+  throw new Problem("conflict", `pgraft on ${ha.node.nameOf(id)} is not responding; start it first`);
 }

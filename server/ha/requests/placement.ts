@@ -60,7 +60,9 @@ export class Placement {
         await this.#switchToPreferredZone();
       } catch (error) {
         // Each round starts from the current state, so any error is safe to retry.
-        LOG.debug("A move of the votes or of the primary is tried again", { error: messageOf(error) });
+        LOG.debug("Could not adjust Raft roles or switch over to the preferred zone; retrying", {
+          error: messageOf(error),
+        });
       }
       await pause(node.clock, POLL_MS, node.signal);
     }

@@ -39,7 +39,7 @@ export function refuseSamePrimary(
   // Later records say why the successors failed. Without any, the old primary was chosen in the first attempt.
   const failures = later.map(({ detail }) => describeEpochEnd(detail, nodeName)).join(". ");
   const why = failures || describeWinner(first.why, nodeName);
-  throw new Problem("conflict", `No standby took over, and ${nodeName(primary)} is the primary again: ${why}`);
+  throw new Problem("conflict", `No standby was promoted, and ${nodeName(primary)} is the primary again: ${why}`);
 }
 
 /**
@@ -63,10 +63,16 @@ export async function waitForNewPrimary(
   const { phase } = state;
   const primary = primaryId(state);
   if (phase.kind !== "open" || !isOver(state)) {
-    throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
+    throw new Problem(
+      "outcome_unknown",
+      "Timed out waiting for a primary to accept connections; see pgraft ctl failover status",
+    );
   }
   if (phase.epoch === oldEpoch) {
-    throw new Problem("conflict", "The switchover was cancelled before the primary stopped; see /v1/explain");
+    throw new Problem(
+      "conflict",
+      "The switchover was canceled before the primary stopped; see pgraft ctl failover status",
+    );
   }
 
   const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;

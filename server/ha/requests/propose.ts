@@ -16,7 +16,7 @@ export const CHANGE_TIMEOUT_MS = 60_000;
 export function memberOf(ha: Ha, id: MemberId): DatabaseNode {
   const member = ha.state().members.get(id);
   if (member) return member;
-  throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is no data member`);
+  throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is not a database node`);
 }
 
 /** Commits an operator's command. Throws a conflict if the state machine refuses it. */

@@ -20,12 +20,12 @@ export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: 
   const state = ha.state();
   const { members } = node.status();
   if (!state.members.has(id) && !members.some((member) => member.id === id)) {
-    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+    throw new Problem("not_found", `Node ${id} is not a member of the cluster`);
   }
 
   const voters = members.filter((member) => member.id !== id && member.role !== "learner");
   if (voters.length === 0) {
-    throw new Problem("conflict", `${node.nameOf(id)} is the only voter; add another one first`);
+    throw new Problem("conflict", `${node.nameOf(id)} is the only voting node; add another one first`);
   }
   if (force) return;
 
@@ -36,7 +36,8 @@ export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: 
   if (!keepsQuorum) {
     throw new Problem(
       "conflict",
-      `Without ${node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
+      `Without ${node.nameOf(id)}, too few voting nodes would be reachable for a quorum; ` +
+        "bring an unreachable node back online first",
     );
   }
 
@@ -45,17 +46,17 @@ export function checkRemoval(ha: Ha, id: MemberId, { force }: { readonly force: 
   if (state.paused) {
     throw new Problem(
       "conflict",
-      "During a pause, no member can leave the sync rule; run pgraft ctl failover resume first",
+      "The synchronous standbys cannot be changed while failover is paused; run pgraft ctl failover resume first",
     );
   }
   // A failover is collecting the nodes' WAL positions, and this node may have the highest.
   if (state.phase.kind === "sealing") {
     throw new Problem(
       "conflict",
-      `There is no primary, and the cluster may need the data of ${node.nameOf(id)}; see /v1/explain`,
+      `There is no primary, and the cluster may need the data on ${node.nameOf(id)}; see pgraft ctl failover status`,
     );
   }
-  refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
+  refuseWriteStop(ha, id, { leaving: true }, "force the removal (ctl: --force)");
 }
 
 /**
@@ -76,12 +77,16 @@ export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
 function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
-  if (!hasLeftRules(state, member)) return `${nameOf(state, id)} is still part of a sync rule; see /v1/explain`;
+  if (!hasLeftRules(state, member)) {
+    return `${nameOf(state, id)} is still in the synchronous replication configuration; ` +
+      "see pgraft ctl failover status";
+  }
 
   // Before the bootstrap there is no replication to cut off.
   const hasDatabase = state.systemId !== null;
   const isCutOff = member.excluded;
   if (isCutOff || !hasDatabase) return null;
   const name = nameOf(state, id);
-  return `The primary has not cut off replication to ${name} yet; see /v1/explain, or remove it with force`;
+  return `The primary has not stopped replication to ${name} yet; see pgraft ctl failover status, ` +
+    "or force the removal (ctl: --force)";
 }

@@ -123,7 +123,7 @@ export function applySchedule(
 /** Why a job that starts at that time (null for at once) can't be added; null if it can. */
 export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null): string | null {
   const active = jobs.filter(isActiveJob);
-  if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
+  if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are already scheduled; cancel one first`;
 
   // Only one job runs at a time, so refuse one that would certainly have to wait for another.
   const other = active.find((job) => {
@@ -133,11 +133,11 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
   });
   if (!other) return null;
 
-  const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
+  const kind = other.action.kind === "site" ? "site switchover" : other.action.kind;
   const command = other.action.kind === "restart" ? "restart" : "switchover";
-  const when = atMs === null ? "is under way" : "starts at that time";
-  return `Job ${other.id}, a ${kind} by ${other.author}, ${when}; ` +
-    `wait for it, or cancel it with pgraft ctl ${command} cancel ${other.id}`;
+  const when = atMs === null ? "is in progress" : "is scheduled for the same time";
+  return `Job ${other.id}, a ${kind} requested by ${other.author}, ${when}; wait for it to finish, ` +
+    `or cancel it with pgraft ctl ${command} cancel ${other.id}`;
 }
 
 function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {
@@ -163,22 +163,27 @@ function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number):
 function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleCommand, { type: "add" }>): ScheduleResult {
   const { id } = command;
   const job = jobs.find((candidate) => candidate.id === id);
-  if (!job) return { kind: "not_found", why: `There is no job ${id}` };
-  if (!isActiveJob(job)) return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
+  if (!job) return { kind: "not_found", why: `Job ${id} does not exist` };
+  if (!isActiveJob(job)) return { kind: "conflict", why: `Job ${id} has already ended: ${job.text}` };
 
   const next = { ...job, revision: job.revision + 1 };
   if (command.type === "update") {
     return command.revision === job.revision
       ? { kind: "done", job: { ...next, ...command.progress } }
-      : { kind: "conflict", why: `Job ${id} has changed meanwhile` };
+      : { kind: "conflict", why: `Job ${id} was modified concurrently` };
   }
 
   // A rolling restart can be cancelled between two nodes, but a switchover cannot be interrupted.
   if (job.state === "running" && job.action.kind !== "restart") {
-    return { kind: "conflict", why: `The switchover of job ${id} has begun; wait for its end` };
+    return {
+      kind: "conflict",
+      why: `The switchover of job ${id} has already started and cannot be canceled; wait for it to finish`,
+    };
   }
 
-  const text = job.state === "running" ? "Cancelled; a restart that has begun goes on" : "Cancelled before its start";
+  const text = job.state === "running"
+    ? "Canceled; any restart already in progress will continue"
+    : "Canceled before starting";
   return { kind: "done", job: { ...next, state: "cancelled", text, sinceMs: command.atMs } };
 }
 

@@ -44,9 +44,12 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   const state = ha.state();
   const { phase } = state;
   if (phase.kind !== "open") {
-    throw new Problem("conflict", "There is no open primary to switch over from; see /v1/explain");
+    throw new Problem(
+      "conflict",
+      "Cannot switch over while no primary is accepting connections; see pgraft ctl failover status",
+    );
   }
-  if (phase.switchover) throw new Problem("conflict", "A switchover is under way already");
+  if (phase.switchover) throw new Problem("conflict", "A switchover is already in progress");
 
   // This check cannot race with a failover: the command names the epoch, and an epoch has only one primary.
   const primary = primaryId(state);
@@ -63,5 +66,5 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   if (hasCandidate) return phase.epoch;
 
   const why = objections.join("; ");
-  throw new Problem("conflict", target === null ? `No standby can take over without loss: ${why}` : why);
+  throw new Problem("conflict", target === null ? `No standby can be promoted without data loss: ${why}` : why);
 }

@@ -20,10 +20,10 @@ export const SERVICE_SCHEMA = described(
   v.nullable(v.object({
     code: v.string(),
     writable: v.boolean(),
-    spare_nodes: described(UINT, "How many more nodes may fail"),
+    spare_nodes: described(UINT, "Number of additional node failures that the cluster can tolerate"),
     text: v.string(),
   })),
-  "What clients get now; null in a cluster without PostgreSQL",
+  "Current availability to clients; null in a cluster without PostgreSQL",
 );
 
 /** The service that clients get now. */
@@ -33,11 +33,11 @@ export const BACKUP_HEALTH_SCHEMA = described(
   v.nullable(
     v.object({
       text: v.string(),
-      claim: described(v.string(), "The text without the last test"),
+      claim: described(v.string(), "The summary without the last test restore"),
       problems: v.array(v.string()),
     }),
   ),
-  "How far backups protect the cluster; null if no member has a backup target",
+  "Backup status; null if no node has a backup repository",
 );
 
 /** The failure domains. A zone is a nearby data centre; a site is a region too distant for commits to wait for. */
@@ -45,17 +45,20 @@ const LAYOUT = v.object({
   survive: v.picklist(["node", "zone"]),
   zones: described(
     v.nullable(v.object({
-      survives: described(v.boolean(), "Whether writes would go on, with every commit, if any one zone were lost now"),
-      degraded: described(v.boolean(), "Commits may be in one zone only, although survive asks for two"),
+      survives: described(v.boolean(), "Whether writes would continue without data loss if any one zone failed now"),
+      degraded: described(v.boolean(), "Whether commits may be stored in only one zone despite survive=zone"),
       text: v.string(),
     })),
-    "Null without zones",
+    "Null if no zones are configured",
   ),
   sites: v.array(v.object({
     name: v.string(),
-    active: described(v.boolean(), "Whether the primary is there"),
+    active: described(v.boolean(), "Whether the primary is in this site"),
     members: v.array(UINT),
-    behind_seconds: described(v.nullable(UINT), "Its best copy has all WAL up to so long ago; null if unknown"),
+    behind_seconds: described(
+      v.nullable(UINT),
+      "Upper bound on the replication lag of the site's most advanced standby, in seconds; null if unknown",
+    ),
   })),
 });
 export type LayoutJson = JsonOf<typeof LAYOUT>;
@@ -66,25 +69,25 @@ export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it
   leader_id: described(UINT, "The Raft leader; 0 for none"),
   term: UINT,
   has_quorum: v.boolean(),
-  paused: described(v.boolean(), "Whether automatic failover is suspended"),
+  paused: described(v.boolean(), "Whether automatic failover is paused"),
   service: SERVICE_SCHEMA,
   primary: described(
     v.nullable(v.object({ id: UINT, epoch: UINT, timeline: UINT, lsn: v.string() })),
-    "Null while no primary is open",
+    "Null while no primary is accepting connections",
   ),
   sync: described(
     v.nullable(v.object({
       mode: SYNC_MODE_SCHEMA,
       standbys: v.array(UINT),
       required: described(UINT, "How many of the standbys must flush a commit"),
-      degraded: described(v.boolean(), "Commits wait for no standby, although the mode asks for one"),
+      degraded: described(v.boolean(), "Whether there is no synchronous standby although the mode calls for one"),
     })),
-    "The newest sync rule",
+    "The latest synchronous replication configuration",
   ),
-  layout: described(v.optional(LAYOUT), "Absent without zones and with one site"),
+  layout: described(v.optional(LAYOUT), "Absent if the cluster has one site and no zones"),
   backup: v.optional(BACKUP_HEALTH_SCHEMA),
   members: v.array(MEMBER),
-  findings: described(v.array(FINDING_SCHEMA), "What is wrong or worth knowing, the worst first"),
+  findings: described(v.array(FINDING_SCHEMA), "Health findings, most severe first"),
 });
 /** The cluster as one node sees it. */
 export type ClusterJson = JsonOf<typeof CLUSTER_RESPONSE>;
@@ -96,7 +99,7 @@ export function describeLayout({ layout }: Pick<ClusterJson, "layout">): string[
   const sentences = layout.zones ? [layout.zones.text] : [];
   for (const site of layout.sites) {
     if (site.active) continue;
-    const lag = site.behind_seconds === null ? "not known to be current" : `at most ${site.behind_seconds} s behind`;
+    const lag = site.behind_seconds === null ? "not known to be up to date" : `at most ${site.behind_seconds} s behind`;
     sentences.push(`Site ${site.name} is ${lag}`);
   }
   return sentences;

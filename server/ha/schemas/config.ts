@@ -23,7 +23,7 @@ const CHANGED_VALUE = v.object({
 /** One changed value. */
 export type ConfigChangeJson = JsonOf<typeof CHANGED_VALUE>;
 
-export const CONFIG_RESPONSE = responseSchema("The configuration of all members", {
+export const CONFIG_RESPONSE = responseSchema("The cluster-wide configuration", {
   ...CONFIG_HEAD.entries,
   parameters: described(
     v.record(v.string(), v.nullable(v.string())),
@@ -42,10 +42,10 @@ export type ConfigJson = JsonOf<typeof CONFIG_RESPONSE>;
 export const CONFIG_CHANGED_RESPONSE = responseSchema("The new configuration, and what changed", {
   ...CONFIG_RESPONSE.entries,
   changes: v.array(CHANGED_VALUE),
-  missing: described(v.optional(MISSING), "The members on which the version is not in force yet"),
+  missing: described(v.optional(MISSING), "The nodes that have not applied this version yet"),
   needs_restart: described(
     v.optional(v.nullable(v.array(v.string()))),
-    "For a dry run: the changed parameters that wait for a restart; null if PostgreSQL could not be asked",
+    "For a dry run: the changed parameters that require a restart; null if PostgreSQL could not be queried",
   ),
 });
 

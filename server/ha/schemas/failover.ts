@@ -35,12 +35,13 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
   epoch: UINT,
   paused: v.boolean(),
   mode: SYNC_MODE_SCHEMA,
-  rules: described(v.array(v.string()), "The sync rules in force"),
+  rules: described(v.array(v.string()), "The synchronous replication configurations in effect"),
   flushed: described(
     v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
-    "WAL that enough standbys had a few seconds ago. No node with less becomes the primary unless it is forced",
+    "A WAL position that the required standbys had flushed a few seconds ago. " +
+      "Only a forced failover promotes a node that is behind it",
   ),
-  next: described(v.nullable(v.string()), "The command that this node would propose as the leader"),
+  next: described(v.nullable(v.string()), "The command that this node would propose as the Raft leader"),
   findings: v.array(EXPLANATION),
   members: v.array(EXPLANATION),
 });
@@ -52,7 +53,7 @@ export const HISTORY_RECORD_SCHEMA = v.object({
   epoch: UINT,
   kind: described(
     v.picklist(["bootstrap", "failover", "switchover", "forced", "restart"]),
-    "After a restart the old primary is the primary again",
+    "The kind of primary change. After a restart, the same node is the primary",
   ),
   reason: v.string(),
   detail: v.string(),
@@ -61,36 +62,42 @@ export const HISTORY_RECORD_SCHEMA = v.object({
   timeline: UINT,
   start_lsn: v.string(),
   why: described(v.string(), "Why the new primary was chosen"),
-  gave_up: described(v.array(v.string()), "The sync rules that a forced failover abandoned"),
-  possible_loss: described(v.nullable(v.string()), "Why acknowledged commits may be missing; null if none is"),
-  damage: described(v.nullable(v.string()), "Which old primary's disk had lost WAL; null for none"),
+  gave_up: described(v.array(v.string()), "The synchronous replication requirements that a forced failover overrode"),
+  possible_loss: described(v.nullable(v.string()), "Why acknowledged commits may be missing; null if none are"),
+  damage: described(
+    v.nullable(v.string()),
+    "Description of WAL lost by a former primary's disk; null if none was lost",
+  ),
   sealed: described(
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
-    "Where each member's WAL ended",
+    "The final WAL position of each node",
   ),
-  lost_at_ms: described(v.number(), "Each time is by the clock of the node that proposed the step"),
+  lost_at_ms: described(v.number(), "Each timestamp uses the clock of the node that proposed the step"),
   detected_at_ms: v.number(),
   granted_at_ms: STEP_MS,
   promoted_at_ms: STEP_MS,
   barrier_at_ms: STEP_MS,
   opened_at_ms: STEP_MS,
   phases_ms: v.object({ detect: v.number(), seal: STEP_MS, promote: STEP_MS, barrier: STEP_MS, open: STEP_MS }),
-  downtime_ms: described(v.nullable(v.number()), "The downtime, from the last evidence that a commit could succeed"),
+  downtime_ms: described(
+    v.nullable(v.number()),
+    "Write downtime in milliseconds, since the cluster was last known to be writable",
+  ),
   given_up: described(
     v.array(
       v.object({ id: UINT, bytes: v.nullable(UINT), commits: v.nullable(UINT), may_be_acknowledged: v.boolean() }),
     ),
-    "The WAL that members discarded; null where it was not counted",
+    "The WAL that each node discarded; amounts are null if not measured",
   ),
 });
 /** One change of primary. */
 export type HistoryRecordJson = JsonOf<typeof HISTORY_RECORD_SCHEMA>;
 
-export const HISTORY_RESPONSE = responseSchema("The last 100 changes of primary, newest first", {
+export const HISTORY_RESPONSE = responseSchema("The last 100 primary changes, newest first", {
   history: v.array(HISTORY_RECORD_SCHEMA),
 });
 
-export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", {
+export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is accepting connections", {
   primary: UINT,
   epoch: UINT,
   record: v.nullable(v.object({

@@ -19,4 +19,6 @@ export const AUTHOR_FIELDS = {
 
 export const OPTIONAL_MEMBER_ID = v.optional(v.nullable(MEMBER_ID_FIELD), null);
 
-export const ALLOW_DOWNTIME = v.optional(described(v.boolean(), "Go on although commits would wait for a standby"));
+export const ALLOW_DOWNTIME = v.optional(
+  described(v.boolean(), "Proceed even if commits would block waiting for a synchronous standby"),
+);

@@ -18,19 +18,22 @@ const SYMPTOM_SCHEMA = v.object({
   code: FINDING_CODE,
   severity: described(
     v.picklist(SEVERITIES),
-    "The cluster is healthy exactly if there is no problem. A notice asks for nothing",
+    "The cluster is healthy if no finding is a problem. A notice requires no action",
   ),
   is_work: v.optional(
-    described(v.boolean(), "Set if it is part of a bootstrap, a join or a switchover that is on time"),
+    described(
+      v.boolean(),
+      "Set if the finding is part of a bootstrap, join or switchover that is progressing normally",
+    ),
   ),
-  check: described(v.string(), "The doctor's check that lists it"),
+  check: described(v.string(), "The check under which pgraft ctl health doctor lists the finding"),
   member_id: described(v.nullable(UINT), "Null for the whole cluster"),
   member: v.nullable(v.string()),
-  subject: v.optional(described(v.string(), "What it is about, if that can move to another member")),
-  since_ms: described(v.number(), "When it began; if that is unknown, when this node first saw it"),
-  title: described(v.string(), 'It can follow the words "Writable, but"'),
-  text: described(v.string(), "The cause, and what comes of it"),
-  command: described(v.string(), "What mends it, or finds its cause. Words in capitals are to be filled in"),
+  subject: v.optional(described(v.string(), "The affected object, if it can move to another node")),
+  since_ms: described(v.number(), "When the condition began or, if unknown, when this node first detected it"),
+  title: described(v.string(), 'A short summary that can follow the words "Writable, but"'),
+  text: described(v.string(), "The cause and its impact"),
+  command: described(v.string(), "A command that fixes or diagnoses the problem. Uppercase words are placeholders"),
 });
 /** The result of one health rule, before results are grouped by their cause. */
 export type SymptomJson = JsonOf<typeof SYMPTOM_SCHEMA>;
@@ -40,7 +43,7 @@ export const FINDING_SCHEMA = v.object({
   ...SYMPTOM_SCHEMA.entries,
   consequences: described(
     v.array(SYMPTOM_SCHEMA),
-    "What would be a finding without this cause. The text names them, and the severity is the worst of all",
+    "Findings caused by this one. The text lists them, and the severity is the highest among them and this finding",
   ),
 });
 /** Something that is wrong, or worth knowing. The rules are in server/health. */

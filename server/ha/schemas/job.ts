@@ -11,15 +11,15 @@ import { TASK_KIND } from "./member.ts";
 
 const MAX_SITE_CHARS = 63;
 
-export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that the leader carries out", {
+export const JOB_RESPONSE = responseSchema("A switchover or rolling restart run by the Raft leader", {
   id: UINT,
   kind: v.picklist(["switchover", "restart", "site"]),
-  what: described(v.string(), "The action and its options, in words"),
-  at_ms: described(v.nullable(v.number()), "When it starts; null for at once"),
+  what: described(v.string(), "A description of the action and its options"),
+  at_ms: described(v.nullable(v.number()), "The scheduled start time; null to start immediately"),
   author: v.string(),
   state: v.picklist(["waiting", "running", "done", "failed", "cancelled"]),
-  text: described(v.string(), "What it does now, or how it ended"),
-  nodes: described(v.array(UINT), "The members that it has restarted"),
+  text: described(v.string(), "The job's current step or result"),
+  nodes: described(v.array(UINT), "The nodes that the job has restarted"),
 });
 
 /** A job of the schedule. */

@@ -27,46 +27,47 @@ export type TagsJson = JsonOf<typeof TAGS>;
 
 /** How far a member has applied the configuration. */
 export const MEMBER_CONFIG_SCHEMA = v.object({
-  version: described(UINT, "The version that the member has applied"),
+  version: described(UINT, "The configuration version that the node has applied"),
   pending_restart: described(v.array(v.string()), "Parameters that need a restart"),
-  pending_primary: described(v.array(v.string()), "Limits that the primary must lower first"),
-  fault: described(v.nullable(v.string()), "Why PostgreSQL refused the configuration"),
+  pending_primary: described(v.array(v.string()), "Parameters that must be lowered on the primary first"),
+  fault: described(v.nullable(v.string()), "Why PostgreSQL rejected the configuration"),
 });
 
 /** How far a member has applied the configuration. */
 export type MemberConfigJson = JsonOf<typeof MEMBER_CONFIG_SCHEMA>;
 
 const MEMBER_POSTGRES = v.object({
-  host: described(v.string(), "PostgreSQL's address. The optional fields are absent for a member without PostgreSQL"),
+  host: described(v.string(), "PostgreSQL's address. The optional fields are absent for a node without PostgreSQL"),
   port: UINT,
-  postgresql_version: described(v.string(), "The version of PostgreSQL that runs"),
+  postgresql_version: described(v.string(), "The running PostgreSQL version"),
   timeline: described(UINT, "The highest timeline in the data directory; 0 for none"),
-  lsn: described(v.nullable(v.string()), "The end of the member's WAL"),
-  lag_bytes: described(v.nullable(UINT), "The distance to the primary"),
-  replay_lag_bytes: described(v.nullable(UINT), "WAL that a standby has received but not replayed"),
-  upstream_id: described(v.nullable(UINT), "The member from which a standby streams"),
-  open: described(v.boolean(), "Whether the member is the primary and clients can log in"),
-  sync_waiters: described(UINT, "Commits that wait for standbys"),
-  trouble: described(v.nullable(v.string()), "What is wrong, or what the member waits for"),
+  lsn: described(v.nullable(v.string()), "The end of the node's WAL"),
+  lag_bytes: described(v.nullable(UINT), "Replication lag in bytes"),
+  replay_lag_bytes: described(v.nullable(UINT), "Bytes of WAL that a standby has received but not replayed"),
+  upstream_id: described(v.nullable(UINT), "The node from which a standby is streaming"),
+  open: described(v.boolean(), "Whether the node is the primary and clients can log in"),
+  sync_waiters: described(UINT, "Number of commits waiting for synchronous standbys"),
+  trouble: described(v.nullable(v.string()), "The node's current error, activity or reason for waiting"),
   trouble_code: described(
     v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "unreachable", "fault"])),
-    "The kind of trouble: work that is no fault, stopped by an operator, a server or an agent that does not answer, or another",
+    "The category of trouble: normal activity (work), stopped by an operator (kept_stopped), " +
+      "PostgreSQL not responding (unanswered), pgraft not responding (unreachable), or any other (fault)",
   ),
   copy: described(
     v.nullable(v.object({ source: v.string(), done_bytes: UINT, total_bytes: UINT, left_ms: v.nullable(UINT) })),
-    "The progress of a running clone, or of WAL from the archive",
+    "The progress of a running clone or WAL fetch from the archive",
   ),
   maintenance: v.boolean(),
-  leaving: described(v.boolean(), "Whether the member is being removed"),
+  leaving: described(v.boolean(), "Whether the node is being removed"),
   order: described(
     v.nullable(v.object({
       number: UINT,
       kind: TASK_KIND,
       at_ms: v.number(),
-      state: v.picklist(["under way", "done", "refused"]),
+      state: v.picklist(["running", "done", "refused"]),
       why: v.string(),
     })),
-    "The member's latest task",
+    "The node's latest task",
   ),
   config: MEMBER_CONFIG_SCHEMA,
   role_change: described(
@@ -93,7 +94,7 @@ export const MEMBER = v.object({
   // A `sealed` member has stopped streaming for a change of primary, and has reported where its WAL ends.
   state: described(
     v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
-    "A member whose agent does not respond counts as stopped",
+    "An unreachable node is reported as stopped",
   ),
   raft: described(
     v.picklist(["leader", "follower", "learner", "unavailable"]),
@@ -103,7 +104,7 @@ export const MEMBER = v.object({
   api: v.string(),
   last_contact_ms: v.nullable(UINT),
   zone: v.optional(v.string()),
-  site: described(v.optional(v.string()), "Absent for the site main"),
+  site: described(v.optional(v.string()), "Absent for the default site, main"),
   tags: v.partial(TAGS),
   ...v.partial(MEMBER_POSTGRES).entries,
 });
@@ -111,7 +112,7 @@ export const MEMBER = v.object({
 export type MemberJson = JsonOf<typeof MEMBER>;
 
 /** A member's `trouble` while it sends no reports. */
-export const AGENT_UNREACHABLE_TEXT = "Its agent does not answer";
+export const AGENT_UNREACHABLE_TEXT = "pgraft is not responding";
 
 /** Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. */
 export function isNodeUnreachable(member: MemberJson): boolean {
@@ -120,7 +121,7 @@ export function isNodeUnreachable(member: MemberJson): boolean {
   return isWitness ? member.state === "stopped" : member.trouble_code === "unreachable";
 }
 
-export const NODE_RESPONSE = responseSchema("The member", {
+export const NODE_RESPONSE = responseSchema("The node", {
   id: UINT,
   incarnation: UINT,
   name: v.string(),
@@ -128,7 +129,7 @@ export const NODE_RESPONSE = responseSchema("The member", {
   raft_address: v.string(),
   api: v.string(),
   version: v.string(),
-  max_level: described(v.nullable(UINT), "The highest feature level of that version; null until the node has said so"),
+  max_level: described(v.nullable(UINT), "The highest feature level that the node supports; null until reported"),
   leader: v.boolean(),
   match_index: v.nullable(UINT),
   last_contact_ms: v.nullable(UINT),
@@ -137,7 +138,7 @@ export const NODE_RESPONSE = responseSchema("The member", {
 /** A member of the Raft group. */
 export type NodeJson = JsonOf<typeof NODE_RESPONSE>;
 
-export const NODES_RESPONSE = responseSchema("The members", {
+export const NODES_RESPONSE = responseSchema("The nodes", {
   level: described(UINT, "The cluster's feature level"),
   nodes: v.array(v.object(NODE_RESPONSE.entries)),
   configuration_index: UINT,

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { formatLsn } from "../../../base/mod.ts";
 import {
   argumentFor,
   type ClusterState,
@@ -35,7 +36,7 @@ function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyI
   if (isSameDataDir(primary, dataDirIdOf(state, id))) {
     return state.phase.kind === "open"
       ? explanation(id, "primary", `${nameOf(state, id)} is the primary`)
-      : explanation(id, "taking_over", `${nameOf(state, id)} takes over and is not open yet`);
+      : explanation(id, "taking_over", `${nameOf(state, id)} is being promoted and is not accepting connections yet`);
   }
   return explainIneligible(state, member, observation) ?? explainStandby(state, id, observation, input);
 }
@@ -51,41 +52,46 @@ function explainIneligible(
 ): Explanation | null {
   const name = nameOf(state, id);
   if (observation === null || observation.agent !== "alive") {
-    const agentStatus = observation?.agent === "gone" ? "is gone" : "is silent";
-    return explanation(id, "agent_lost", `${name} can't: its agent ${agentStatus}`);
+    const agentStatus = observation?.agent === "gone" ? "is down" : "is unreachable";
+    return explanation(id, "agent_lost", `${name} cannot be promoted: pgraft ${agentStatus}`);
   }
 
   // The member is reachable, but an operation or its configuration may exclude it.
   if (state.upgrade?.kept?.id === id) {
-    return explanation(id, "no_data", `${name} can't: it keeps the old version until pgraft ctl upgrade finish`);
+    return explanation(
+      id,
+      "no_data",
+      `${name} cannot be promoted: kept on the old PostgreSQL version until pgraft ctl upgrade finish`,
+    );
   }
-  if (leaving) return explanation(id, "leaving", `${name} can't: it is leaving`);
+  if (leaving) return explanation(id, "leaving", `${name} cannot be promoted: removal in progress`);
   if (stopped) {
     return explanation(
       id,
       "maintenance",
-      `${name} is kept stopped, and a failover may need it: pgraft ctl node start ${argumentFor(state, id)}`,
+      `${name} was stopped by an operator and may be needed for a failover: ` +
+        `run pgraft ctl node start ${argumentFor(state, id)}`,
     );
   }
-  if (maintenance) return explanation(id, "maintenance", `${name} must not: it is in maintenance`);
-  if (isRemote) return explanation(id, "remote", `${name} must not: it is in another site than the primary`);
-  if (tags.nofailover) return explanation(id, "nofailover", `${name} must not: it has the tag nofailover`);
+  if (maintenance) return explanation(id, "maintenance", `${name} cannot be promoted: in maintenance`);
+  if (isRemote) return explanation(id, "remote", `${name} cannot be promoted: not in the primary's site`);
+  if (tags.nofailover) return explanation(id, "nofailover", `${name} cannot be promoted: tagged nofailover`);
 
   // The member is allowed to take over. It also needs a usable data directory.
   const { report } = observation;
-  if (!report) return explanation(id, "no_report", `${name} has not reported yet`);
+  if (!report) return explanation(id, "no_report", `${name} has not reported its status yet`);
   if (report.incarnation === null || report.position === null) {
-    const why = troubleTextOf(state, report) ?? `it is ${report.state}`;
-    return explanation(id, "no_data", `${name} can't: it has no valid data (${why})`);
+    const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
+    return explanation(id, "no_data", `${name} cannot be promoted: no valid data (${why})`);
   }
   // The incarnation identifies a data directory. A fresh clone counts only once the replicated state records it.
   if (incarnation !== report.incarnation) {
-    return explanation(id, "not_entered", `${name} can't: its copy is not known yet`);
+    return explanation(id, "not_entered", `${name} cannot be promoted: its data directory is not registered yet`);
   }
   // During a change of primary, a member must first "seal": stop streaming, and report where its WAL ends.
   if (state.phase.kind === "sealing" && report.sealed !== state.phase.epoch) {
-    const why = troubleTextOf(state, report) ?? `it is ${report.state}`;
-    return explanation(id, "not_sealed", `${name} has not sealed yet: ${why}`);
+    const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
+    return explanation(id, "not_sealed", `${name} has not reported its final WAL position yet: ${why}`);
   }
   return null;
 }
@@ -104,13 +110,13 @@ function explainStandby(
   const primary = currentPrimary(state);
   if (primary) {
     const isSynchronous = newestRule(state)?.standbys.some((standby) => standby.id === id);
-    const syncStatus = isSynchronous ? "it holds commits" : "it does not hold commits";
+    const syncStatus = isSynchronous ? "synchronous standby" : "asynchronous standby";
     const trouble = observation?.report && troubleTextOf(state, observation.report);
     const detail = trouble ?? `${nameOf(state, primary.id)} is the primary`;
     return explanation(
       id,
       "standby",
-      `${nameOf(state, id)} stands by at ${where}, ${syncStatus}: ${detail}`,
+      `${nameOf(state, id)}: ${syncStatus}, ${where}. ${detail}`,
     );
   }
 
@@ -120,8 +126,8 @@ function explainStandby(
     return otherPosition && comparePositions(otherPosition, position) > 0;
   });
   return ahead !== undefined
-    ? explanation(id, "behind", `${nameOf(state, id)} is at ${where}, and ${nameOf(state, ahead)} has more`)
-    : explanation(id, "candidate", `${nameOf(state, id)} is at ${where}; nobody has more`);
+    ? explanation(id, "behind", `${nameOf(state, id)} is at ${where}, behind ${nameOf(state, ahead)}`)
+    : explanation(id, "candidate", `${nameOf(state, id)} is at ${where}; no node has more recent WAL`);
 }
 
 function explanation(member: MemberId, code: string, text: string): Explanation {

@@ -96,7 +96,7 @@ function cloneProgressToJson({ node }: Ha, progress: TransferProgress | undefine
 /** Describes a task that was requested of a member, such as a restart. The API calls it `order`. */
 export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
   const task = { number, kind, at_ms: atMs };
-  if (outcome === null) return { ...task, state: "under way", why: "" };
+  if (outcome === null) return { ...task, state: "running", why: "" };
   return { ...task, state: outcome.done ? "done" : "refused", why: outcome.why ?? "" };
 }
 

@@ -12,7 +12,7 @@ import { describeTrouble, troubleCodeOf } from "../messages/trouble.ts";
 import { AGENT_UNREACHABLE_TEXT, type MemberPostgresJson } from "../schemas.ts";
 
 const STALLED_TEXT =
-  "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still";
+  "The standby is not confirming WAL to the primary: its WAL receiver, its disk or the network is stalled";
 
 interface MemberTrouble {
   readonly code: NonNullable<MemberPostgresJson["trouble_code"]>;
@@ -32,7 +32,7 @@ export function troubleOf(ha: Ha, id: number): MemberTrouble | null {
   const observation = observations.get(id);
   if (observation?.agent !== "alive") {
     // The node that answers this request cannot be unreachable. Its agent has not reported yet.
-    if (id === ha.node.id) return { code: "fault", text: "It has just started, and waits for a majority" };
+    if (id === ha.node.id) return { code: "fault", text: "pgraft has just started and is waiting for a quorum" };
     return { code: "unreachable", text: AGENT_UNREACHABLE_TEXT };
   }
 

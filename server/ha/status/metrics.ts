@@ -30,42 +30,42 @@ interface PostgresSource {
 export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_epoch",
-    "The newest epoch that was granted",
+    "Sequence number of the latest primary change that selected a primary",
     ({ state }) => newestGrant(state)?.epoch ?? 0,
   ),
   gaugeOf(
     "pgraft_postgresql_role",
-    "1 for the role of this node's PostgreSQL",
+    "PostgreSQL role of this node: 1 for the current role, 0 for the others",
     ({ report }) => ROLES.map((role) => ({ labels: { role }, value: Number(role === report?.role) })),
   ),
   gaugeOf(
     "pgraft_postgresql_accepting_writes",
-    "Whether this node's PostgreSQL is the primary and lets clients in",
+    "Whether this node is the primary and is accepting connections",
     ({ report }) => Number(acceptsClients(report)),
   ),
   gaugeOf(
     "pgraft_postgresql_lag_bytes",
-    "How far this node is behind the primary",
+    "Replication lag of this node in bytes",
     currentLagBytes,
   ),
   gaugeOf(
     "pgraft_postgresql_replay_lag_bytes",
-    "WAL that this standby has received and not replayed",
+    "Bytes of WAL that this standby has received but not replayed",
     ({ report }) => replayLagOf(report) ?? [],
   ),
   gaugeOf(
     "pgraft_postgresql_streaming",
-    "Whether this node's PostgreSQL is a standby that streams",
+    "Whether this node is a streaming standby",
     ({ report }) => Number(report?.state === "streaming"),
   ),
   gaugeOf(
     "pgraft_postgresql_pending_restart",
-    "Parameters that wait for a restart of this node's PostgreSQL",
+    "Number of changed parameters that require a PostgreSQL restart on this node",
     ({ report }) => report?.config.pendingRestart.length ?? 0,
   ),
   gaugeOf(
     "pgraft_postgresql_config_refused",
-    "Whether this node's PostgreSQL refuses the cluster's parameters or pg_hba rules",
+    "Whether PostgreSQL on this node rejected the cluster's parameters or pg_hba rules",
     ({ report }) => report?.config.fault ? 1 : 0,
   ),
   gaugeOf(
@@ -80,18 +80,18 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   ),
   gaugeOf(
     "pgraft_postgresql_sync_waiters",
-    "Sessions on this primary that wait for standbys to hold their commit",
+    "Number of sessions on this primary waiting for synchronous standbys to confirm a commit",
     ({ report }) => report?.primary?.syncWaiters ?? 0,
   ),
   gaugeOf(
     "pgraft_postgresql_degraded",
-    "Whether the primary acknowledges commits that no standby holds",
+    "Whether the primary is acknowledging commits without a synchronous standby",
     ({ ha }) => syncToJson(ha)?.degraded ? 1 : 0,
   ),
   gaugeOf("pgraft_postgresql_paused", "Whether failover is paused", ({ state }) => Number(state.paused)),
   gaugeOf(
     "pgraft_postgresql_last_downtime_seconds",
-    "Write downtime of the last change of primary",
+    "Write downtime of the last primary change in seconds",
     ({ state }) => {
       const gapsMs = state.history.map(({ gapMs }) => gapMs).filter((gapMs) => gapMs !== null);
       const lastGapMs = gapsMs.at(-1);
@@ -116,7 +116,7 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
   ),
   gaugeOf(
     "pgraft_cluster_service",
-    "1 for the code that says whether clients can write, or why not",
+    "Write availability of the cluster: 1 for the current status code, 0 for the others",
     // Every code has a series, so that a graph has no gaps.
     (service) =>
       [...new Set([...SERVICE_CODES, service.code])].map((code) => ({
@@ -126,27 +126,27 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
   ),
   gaugeOf(
     "pgraft_cluster_spare_nodes",
-    "How many more nodes may fail; always 0 in mode off",
+    "Number of additional node failures that the cluster can tolerate; 0 if synchronous_mode is off",
     (service) => service.spare_nodes,
   ),
   gaugeOf(
     "pgraft_cluster_failover_candidates",
-    "Streaming standbys without nofailover or maintenance; absent with one data member",
+    "Number of streaming standbys not tagged nofailover or in maintenance; absent with one database node",
     ({ failoverCandidates }) => failoverCandidates,
   ),
   gaugeOf(
     "pgraft_cluster_survives_zone",
-    "Whether writes are known to go on, with every commit, if any one zone is lost; absent without zones",
+    "Whether writes are known to continue without data loss if any one zone fails; absent without zones",
     ({ layout }) => layout?.zones ? Number(layout.zones.survives) : null,
   ),
   gaugeOf(
     "pgraft_cluster_commits_in_one_zone",
-    "Whether commits may be in one zone only, although survive asks for two; absent without zones",
+    "Whether commits may be stored in only one zone despite survive=zone; absent without zones",
     ({ layout }) => layout?.zones ? Number(layout.zones.degraded) : null,
   ),
   gaugeOf(
     "pgraft_cluster_site_lag_seconds",
-    "How far the best copy of each site without the primary is behind at most; absent while that is unknown",
+    "Upper bound in seconds on the replication lag of each standby site's most advanced node; absent if unknown",
     ({ layout }) => {
       const remoteSites = layout?.sites.filter(({ active }) => !active) ?? [];
       return remoteSites.flatMap((site) => labelledSample("site", site.name, site.behind_seconds));

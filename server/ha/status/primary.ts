@@ -32,7 +32,7 @@ export function primaryToJson(ha: Ha): ClusterJson["primary"] {
 export async function requirePrimaryId(ha: Ha, call: Pick<RouteCall, "deadline">): Promise<number> {
   const primary = primaryToJson(await ha.confirmedFor(call));
   if (primary) return primary.id;
-  throw new Problem("conflict", "No primary is open; pgraft ctl failover status says why");
+  throw new Problem("conflict", "No primary is accepting connections; see pgraft ctl failover status");
 }
 
 /** How many of which standbys must flush a commit, for `/v1/cluster`; null if that has not been decided yet. */

@@ -34,27 +34,27 @@ const CHECKS: readonly RoleCheck[] = [
   { paths: ["/", "/primary", "/master", "/leader", "/read-write"], description: "the primary", roles: ["primary"] },
   { paths: ["/replica"], description: "a readable standby", roles: STANDBYS },
   { paths: ["/read-only"], description: "the primary or a readable standby", roles: ["primary", ...STANDBYS] },
-  { paths: ["/sync", "/synchronous"], description: "a standby that every commit waits for", roles: ["sync"] },
+  { paths: ["/sync", "/synchronous"], description: "a synchronous standby required for every commit", roles: ["sync"] },
   {
     paths: ["/read-only-sync", "/read-only-synchronous"],
-    description: "the primary or a standby that every commit waits for",
+    description: "the primary or a synchronous standby required for every commit",
     roles: ["primary", "sync"],
   },
-  { paths: ["/quorum"], description: "a standby that may confirm commits", roles: ["sync", "quorum"] },
+  { paths: ["/quorum"], description: "a synchronous or quorum standby", roles: ["sync", "quorum"] },
   {
     paths: ["/read-only-quorum"],
-    description: "the primary or a standby that may confirm commits",
+    description: "the primary, or a synchronous or quorum standby",
     roles: ["primary", "sync", "quorum"],
   },
-  { paths: ["/async", "/asynchronous"], description: "a standby that no commit waits for", roles: ["async"] },
-  { paths: ["/standby-leader"], description: "the leader of a standby cluster, which pgraft does not have", roles: [] },
+  { paths: ["/async", "/asynchronous"], description: "an asynchronous standby", roles: ["async"] },
+  { paths: ["/standby-leader"], description: "the leader of a standby cluster (never true in pgraft)", roles: [] },
 ];
 
 /** The value of `lag` if the request has none. */
 const NO_LAG_LIMIT = Infinity;
 
 const LAG_PARAMETER: Parameter<number> = {
-  ...stringParameter("How far a standby's replay may be behind the primary, such as 16MB"),
+  ...stringParameter("Maximum replay lag of a standby, such as 16MB"),
   read: (text, refuse) => text === null ? NO_LAG_LIMIT : parseByteSize(text) ?? refuse("expected a size, such as 16MB"),
 };
 
@@ -67,7 +67,7 @@ export function roleRoutes(ha: Ha): Route[] {
 function roleRoute(ha: Ha, path: `/${string}`, { description, roles }: RoleCheck): Route {
   return defineRoute(`GET ${path}`, {
     access: "open",
-    summary: `Whether this node is ${description}`,
+    summary: `Check whether this node is ${description}`,
     params: { lag: LAG_PARAMETER },
     response: ROLE_RESPONSE,
   }, ({ lag }, { query }) => {
@@ -82,8 +82,11 @@ function roleRoute(ha: Ha, path: `/${string}`, { description, roles }: RoleCheck
 function readinessRoute(ha: Ha): Route {
   return defineRoute("GET /readiness", {
     access: "open",
-    summary: "Whether this node is the primary or a standby that has caught up",
-    params: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
+    summary: "Check whether this node is the primary or a standby that has caught up",
+    params: {
+      lag: LAG_PARAMETER,
+      mode: stringParameter("With `write`, lag is measured by received instead of replayed WAL"),
+    },
     response: ROLE_RESPONSE,
   }, ({ lag, mode }) => {
     const configuredLimit = newestConfig(ha.state())?.cluster.maximumLagBytes ?? NO_LAG_LIMIT;

@@ -17,7 +17,7 @@ export const REMOVED_SERVICE = {
   code: "no_quorum",
   writable: false,
   spare_nodes: 0,
-  text: "This node was removed or replaced, and does not know how the cluster is",
+  text: "This node was removed or replaced and cannot report the cluster status",
 } as const;
 
 /**

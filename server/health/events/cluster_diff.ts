@@ -58,10 +58,10 @@ function* primaryEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
   if (former.id === id && former.epoch === epoch) return;
 
   if (id === 0) {
-    yield event("primary", "No primary is open", { id, epoch, timeline: 0 });
+    yield event("primary", "No primary is accepting connections", { id, epoch, timeline: 0 });
   } else {
     const timeline = newestGrant(after)?.timeline ?? 0;
-    yield event("primary", `${nameOf(id)} is the primary, in epoch ${epoch}`, { id, epoch, timeline });
+    yield event("primary", `${nameOf(id)} is the primary`, { id, epoch, timeline });
   }
 }
 
@@ -71,23 +71,27 @@ function* failoverEvents(nameOf: NameOf, before: ClusterState, after: ClusterSta
     const wasAlreadyComplete = before.history.some((record) => record.epoch === epoch && record.openedAtMs !== null);
     if (openedAtMs === null || wasAlreadyComplete) continue;
 
-    const succession = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
-    yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${succession}`, {
-      epoch,
-      kind,
-      reason,
-      detail: describeEpochEnd(detail, nameOf),
-      from,
-      to,
-      took_ms: openedAtMs - lostAtMs,
-    });
+    const succession = from === 0 ? nameOf(to) : `${nameOf(to)} (previously ${nameOf(from)})`;
+    yield event(
+      "failover",
+      `The ${kind === "forced" ? "forced failover" : kind} is complete: the primary is ${succession}`,
+      {
+        epoch,
+        kind,
+        reason,
+        detail: describeEpochEnd(detail, nameOf),
+        from,
+        to,
+        took_ms: openedAtMs - lostAtMs,
+      },
+    );
   }
 }
 
 function* modeEvents(before: ClusterState, after: ClusterState): Generator<EventDraft> {
   const { paused, mode } = after;
   if (before.paused !== paused) {
-    yield event("paused", paused ? "Automatic failover is paused" : "Automatic failover is resumed", { paused });
+    yield event("paused", paused ? "Automatic failover is paused" : "Automatic failover has resumed", { paused });
   }
   if (before.mode !== mode) yield event("mode", `The synchronous mode is ${mode}`, { mode });
 }
@@ -99,7 +103,7 @@ function* configEvents(before?: ConfigVersion, after?: ConfigVersion): Generator
   // Report only the names: a parameter's value may be secret.
   const changed = differences.map(({ name }) => name);
   const { version, author, comment } = after;
-  yield event("config", `Version ${version} of the configuration: ${changed.join(", ") || "no change"}`, {
+  yield event("config", `Configuration version ${version}: ${changed.join(", ") || "no change"}`, {
     version,
     author,
     comment,
@@ -113,24 +117,27 @@ function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
     event("phase", text, { phase: phase.kind, epoch, ...fields });
   switch (phase.kind) {
     case "unformed":
-      return toEvent("There is no database yet");
+      return toEvent("The database is not initialized yet");
     case "bootstrapping": {
       const { bootstrapNode, attempt } = phase;
-      return toEvent(`${nameOf(bootstrapNode)} makes the database, attempt ${attempt}`, { bootstrapNode, attempt });
+      return toEvent(`${nameOf(bootstrapNode)} is initializing the database, attempt ${attempt}`, {
+        bootstrapNode,
+        attempt,
+      });
     }
     case "sealing": {
       const { attempt: { kind }, catchUp } = phase;
-      const purpose = SEALING_PURPOSES[kind] ?? "because the primary is lost";
-      const catchUpNote = catchUp ? `; ${nameOf(catchUp.target.id)} catches up from ${nameOf(catchUp.source.id)}` : "";
-      return toEvent(`Every member seals for epoch ${epoch}, ${purpose}${catchUpNote}`, { attempt: kind });
+      const purpose = SEALING_PURPOSES[kind] ?? "because the primary is unavailable";
+      const catchUpNote = catchUp
+        ? `; ${nameOf(catchUp.target.id)} is catching up from ${nameOf(catchUp.source.id)}`
+        : "";
+      return toEvent(`Stopping replication on all nodes ${purpose}${catchUpNote}`, { attempt: kind });
     }
     case "granted":
-      return toEvent(`Epoch ${epoch} is granted; its primary promotes`);
+      return toEvent("Promoting the new primary");
     case "open":
       return toEvent(
-        phase.switchover
-          ? `A switchover from the primary of epoch ${epoch} is prepared`
-          : `The primary of epoch ${epoch} is open for clients`,
+        phase.switchover ? "Preparing a switchover" : "The primary is accepting connections",
         { switchover: phase.switchover !== null },
       );
   }
@@ -154,19 +161,19 @@ function* databaseNodeEvents(
   const memberEvent = (change: string, text: string): EventDraft =>
     event("database_node", `${nameOf(id)} ${text}`, { id, change });
   if (!after) {
-    yield memberEvent("removed", "is no member any more");
+    yield memberEvent("removed", "was removed from the cluster");
     return;
   }
-  if (!before) yield memberEvent("added", "is a member with PostgreSQL");
+  if (!before) yield memberEvent("added", "was added as a database node");
 
   const { away, maintenance, task } = after;
   const wasAway = before?.away === true;
   if (wasAway !== away) {
     yield away
-      ? memberEvent("detached", "was stopped and left its PostgreSQL running")
-      : memberEvent("attached", "manages its PostgreSQL again");
+      ? memberEvent("detached", "stopped pgraft and left PostgreSQL running")
+      : memberEvent("attached", "is managing PostgreSQL again");
   }
-  if (!before?.leaving && after.leaving) yield memberEvent("leaving", "is about to leave");
+  if (!before?.leaving && after.leaving) yield memberEvent("leaving", "is being removed");
 
   const tags = tagsToJson(after.tags);
   if (before && JSON.stringify(tagsToJson(before.tags)) !== JSON.stringify(tags)) {
@@ -175,7 +182,10 @@ function* databaseNodeEvents(
 
   const wasInMaintenance = before?.maintenance === true;
   if (wasInMaintenance !== maintenance) {
-    yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
+    yield event("maintenance", `${nameOf(id)} ${maintenance ? "entered" : "left"} maintenance mode`, {
+      id,
+      maintenance,
+    });
   }
   if (task && task !== before?.task) yield taskEvent(nameOf, id, task);
 }

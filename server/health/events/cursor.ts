@@ -71,5 +71,5 @@ export class JournalCursor {
 function parseEventId(id: string): { boot: string; position: number } {
   const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
   if (boot !== undefined) return { boot, position: Number(number) };
-  throw new Problem("bad_request", `Last-Event-ID "${id}" is not an event ID; leave it out to start over`);
+  throw new Problem("bad_request", `Invalid Last-Event-ID "${id}". Omit the header to start a new stream`);
 }

@@ -14,10 +14,16 @@ import { clusterEvents, event } from "./cluster_diff.ts";
 
 /** How events and log lines name a Raft role. */
 const RAFT_ROLE_LABELS: Readonly<Record<string, string>> = {
-  follower: "a follower",
-  pre_candidate: "asking for an election",
-  candidate: "a candidate",
-  leader: "the leader",
+  follower: "a Raft follower",
+  pre_candidate: "a Raft pre-candidate",
+  candidate: "a Raft candidate",
+  leader: "the Raft leader",
+};
+
+/** The states that do not read well after "is". */
+const POSTGRES_STATE_LABELS: Readonly<Record<string, string>> = {
+  sealed: "has stopped receiving WAL",
+  failed: "has failed",
 };
 
 /** The reported state of a member's PostgreSQL. */
@@ -80,7 +86,9 @@ function* nodeEvents(nameOf: NameOf, before: ObservedState, after: ObservedState
   if (before.isDiskFull !== isDiskFull) {
     yield event(
       "disk",
-      isDiskFull ? "This node's disk is full: writes wait until there is space" : "This node's disk has space again",
+      isDiskFull
+        ? "This node's disk is full: writes are blocked until space is freed"
+        : "This node's disk is no longer full",
       { full: isDiskFull },
     );
   }
@@ -94,13 +102,13 @@ function* leadershipEvents(nameOf: NameOf, before: Leadership | null, after: Lea
   // A leader's re-election in a later term is an event too.
   const isNewLeadership = before?.leaderId !== leaderId || before?.term !== term;
   if (hadLeader && !hasLeader) {
-    yield event("leader", `No leader is known, in term ${term}`, fields);
+    yield event("leader", `No Raft leader is known in term ${term}`, fields);
   } else if (hasLeader && isNewLeadership) {
-    yield event("leader", `${nameOf(leaderId)} leads in term ${term}`, fields);
+    yield event("leader", `${nameOf(leaderId)} is the Raft leader in term ${term}`, fields);
   }
 
   if (before?.role !== role) {
-    yield event("raft_role", `This node is ${RAFT_ROLE_LABELS[role]}, in term ${term}`, { role, term });
+    yield event("raft_role", `This node is ${RAFT_ROLE_LABELS[role]} in term ${term}`, { role, term });
   }
 }
 
@@ -121,7 +129,7 @@ function* membershipEvents(
     ...changed.map(({ id, role, address }) => `${nameOf(id)} is a ${role} at ${address}`),
   ];
   if (parts.length === 0) return;
-  yield event("members", `The members changed: ${parts.join(", ")}`, {
+  yield event("members", `Raft membership changed: ${parts.join(", ")}`, {
     configuration_index: index,
     added: added.map(({ id }) => id),
     removed: removed.map(({ id }) => id),
@@ -137,6 +145,7 @@ function* postgresEvents(nameOf: NameOf, before: ObservedState, { postgres }: Ob
     const { role, state, trouble } = current;
     const asRole = role === "none" ? "" : ` as ${role}`;
     const why = trouble === null ? "" : `: ${trouble}`;
-    yield event("postgres", `PostgreSQL of ${nameOf(id)} is ${state}${asRole}${why}`, { id, role, state, trouble });
+    const status = POSTGRES_STATE_LABELS[state] ?? `is ${state}`;
+    yield event("postgres", `PostgreSQL on ${nameOf(id)} ${status}${asRole}${why}`, { id, role, state, trouble });
   }
 }

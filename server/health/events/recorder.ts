@@ -97,7 +97,7 @@ export class EventRecorder {
     } catch (error) {
       // Whatever the reason, the next observation tries again.
       this.#replay = "behind";
-      logger("node").debug("The end of the log's replay was not confirmed", { reason: messageOf(error) });
+      logger("node").debug("Could not confirm that Raft log replay is complete", { reason: messageOf(error) });
     }
   }
 

@@ -62,7 +62,9 @@ export class EventStreams {
     const wanted = parseKinds(kinds);
     const cursor = new JournalCursor(journal, { lastEventId: headers.get("last-event-id"), pastEvents: last });
     if (this.#subscriberCount >= MAX_EVENT_SUBSCRIBERS) {
-      throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
+      throw busyProblem(
+        `Too many event streams (limit: ${MAX_EVENT_SUBSCRIBERS}). Close some, or connect to another node`,
+      );
     }
 
     // A message takes its ID from the cursor, so it must be built after the cursor has moved.
@@ -87,7 +89,7 @@ export class EventStreams {
         if (stopSignal.aborted) {
           end({
             event: "end",
-            data: JSON.stringify({ code: "stopping", detail: "The node is stopping; follow another one" }),
+            data: JSON.stringify({ code: "stopping", detail: "The node is stopping. Connect to another node" }),
           });
         } else if (once) {
           end();
@@ -111,10 +113,10 @@ export class EventStreams {
 }
 
 function gapToJson(gap: JournalGap): { lost: number | null; detail: string } {
-  if (gap.kind === "dropped") return { lost: gap.count, detail: `${gap.count} events are not remembered any more` };
+  if (gap.kind === "dropped") return { lost: gap.count, detail: `${gap.count} events are no longer available` };
   return {
     lost: null,
-    detail: "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing",
+    detail: "Last-Event-ID is from another node or from before a restart, so events may be missing",
   };
 }
 
@@ -124,7 +126,7 @@ function parseKinds(text: string): readonly string[] {
   const kinds = text === "" ? known : splitCommaList(text);
   const unknown = kinds.find((kind) => !known.includes(kind));
   if (unknown === undefined) return kinds;
-  throw new Problem("bad_request", `kinds: there is no kind "${unknown}", but ${known.join(", ")}`);
+  throw new Problem("bad_request", `Unknown event kind "${unknown}". Valid kinds: ${known.join(", ")}`);
 }
 
 /** The current state, sent at the start of a stream. */

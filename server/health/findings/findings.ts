@@ -40,7 +40,7 @@ export function withFindings(view: ClusterView, findings: FindingJson[]): Cluste
   const readOnly = symptomsOf(findings).find(({ code }) => code === "read_only");
   if (!readOnly || !view.service?.writable) return { ...view, findings };
 
-  const text = `Reads work on ${readOnly.member}, but writes are refused`;
+  const text = `The primary ${readOnly.member} is read-only and rejects writes`;
   return { ...view, service: { code: "read_only", writable: false, spare_nodes: 0, text }, findings };
 }
 

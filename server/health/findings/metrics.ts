@@ -11,7 +11,7 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   name: "pgraft_findings",
   type: "gauge",
   help:
-    "The cluster's findings as this node sees them, by code, severity (or work) and node; absent for none. A consequence has its finding's code as cause",
+    "Health findings seen by this node, by code, severity (work during planned operations) and node; absent if there are none. The cause label is the code of the underlying finding, if any",
   read: (findings) => {
     // A rule may yield the same code several times for a node. Such symptoms share a series, which counts them.
     const samples = new Map<string, MetricSample>();

@@ -12,13 +12,13 @@ import { isWriteOutage, stopsWrites, symptomsOf } from "./symptoms.ts";
 /** Summarizes the cluster in a level, a headline and a line of detail. */
 export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] {
   const { service, backup, findings } = cluster;
-  const backups = backup ? `${backup.text}.` : "No backups are set up.";
+  const backups = backup ? `${backup.text}.` : "Backups are not configured.";
 
   if (symptomsOf(findings).some(isWriteOutage)) {
-    const text = `${service?.text ?? "There is no database yet"}.`;
+    const text = `${service?.text ?? "The database is not initialized yet"}.`;
     if (stopsWrites(findings)) return { level: "down", text, detail: service ? backups : "" };
     // The outage is an expected part of a planned operation, such as a switchover.
-    return { level: "warning", text, detail: "Work is under way." };
+    return { level: "warning", text, detail: "A planned operation is in progress." };
   }
 
   // A cluster without PostgreSQL has no service status.
@@ -37,7 +37,7 @@ export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] 
 }
 
 function describeFaultTolerance({ service, sync }: ClusterJson): string {
-  if (!service) return "No member has PostgreSQL.";
+  if (!service) return "The cluster has no database nodes.";
   if (sync?.mode === "off") return `${ASYNCHRONOUS_SUMMARY}.`;
   return `${describeSpareNodes(service.code, service.spare_nodes)}.`;
 }

@@ -30,7 +30,7 @@ export interface LogPageRequest {
 function parseCursor(cursor: string): { mark: string; position: number } {
   const [, mark, position] = /^(\w+)-(\d{1,15})$/.exec(cursor) ?? [];
   if (mark !== undefined) return { mark, position: Number(position) };
-  throw new Problem("bad_request", "after: give the cursor of a response");
+  throw new Problem("bad_request", "Invalid value for after: expected the cursor from a previous response");
 }
 
 /**

@@ -71,10 +71,10 @@ const SIGNALS = {
 /** Why no signal was sent, by verdict. Each text follows "Session PID". */
 const REFUSALS = {
   waits_for_standbys:
-    "waits for its standbys: a cancel would report a commit that no standby holds. Bring a standby back, or terminate the session",
-  idle: "runs no statement: terminate it to end its transaction",
-  may_commit: "may be about to commit: try again, or terminate the session",
-  gone: "has ended or moved on since it was listed; nothing was done",
+    "is waiting for synchronous standbys. Canceling it would report an unreplicated commit as successful. Bring a standby back online, or terminate the session",
+  idle: "is not running a statement. Terminate the session to end its transaction",
+  may_commit: "may be about to commit. Try again, or terminate the session",
+  gone: "has ended or started another statement. No signal was sent",
 };
 
 /** The row that `CANCEL` or `TERMINATE` returns. */
@@ -103,7 +103,9 @@ export async function signalSession(
     return rows.length === 0 ? true : null;
   };
   // The signal has been sent, so no error from here on may fail the request.
-  const ended = await pollUntil(hasEnded, { clock, ...END_WAIT }).catch(logAtDebug("Could not watch a session end"));
+  const ended = await pollUntil(hasEnded, { clock, ...END_WAIT }).catch(
+    logAtDebug("Could not confirm the effect of the signal"),
+  );
   return { pid, ended: ended === true, waited_for_standbys: attempt.waits_for_standbys === true };
 }
 
@@ -116,7 +118,7 @@ async function sendWhenSafe(
 ): Promise<Attempt> {
   const conclusive = await pollUntil(async (): Promise<Attempt | null> => {
     const [attempt] = await query<Attempt>(sql, [pid, start]).catch((cause) => {
-      throw new Problem("outcome_unknown", `Session ${pid} may have got the signal: ${messageOf(cause)}`);
+      throw new Problem("outcome_unknown", `Session ${pid} may have received the signal: ${messageOf(cause)}`);
     });
     if (!attempt) return { verdict: "gone" };
     return attempt.verdict === "may_commit" ? null : attempt;
@@ -137,7 +139,7 @@ export async function watchForCancelledWait(serverLog: string, cancel: () => Pro
   if (!lines.some((line) => line.includes(CANCELLED_WAIT))) return result;
   throw new Problem(
     "outcome_unknown",
-    `The cancel seems to have reached session ${result.pid} in its commit. Its client then got a success with a warning, ` +
-      "and the commit is safe only once the standbys have it: see pgraft ctl replication status",
+    `Session ${result.pid} appears to have been canceled during commit. If so, its client saw a successful commit with a warning. ` +
+      "A failover can lose that commit until it is replicated. See pgraft ctl replication status",
   );
 }

@@ -42,7 +42,7 @@ export class Measurement<T> {
   /** An attempt continues after the timeout, and stores its result when it ends. */
   async #attemptWithTimeout(): Promise<void> {
     const finished = await withTimeout(this.#attempt(), { clock: this.clock, timeoutMs: MEASURE_TIMEOUT_MS });
-    if (finished === null) this.#result = { ok: false, reason: "It did not answer in time" };
+    if (finished === null) this.#result = { ok: false, reason: "The health check timed out" };
   }
 
   async #attempt(): Promise<void> {

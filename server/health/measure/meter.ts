@@ -92,7 +92,7 @@ export class Meter {
     const { os, arch } = Deno.build;
     return {
       version,
-      system: `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} processors`,
+      system: `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} CPUs`,
       settings: formatSettings(config),
       maxOpenFiles: Number.isFinite(openFileLimit()) ? openFileLimit() : null,
       machine: local && await measureMachine(config, local.binaries),
@@ -148,7 +148,7 @@ export class Meter {
     const [measured, router] = await Promise.all([
       this.measure(),
       // A router that restarts or hangs must not hide the other measurements.
-      this.routing.router?.stats().catch(logAtDebug("The router gave no statistics")),
+      this.routing.router?.stats().catch(logAtDebug("Could not get router statistics")),
     ]);
     const before = this.#previousCounters;
     // Without a current result the counters are stale. The rate then needs two new readings.

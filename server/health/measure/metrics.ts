@@ -37,7 +37,7 @@ export const GAUGES: readonly Gauge[] = [
   gaugeOf("pgraft_disk_size_bytes", "Size of the file system by directory", perDisk("sizeBytes")),
   gaugeOf(
     "pgraft_disk_full",
-    "Whether writes to the Raft log wait for space",
+    "Whether writes to the Raft log are blocked by a full disk",
     ({ isRaftDiskFull }) => Number(isRaftDiskFull),
   ),
   gaugeOf(
@@ -47,7 +47,7 @@ export const GAUGES: readonly Gauge[] = [
   ),
   gaugeOf(
     "pgraft_postgresql_connection_limit",
-    "max_connections without the reserved connections",
+    "max_connections minus the reserved connections",
     ({ server }) => server?.connectionLimit ?? null,
   ),
   gaugeOf(
@@ -57,7 +57,7 @@ export const GAUGES: readonly Gauge[] = [
   ),
   gaugeOf(
     "pgraft_postgresql_slot_retained_bytes",
-    "WAL that the replication slot keeps on this node",
+    "WAL retained by the replication slot on this node",
     perSlot((slot) => slot.retained_bytes),
   ),
   gaugeOf(

@@ -128,7 +128,7 @@ export class Health {
         await this.#poll();
       } catch (error) {
         // All nodes evaluate the same data, so rethrowing could stop every node at once.
-        LOG.debug("The cluster was not measured", { reason: messageOf(error) });
+        LOG.debug("Could not collect health data", { reason: messageOf(error) });
       }
     }
   }
@@ -136,7 +136,7 @@ export class Health {
   /** Fetches the router's statistics, measures the resources, and returns the node's metrics. */
   async measure(): Promise<MetricRegistry> {
     // While the router restarts, its last statistics are used.
-    const routerStats = this.routing.router?.stats().catch(logAtDebug("The router gave no statistics"));
+    const routerStats = this.routing.router?.stats().catch(logAtDebug("Could not get router statistics"));
     const resources = this.meter.refresh();
     const findings = this.node.stage === "running" ? this.checked(MEASURE_TIMEOUT_MS) : null;
     await Promise.all([routerStats, resources, findings]);

@@ -40,6 +40,6 @@ export function chosenMembers(node: LocalNode, only: number | null): ReturnType<
   if (only === null) return node.members().filter(({ kind }) => kind === "data");
 
   const member = node.members().find(({ id }) => id === only);
-  if (!member) throw new Problem("not_found", `Node ${only} is not a member`);
+  if (!member) throw new Problem("not_found", `Node ${only} is not a member of the cluster`);
   return [member];
 }

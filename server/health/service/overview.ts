@@ -23,7 +23,7 @@ export function overviewRoutes(health: Health): Route[] {
   const streams = new OverviewStreams(health.node, () => {
     const overview = overviewToJson(health);
     // Rendering is synchronous, so fetch missing measurements in the background, for the next update.
-    health.node.background.spawn(() => health.checked().catch(logAtDebug("The cluster was not measured")));
+    health.node.background.spawn(() => health.checked().catch(logAtDebug("Could not collect health data")));
     return overview;
   });
   return bindRoutes(HEALTH_API, {

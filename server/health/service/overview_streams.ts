@@ -32,7 +32,7 @@ export class OverviewStreams {
   /** Opens a stream that starts with the current overview. */
   follow(permission: Permission, signal: AbortSignal): RouteResponse {
     if (this.#listeners.size >= MAX_OVERVIEW_STREAMS) {
-      throw busyProblem(`${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`);
+      throw busyProblem(`Too many web UI connections (limit: ${MAX_OVERVIEW_STREAMS}). Connect to another node`);
     }
 
     // Nothing invalidates the cache while there is no listener.
@@ -75,7 +75,7 @@ export class OverviewStreams {
     try {
       return this.#line(permission);
     } catch (error) {
-      logger("api").debug("An overview stream ends early", { reason: messageOf(error) });
+      logger("api").debug("Closing an overview stream after an error", { reason: messageOf(error) });
       return null;
     }
   }

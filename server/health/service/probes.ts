@@ -16,7 +16,7 @@ import type { Health } from "./health.ts";
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
 
-const NO_LOGINS = "No client can log in to PostgreSQL; pgraft ctl status says why";
+const NO_LOGINS = "PostgreSQL is rejecting all logins; see pgraft ctl status";
 
 /** The response of `/readyz`: both the node and its PostgreSQL must be usable. */
 export function readiness({ node, ha, routing }: Health): JsonOf<typeof READY_RESPONSE> {
@@ -42,10 +42,10 @@ export function notReadyReason(node: LocalNode): string | null {
   if (stage !== "running") return node.waitingFor ?? `The node is ${stage}`;
 
   const { leaderId, commitIndex, appliedIndex } = node.raft.status();
-  if (leaderId === 0) return "No leader is known";
+  if (leaderId === 0) return "No Raft leader is known";
 
   const lag = commitIndex - appliedIndex;
-  return lag <= READY_LAG_ENTRIES ? null : `${lag} committed entries are not applied yet`;
+  return lag <= READY_LAG_ENTRIES ? null : `${lag} committed Raft entries are not applied yet`;
 }
 
 /**
@@ -66,12 +66,13 @@ export function postgresNotReadyReason(
   const isStreaming = state === "streaming";
 
   // A server starts closed to clients until pgraft opens it, so its role counts only after these three checks.
-  if (isPrimary && !primary.open) return "PostgreSQL is the primary and closed to clients";
+  if (isPrimary && !primary.open) return "PostgreSQL is the primary, but is not accepting connections";
   if (loginsRefused !== undefined) return NO_LOGINS;
-  if (isStreaming && isClosed) return "PostgreSQL streams, and is still closed to clients";
+  if (isStreaming && isClosed) return "PostgreSQL is streaming, but is not accepting connections yet";
 
   if (isPrimary || isStreaming) return null;
-  return `PostgreSQL is ${state}; pgraft ctl status says more`;
+  if (state === "sealed") return "PostgreSQL has stopped receiving WAL; see pgraft ctl status";
+  return `PostgreSQL is ${state}; see pgraft ctl status`;
 }
 
 /**
@@ -86,7 +87,7 @@ export function unhealthyReason(ha: Ha, exclude = ""): string | null {
   if (ha.node.kind === "witness" || exclude === "postgresql") return null;
 
   const isRunning = isPostgresRunning(ha.reports.report(ha.node.id) ?? null);
-  return isRunning ? null : "PostgreSQL does not run; pgraft ctl status says more";
+  return isRunning ? null : "PostgreSQL is not running; see pgraft ctl status";
 }
 
 /** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */
@@ -102,5 +103,5 @@ export function serviceStatus(ha: Ha): string {
 /** Describes a node that is known to be ready. */
 function describeRole({ node, reports }: Ha): string {
   if (node.kind === "witness") return "Witness";
-  return reports.report(node.id)?.primary ? "Primary, open" : "Standby, streaming";
+  return reports.report(node.id)?.primary ? "Primary, accepting connections" : "Standby, streaming";
 }

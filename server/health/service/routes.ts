@@ -31,7 +31,7 @@ export function healthRoutes(health: Health): Route[] {
 function livenessRoute(name: "GET /livez" | "GET /liveness"): Route {
   return defineRoute(
     name,
-    { access: "open", summary: "Whether the process is alive", response: LIVE_RESPONSE },
+    { access: "open", summary: "Check whether the process is alive", response: LIVE_RESPONSE },
     () => ({ live: true }),
   );
 }
@@ -40,7 +40,7 @@ function livenessRoute(name: "GET /livez" | "GET /liveness"): Route {
 function readinessRoute(health: Health): Route {
   return defineRoute(
     "GET /readyz",
-    { access: "open", summary: "Whether the node can serve", response: READY_RESPONSE },
+    { access: "open", summary: "Check whether the node is ready for clients", response: READY_RESPONSE },
     () => readiness(health),
     ({ ready }) => ready,
   );
@@ -52,8 +52,8 @@ function compatibleHealthRoute(health: Health): Route {
     "GET /health",
     {
       access: "open",
-      summary: "Whether Raft has a leader and this node's PostgreSQL runs; not whether SQL can commit",
-      params: { exclude: stringParameter("With `postgresql`, this node's PostgreSQL need not run") },
+      summary: "Check that Raft has a leader and the local PostgreSQL is running; does not check writes",
+      params: { exclude: stringParameter("Set to `postgresql` to skip the check that PostgreSQL is running") },
       response: HEALTH_RESPONSE,
     },
     ({ exclude }) => {

@@ -50,7 +50,7 @@ async function queryStatistics(query: InspectQuery): Promise<StatisticsJson> {
   const [schema] = await query<{ name: string }>(EXTENSION_SCHEMA);
   const statements = schema ? await query<StatementRow>(topStatementsQuery(schema.name)) : null;
   // This times out on a database with very many files. The statements are useful even so.
-  const sizes = await query<{ bytes: number }>(TOTAL_SIZE).catch(logAtDebug("The databases' size is unknown"));
+  const sizes = await query<{ bytes: number }>(TOTAL_SIZE).catch(logAtDebug("Could not get the database size"));
   return { database_bytes: sizes?.[0]?.bytes ?? null, statements };
 }
 
@@ -65,7 +65,12 @@ export function statisticsRoutes(ha: Ha): Route[] {
   return bindRoutes(HEALTH_API, {
     "GET /v1/statistics": async (_input, { identity }) => {
       const primary = primaryToJson(ha);
-      if (!primary) throw new Problem("conflict", "No primary is open; pgraft ctl failover status says why");
+      if (!primary) {
+        throw new Problem(
+          "conflict",
+          "No primary is accepting connections. Run pgraft ctl failover status for details",
+        );
+      }
       const statistics = await statisticsCall.ask(primary.id, null);
       if (hasPermission(identity, "administer")) return statistics;
       // A statement may contain user data.

@@ -84,7 +84,7 @@ async function measureForTuning(ha: Ha): Promise<TuningInput> {
   const names = ["max_connections", ...tuneFor(machine, {}).map(({ name }) => name)].join(" ");
   // No error may fail the request: PostgreSQL may be down for lack of memory, which tuning would fix.
   const rows = await ha.inspect((query) => query<Setting>(SET_ELSEWHERE, [names]))
-    .catch(logAtDebug("PostgreSQL's parameters were not read for tuning"));
+    .catch(logAtDebug("Could not read PostgreSQL parameters for tuning"));
   return { machine, rows: rows ?? null };
 }
 
@@ -96,6 +96,6 @@ function requireComplete({ answers, missing }: MemberResponses<TuningInput>): Tu
   const hasSettings = inputs.some(({ rows }) => rows !== null);
   if (hasAllMachines && hasSettings) return inputs;
 
-  const reason = missing[0]?.reason ?? "No PostgreSQL answers";
-  throw new Problem("conflict", `Every data member must be measured for this. ${reason}`);
+  const reason = missing[0]?.reason ?? "PostgreSQL is not responding on any node";
+  throw new Problem("conflict", `Tuning requires hardware information from every database node. ${reason}`);
 }

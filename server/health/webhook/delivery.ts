@@ -46,12 +46,12 @@ export async function deliverMessage(
       const response = await fetch(url, { method: "POST", headers, body, signal, redirect: "manual" });
       await response.body?.cancel();
       if (response.ok) return { kind: "delivered" };
-      return { kind: "failed", reason: `it answers with the status ${response.status}` };
+      return { kind: "failed", reason: `the endpoint returned HTTP status ${response.status}` };
     } catch (error) {
       if (signal.aborted) {
-        return { kind: "failed", reason: `it does not answer within ${RESPONSE_TIMEOUT_MS / 1000} s` };
+        return { kind: "failed", reason: `the request timed out after ${RESPONSE_TIMEOUT_MS / 1000} s` };
       }
-      return { kind: "failed", reason: `the connection fails (${describeConnectionError(error)})` };
+      return { kind: "failed", reason: `the connection failed (${describeConnectionError(error)})` };
     }
   });
 }
@@ -77,5 +77,5 @@ function describeConnectionError(error: unknown): string {
   // Deno gives no error code, and its message quotes the URL. Only the plain words at the end are safe.
   const cause = error instanceof Error && error.cause ? error.cause : error;
   // For example, "…: Connection refused (os error 111)" yields "Connection refused".
-  return /: ([A-Za-z ]+)( \(os error \d+\))?$/.exec(messageOf(cause))?.[1] ?? "no reason is known";
+  return /: ([A-Za-z ]+)( \(os error \d+\))?$/.exec(messageOf(cause))?.[1] ?? "unknown error";
 }

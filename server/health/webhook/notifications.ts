@@ -94,7 +94,7 @@ function began(finding: AnnouncedFinding): WebhookNotification {
 }
 
 function ended(finding: AnnouncedFinding): WebhookNotification {
-  const verdict = SHOWN_FOR_A_DAY.includes(finding.code) ? "status no longer shows this" : "this is over";
+  const verdict = SHOWN_FOR_A_DAY.includes(finding.code) ? "no longer reported" : "resolved";
   return { event: "finding.ended", severity: "notice", text: `${verdict}: ${finding.title}.`, finding };
 }
 

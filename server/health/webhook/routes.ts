@@ -24,7 +24,7 @@ export function webhookRoutes(ha: Ha): Route[] {
       // Catch up with the leader first, so that a new URL keeps the current signing secret.
       await ha.confirmedFor(call);
       const secret = body.secret ?? node.state(WEBHOOK).target?.secret ?? generateSecret();
-      await sendTest(ha, { url, secret }, "Nothing was changed: check the URL and the network");
+      await sendTest(ha, { url, secret }, "Nothing was changed. Check the URL and the network");
       await setTarget(ha, { url, secret }, call);
       // A repeated request is deduplicated, so the stored secret may be the one that its first attempt generated.
       return { ...webhookToJson(ha, call), secret: node.state(WEBHOOK).target?.secret ?? secret };
@@ -36,7 +36,7 @@ export function webhookRoutes(ha: Ha): Route[] {
     "POST /v1/webhook/test": async (_input, call) => {
       const { target } = await node.read(() => node.state(WEBHOOK));
       if (target === null) {
-        throw new Problem("conflict", "There is no webhook; pgraft ctl config webhook set URL sets one");
+        throw new Problem("conflict", "No webhook is configured. Run pgraft ctl config webhook set URL");
       }
       await sendTest(ha, target, "Check the receiver and the network");
       return webhookToJson(ha, call);
@@ -53,14 +53,14 @@ function webhookToJson({ node }: Ha, { identity }: RouteCall): WebhookJson {
 
 /** Sends a test message, bypassing the queue. If that fails, throws a problem that ends with `advice`. */
 async function sendTest({ node }: Ha, target: WebhookTarget, advice: string): Promise<void> {
-  const text = `this is a test from ${node.name}. Changes of primary and findings will appear here.`;
+  const text = `this is a test from ${node.name}. Primary changes and health findings will appear here.`;
   const result = await deliverMessage(
     node,
     target,
     createMessage(node, { event: "test", severity: "notice", text }),
   );
   if (result.kind === "failed") {
-    throw new Problem("conflict", `${node.name} can't deliver a test message: ${result.reason}. ${advice}`);
+    throw new Problem("conflict", `${node.name} could not deliver a test message: ${result.reason}. ${advice}`);
   }
 }
 

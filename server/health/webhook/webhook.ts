@@ -76,7 +76,8 @@ export class Webhook {
       const isOn = this.#localState.target !== null || this.node.state(WEBHOOK).target !== null;
       if (isOn && this.node.stage === "running") {
         // The steps are independent, and whatever fails is retried in the next round.
-        const logFailure = (error: unknown): void => LOG.debug("The webhook must wait", { reason: messageOf(error) });
+        const logFailure = (error: unknown): void =>
+          LOG.debug("Could not process webhook notifications, will retry", { reason: messageOf(error) });
         await this.#syncTarget().catch(logFailure);
         await this.#announceNodeFaults().catch(logFailure);
         await this.#announceClusterChanges().catch(logFailure);
@@ -107,9 +108,13 @@ export class Webhook {
       faults.push({ code, severity: "problem", member: name, title, text, command: "pgraft ctl status" });
     };
     if (raft.leadership().leaderId === 0) {
-      addFault("no_leader", `${name} has no leader`, this.cluster().service?.text ?? "It reaches no majority");
+      addFault(
+        "no_leader",
+        `${name} has no Raft leader`,
+        this.cluster().service?.text ?? "The node cannot reach a quorum",
+      );
     }
-    if (isDiskFull) addFault("raft_disk", `${name} can't write its Raft log`, "Its disk is full");
+    if (isDiskFull) addFault("raft_disk", `${name} cannot write its Raft log`, "The disk is full");
 
     await this.#localOutbox.queueFindingChanges(faults);
     await this.#localOutbox.sendNext();
@@ -160,8 +165,8 @@ export async function readLocalState(path: string): Promise<WebhookState> {
     // No error in this file is a reason to stop the node.
     if (!(error instanceof Deno.errors.NotFound)) {
       // A syntax error quotes the text around it, which may be the URL or the signing secret.
-      const reason = error instanceof SyntaxError ? "it is not valid JSON" : messageOf(error);
-      LOG.debug("Ignoring the webhook's file", { reason });
+      const reason = error instanceof SyntaxError ? "invalid JSON" : messageOf(error);
+      LOG.debug("Ignoring the webhook state file", { reason });
     }
     return NO_WEBHOOK;
   }

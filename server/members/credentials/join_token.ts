@@ -74,7 +74,7 @@ export function parseJoinToken(text: string): JoinToken {
   const address = parseHostPort(hostPort);
   if (address === null) {
     throw new Error(
-      "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl token join prints on a member",
+      "Invalid join token. Copy the complete token (pgraft_join_…@HOST:PORT) from the output of pgraft ctl token join",
     );
   }
 

@@ -36,8 +36,8 @@ export function checkNameConstraints(
     return constraints.length > 0 && !constraints.some((constraint) => isWithin(host, constraint));
   });
   if (excluded === undefined) return null;
-  return `The cluster's certificate authority may not sign for ${excluded}: ` +
-    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/operate/configuration.md';
+  return `The cluster CA is not permitted to issue a certificate for ${excluded}. Use an address within the networks ` +
+    'and domains specified for the first node, or see "Certificates" in docs/operate/configuration.md';
 }
 
 /** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */

@@ -33,8 +33,8 @@ export async function readLocalCa(config: NodeConfig): Promise<LocalCa | null> {
   );
   if (certificate && privateKey.asymmetricKeyDetails?.namedCurve === KEY_CURVE) return { certificate, key, trusted };
   throw new Error(
-    `${tlsCaKey} is not the P-256 key of an authority in ${tlsCa}: ` +
-      "correct tls_ca_key in [raft], or add its certificate",
+    `${tlsCaKey} is not the P-256 private key of any CA certificate in ${tlsCa}. ` +
+      "Fix raft.tls_ca_key, or add the matching certificate",
   );
 }
 
@@ -106,6 +106,6 @@ export async function tryToRenewCertificate(config: NodeConfig): Promise<string 
     await ensureNodeCertificate(config);
     return null;
   } catch (error) {
-    return `This node cannot issue its certificate with tls_ca_key: ${messageOf(error)}`;
+    return `Could not issue the node certificate with raft.tls_ca_key: ${messageOf(error)}`;
   }
 }

@@ -26,8 +26,8 @@ export async function writeEjectionStage({ node }: NodeConfig, stage: EjectionSt
 }
 
 function rejoinHint({ postgresql }: NodeConfig): string {
-  return `To use this machine as a new member, stop that PostgreSQL, move ${postgresql.dataDir} away, ` +
-    "and run pgraft init --replace or pgraft rejoin";
+  return `To reuse this host as a new node, stop PostgreSQL, move ${postgresql.dataDir} elsewhere, and run pgraft ` +
+    "init --replace or pgraft rejoin";
 }
 
 /** Refuses to act as the member that an ejected node was. */
@@ -38,7 +38,7 @@ export async function refuseEjectedNode(config: NodeConfig): Promise<void> {
   if (stage === null) return;
   if (stage === "begun") throw new Error(`The ejection of ${name} did not finish: run pgraft eject again`);
   throw new Error(
-    `${name} was ejected, and pgraft leaves the database in ${dataDir} alone: disable the node's service. ` +
+    `${name} was ejected, and pgraft no longer manages the database in ${dataDir}. Disable the pgraft service. ` +
       rejoinHint(config),
   );
 }

@@ -87,8 +87,8 @@ function portProblems(loaded: ValidConfig): ConfigProblem[] {
     problemOf(
       loaded,
       name,
-      `${name} has a port on which ${currentUserAndGroup().user} may not listen: ` +
-        "choose a higher one, or give the service AmbientCapabilities=CAP_NET_BIND_SERVICE",
+      `${name} uses a privileged port, which user ${currentUserAndGroup().user} cannot bind. ` +
+        "Use a higher port, or set AmbientCapabilities=CAP_NET_BIND_SERVICE for the service",
     )
   );
 }
@@ -104,7 +104,7 @@ function userProblems(loaded: ValidConfig): ConfigProblem[] {
     problemOf(
       loaded,
       name,
-      `${name} is ${osUser}, and ${user} runs pgraft: start it as ${osUser} or as root, or leave os_user out`,
+      `${name} is ${osUser}, but pgraft is running as ${user}. Start pgraft as ${osUser} or root, or remove os_user`,
     ),
   ];
 }

@@ -110,7 +110,9 @@ export async function initJoiningNode(
   const placeholders = { ...UNKNOWN_CLUSTER, peers: [formatHostPort(token.address)] };
   const config = await checkNewNode(joiningNodeSettings(choices, placeholders), { mayHaveData: isInPlace });
   if (rewind) {
-    if (!isInPlace) throw new Error(`--rewind needs the former files of ${replaces}, which are not in ${directory}`);
+    if (!isInPlace) {
+      throw new Error(`--rewind requires the existing files of ${replaces}, which were not found in ${directory}`);
+    }
     const { requireFork } = await import("../fork.ts");
     await requireFork(config);
   }
@@ -128,7 +130,7 @@ export async function initJoiningNode(
     directory,
     Object.values(INIT_FILES).filter((name) => name !== INIT_FILES.password),
   );
-  if (aside) await onNote(`The former configuration is kept in ${aside}: copy settings of your own from there`);
+  if (aside) await onNote(`The previous configuration was moved to ${aside}. Copy any custom settings from there`);
   const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
   // Move the former data aside. `force` is safe, because the cluster has just accepted the replacement.
   if (rejoin !== null) {
@@ -163,7 +165,9 @@ async function admissionWarnings({ warning, postgresTls }: Admission, config: No
   if (!config.postgresql.managed || !postgresTls) return warnings;
   for (const path of Object.values(postgresTls)) {
     if (await mayExist(path)) continue;
-    warnings.push(`PostgreSQL needs ${path}, as on the other nodes: install it before you start this node`);
+    warnings.push(
+      `PostgreSQL requires the TLS file ${path}, as on the other nodes. Install it before you start this node`,
+    );
   }
   return warnings;
 }

@@ -25,8 +25,8 @@ export async function checkInitDirectory(directory: string, { isReplacement = fa
     const path = join(directory, name);
     if (!await pathExists(path)) continue;
     throw new Error(
-      `${path} exists, and pgraft init overwrites nothing: ` +
-        "move it away, or give another --dir, or --replace with this node's name",
+      `${path} already exists, and pgraft init does not overwrite files. ` +
+        "Move it elsewhere, specify a different --dir, or use --replace with this node's name",
     );
   }
 }
@@ -52,7 +52,7 @@ export async function findReplacedNode({ directory, replaces }: NodeChoices): Pr
   const { config } = await loadConfigFile(file);
   const { name } = config.node;
   if (name !== replaces) {
-    throw new Error(`${file} belongs to ${name}, not to ${replaces}: check the name and the machine`);
+    throw new Error(`${file} belongs to ${name}, not to ${replaces}. Check the node name and the host`);
   }
 
   await refuseEjectedDatabase(config);
@@ -62,7 +62,7 @@ export async function findReplacedNode({ directory, replaces }: NodeChoices): Pr
   for (const address of addresses) {
     if (!await isListening(address, PROBE_TIMEOUT_MS)) continue;
     throw new Error(
-      `${name} still listens at ${formatHostPort(address)}: stop its service, or run pgraft stop --postgres`,
+      `${name} is still listening on ${formatHostPort(address)}. Stop its service, or run pgraft stop --postgres`,
     );
   }
   return config;
@@ -73,7 +73,7 @@ async function refuseUnwritable(directory: string): Promise<void> {
   let nearest = directory;
   while (!await mayExist(nearest)) nearest = dirname(nearest);
   if (canWriteDirectory(nearest)) return;
-  throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
+  throw new Error(`No permission to write to ${directory}. Run sudo pgraft init, or specify --dir DIRECTORY`);
 }
 
 /** Throws if there is a Raft log, or a database that the node is not configured to adopt. */
@@ -82,6 +82,8 @@ async function refuseExistingData({ node, postgresql, cluster }: NodeConfig): Pr
   if (!cluster.adopt) markers.push(join(postgresql.dataDir, "PG_VERSION"));
   for (const marker of markers) {
     if (!await pathExists(marker)) continue;
-    throw new Error(`${dirname(marker)} holds the data of another node: move it away, or give another --node-data-dir`);
+    throw new Error(
+      `${dirname(marker)} contains the data of another node. Move it elsewhere, or specify a different --node-data-dir`,
+    );
   }
 }

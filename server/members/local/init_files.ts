@@ -53,7 +53,9 @@ export async function writeNode(
   try {
     return { configFile, config: await prepareDataDirectory(configFile), tokens: [] };
   } catch (cause) {
-    throw new Error(`${configFile} is written; correct this before you start the node: ${messageOf(cause)}`, { cause });
+    throw new Error(`Wrote ${configFile}, but you must fix this error before starting the node: ${messageOf(cause)}`, {
+      cause,
+    });
   }
 }
 

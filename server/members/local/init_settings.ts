@@ -120,7 +120,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, identity: SettingTe
   const { settings } = choices;
   const fixed = { ...identity, ...credentialSettings(choices) };
   const clash = Object.keys(fixed).find((name) => name in settings);
-  if (clash) throw new Error(`pgraft init sets ${clash} itself: leave that flag out`);
+  if (clash) throw new Error(`${clash} is set by pgraft init and cannot be overridden. Remove the option`);
 
   // The order of keys matters: the operator's pg_hba rules come before the default ones, because the first match wins.
   const remainingDefaults = Object.entries(defaults).filter(([name]) => !(name in settings));

@@ -67,8 +67,8 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
     if (!hasPin(socket.getPeerCertificate().raw, pin)) {
       return resolve({
         kind: "refused",
-        why: `${where} does not have the key that the token names, so nothing was sent: ` +
-          "check the address, and who is in between",
+        why: `The TLS certificate of ${where} does not match the join token, so nothing was sent. ` +
+          "Check the address, and whether the connection is being intercepted",
       });
     }
 
@@ -79,7 +79,7 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
     request.end();
   });
   socket.on("error", (error) => retry(messageOf(error)));
-  const timer = setTimeout(() => retry("There is no response"), CALL_TIMEOUT_MS);
+  const timer = setTimeout(() => retry("The request timed out"), CALL_TIMEOUT_MS);
   try {
     return await promise;
   } finally {
@@ -112,7 +112,10 @@ export async function redeemJoinToken(
       const admission = decryptJoinMessage(token.key, outcome.message);
       // The attempt ID ties the response to this run, so that an earlier response cannot be replayed.
       if (v.is(ADMISSION, admission) && admission.attempt === attempt) return admission;
-      throw new Error(`${where} responded without knowing the token: check the address, and who is in between`);
+      throw new Error(
+        `Could not authenticate the response from ${where} with the join token. ` +
+          "Check the address, and whether the connection is being intercepted",
+      );
     }
     if (outcome.kind === "refused") throw new Error(outcome.why);
     if (outcome.why !== lastReason) await onWait(`Waiting for ${where}: ${outcome.why}`);
@@ -120,7 +123,7 @@ export async function redeemJoinToken(
     await pause(clock, RETRY_MS);
   }
   throw new Error(
-    `${where} did not admit this node (${lastReason}): ` +
-      "check that pgraft runs there and that the port is open, then try again",
+    `Timed out joining the cluster through ${where} (${lastReason}). ` +
+      "Check that pgraft is running there and that the port is open, then try again",
   );
 }

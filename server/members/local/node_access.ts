@@ -18,7 +18,7 @@ const STATUS_TIMEOUT_MS = 10_000;
 export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
   const lock = await lockDataDirectory(node.dataDir, AbortSignal.timeout(LOCK_TIMEOUT_MS));
   if (lock !== null) return lock;
-  throw new Error(`There is no node in ${node.dataDir}, or this user cannot open it`);
+  throw new Error(`No node was found in ${node.dataDir}, or the current user cannot access the directory`);
 }
 
 /** Queries the node on this machine over its socket. Returns null if it does not run. */
@@ -33,13 +33,13 @@ export async function queryLocalNode<S extends v.GenericSchema>(
   const response = await fetch(`http://localhost${path}`, { client, signal }).catch((error) => {
     // `fetch` does not say why a connection failed. Only a timeout shows that a node is there.
     if (!signal.aborted) return null;
-    throw new Error(`The node does not answer at ${api.socket}: ${messageOf(error)}`);
+    throw new Error(`The node did not respond on socket ${api.socket}: ${messageOf(error)}`);
   });
   if (response === null) return null;
 
   if (response.ok) return v.parse(schema, await response.json());
   await response.body?.cancel();
-  throw new Error(`The node answers ${path} with status ${response.status}: try again`);
+  throw new Error(`Request ${path} to the local node failed with HTTP status ${response.status}. Try again`);
 }
 
 /** Returns the cluster as the node on this machine sees it; null if the node does not run. */

@@ -66,12 +66,15 @@ function tryToListen(setting: string, address: HostPort, { mayBeTaken }: { reado
   } catch (error) {
     const where = formatHostPort(address);
     if (!(error instanceof Deno.errors.AddrInUse)) {
-      throw new Error(`Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`, { cause: error });
+      throw new Error(`Could not listen on ${where}: ${messageOf(error)}. Check ${setting}`, { cause: error });
     }
     if (mayBeTaken) return;
     const otherPort = where.replace(/\d+$/, "PORT");
-    throw new Error(`Port ${where} is taken by another process: stop that one, or set ${setting} to ${otherPort}`, {
-      cause: error,
-    });
+    throw new Error(
+      `Address ${where} is already in use. Stop the process that is using it, or set ${setting} to ${otherPort}`,
+      {
+        cause: error,
+      },
+    );
   }
 }

@@ -70,14 +70,13 @@ export function nodeAccount(name: string): OsAccount {
   const account = findAccount(name);
   if (account === null) {
     throw new Error(
-      `There is no user ${name}, as which pgraft and PostgreSQL run when root starts them: ` +
-        `make it with useradd --system ${name}, or set os_user in [postgresql]`,
+      `OS user ${name} does not exist. When started as root, pgraft and PostgreSQL run as this user. ` +
+        `Create it with useradd --system ${name}, or set os_user in [postgresql]`,
     );
   }
   if (account.uid !== 0) return account;
   throw new Error(
-    `PostgreSQL refuses to run as "${name}", which is root, and so does pgraft: ` +
-      "set os_user to an ordinary user, such as postgres",
+    `pgraft and PostgreSQL cannot run as "${name}" (UID 0). Set os_user to an unprivileged user, such as postgres`,
   );
 }
 
@@ -126,8 +125,8 @@ export async function findUntrustedFile(
     const resolved = await resolveTrustedPath(path, trusted).catch(logAtDebug("Could not resolve a configured path"));
     // A path that cannot be resolved cannot be opened either, and is reported then.
     if (!resolved || resolved.kind !== "untrusted") continue;
-    return `${path} says what pgraft runs, and others can change ${resolved.path}: ` +
-      `chown root ${resolved.path} && chmod go-w ${resolved.path}`;
+    return `Unsafe permissions: ${path} controls what pgraft executes, and other users can modify ${resolved.path}. ` +
+      `Run chown root ${resolved.path} && chmod go-w ${resolved.path}`;
   }
   return null;
 }

@@ -46,7 +46,7 @@ import { SiteInspector } from "./site_inspection.ts";
 export const APPLY_TIMEOUT_MS = 60_000;
 
 const NEW_ARCHIVE_NOTICE =
-  "The cluster will start a new archive with a full backup. The old archive stays until you delete it";
+  "The cluster will start a new archive with a full backup. The old archive is kept until you delete it";
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -164,9 +164,11 @@ export async function openAsSingleMember(
       store: createFileLogStore(directory),
     });
   } catch (error) {
-    if (error instanceof Deno.errors.NotFound) throw new Error(`There is no node in ${node.dataDir}`, { cause: error });
+    if (error instanceof Deno.errors.NotFound) {
+      throw new Error(`No node was found in ${node.dataDir}`, { cause: error });
+    }
     if (!(error instanceof StoreLockedError)) throw error;
-    throw new Error(`${node.name} runs: stop its service first, so that nobody else decides meanwhile`, {
+    throw new Error(`pgraft is still running on ${node.name} and has locked the Raft log. Stop its service first`, {
       cause: error,
     });
   }

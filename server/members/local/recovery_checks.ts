@@ -44,8 +44,9 @@ const WATCHED_INTERVALS = 3;
 /** The minimum watch in a cluster with sites, because a failover in the other site interrupts its uploads. */
 const MIN_SITE_WATCH_MS = 15_000;
 
-const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
-  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/operate/backups.md";
+const STILL_ARCHIVING = "The WAL archive is still growing, so a primary is still running. To avoid data loss, " +
+  "restore connectivity to that primary. Otherwise power it off and try again. " +
+  "To test a recovery, see docs/operate/backups.md";
 
 /** What a recovery needs from the backup feature, which this layer may not import. */
 export interface RecoveryArchive {
@@ -83,7 +84,7 @@ export async function refuseBeforeSuspending(config: NodeConfig, site: SiteReque
   if (cluster.leader_id !== 0) {
     const leader = nameOf(cluster.leader_id);
     throw new Error(
-      `The cluster has a majority: ${leader} is its leader. If that was lost only seconds ago, try again`,
+      `The cluster still has a quorum: ${leader} is the Raft leader. If that node failed only seconds ago, try again`,
     );
   }
 
@@ -101,8 +102,8 @@ export async function refuseRemoved({ node }: NodeConfig): Promise<void> {
   const file = join(node.dataDir, REMOVAL_FILE);
   if (!await pathExists(file)) return;
   throw new Error(
-    `The cluster has gone on without ${node.name}, so this would open a second primary. ` +
-      `Only if all that went on is lost too, stop this node, delete ${file}, and try again`,
+    `${node.name} was removed from the cluster, so recovering it would create a second primary. ` +
+      `Only if all remaining nodes are also permanently lost: stop this node, delete ${file}, and try again`,
   );
 }
 
@@ -123,7 +124,9 @@ export async function checkBeforePrompt(context: RecoveryContext): Promise<Recov
   if (checked.archivedLsn !== null && mustWatchArchive(context)) {
     const minimumMs = hasSites(context) ? MIN_SITE_WATCH_MS : 0;
     const waitMs = Math.max(WATCHED_INTERVALS * config.backup.uploadIntervalMs, minimumMs);
-    await archiveUse.onProgress(`Watching the archive for ${waitMs / 1000} s, in case a primary is still running`);
+    await archiveUse.onProgress(
+      `Watching the WAL archive for ${waitMs / 1000} s to check whether a primary is still running`,
+    );
     await pause(systemClock(), waitMs);
     checked = await checkAgain(context, checked);
   }
@@ -187,8 +190,8 @@ async function checkRecoverable(context: RecoveryContext): Promise<Recoverable> 
   const clusterHasPostgres = facts.state.members.size > 0;
   if (clusterHasPostgres && survivors.length === 0) {
     throw new Error(
-      `${facts.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
-        "mount its disk, or recover another node",
+      `${facts.nameOf(id)} has no usable data directory in ${config.postgresql.dataDir}. ` +
+        "Mount its disk, or run pgraft recover on another node",
     );
   }
 

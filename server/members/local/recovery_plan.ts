@@ -61,7 +61,10 @@ export function whyNotRecover(facts: RecoveryFacts): string | null {
   const { id, peerPortOpen, state, site, nameOf } = facts;
   if (site) return whyNotRecoverSite(facts, site);
   const others = lostMemberIds(facts);
-  if (others.length === 0) return `${nameOf(id)} is the only member already, so no majority is missing: start it`;
+  if (others.length === 0) {
+    return `${nameOf(id)} is already the only node in the cluster, so no recovery is ` +
+      "required. Start the node";
+  }
   if (peerPortOpen.length > 0) {
     return describeReachableMembers(nameOf, facts.members.filter((member) => peerPortOpen.includes(member.id)));
   }
@@ -70,11 +73,14 @@ export function whyNotRecover(facts: RecoveryFacts): string | null {
 
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
-    return "The cluster has no database yet: found it anew, with empty directories";
+    return "The cluster's database was never initialized. Bootstrap the cluster again with empty data directories";
   }
-  if (dataDirIdOf(state, id) === null) return `${nameOf(id)} has no copy of the database: recover a node that has one`;
+  if (dataDirIdOf(state, id) === null) {
+    return `${nameOf(id)} has no usable data directory. ` +
+      "Run pgraft recover on a database node that has one";
+  }
   if (state.members.get(id)?.leaving) {
-    return `${nameOf(id)} was being removed, so its copy may be old: recover another node`;
+    return `${nameOf(id)} was being removed, so its data may be outdated. Run pgraft recover on another node`;
   }
   return null;
 }
@@ -88,7 +94,7 @@ export function findMemberIds(
   return words.map((word) => {
     const member = members.find(({ id }) => word === String(id) || word === nodeArgument(id, nameOf(id)));
     if (member) return member.id;
-    throw new Error(`There is no ${word} among the members ${members.map(({ id }) => nameOf(id)).join(", ")}`);
+    throw new Error(`Unknown node ${word}. The nodes are ${members.map(({ id }) => nameOf(id)).join(", ")}`);
   });
 }
 
@@ -105,7 +111,7 @@ export function describeRecovery(facts: RecoveryFacts): string[] {
   const lost = lostMemberIds(facts).map(nameOf).join(", ");
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
-  const lines = [`${nameOf(id)} would go on without ${lost}`];
+  const lines = [`${nameOf(id)} will continue without ${lost}`];
   lines.push(...describeSurvivorData(facts));
   if (archive) lines.push(describeArchive(archive, nameOf));
   // The lost voters were a quorum, so they may have continued without the survivor.
@@ -120,14 +126,22 @@ function describeSurvivorData({ id, state, archive, nameOf }: RecoveryFacts): st
   const dataDirectory = dataDirIdOf(state, id);
   if (dataDirectory === null) return [];
   const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
-  const lines = [`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`];
+  const lines = [
+    `The last known primary was ${nameOf(primary?.id ?? 0)} (latest primary change: ${newestEpoch(state)})`,
+  ];
 
   // Only the survivor can be sealed. If a sync rule could be satisfied without it, acknowledged commits may be missing.
   // Its WAL position is not among the facts, so assume the lowest one, which can only overstate the loss.
   const sealed = [{ ...dataDirectory, position: { epoch: 0, lsn: 0 } }];
   const missing = uncoveredRules(state, sealed).map((rule) => describeRule(rule, nameOf));
-  if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
-  else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
+  if (missing.length > 0) {
+    lines.push(
+      "Acknowledged commits may be missing on this node. Synchronous replication: " +
+        `${missing.join("; ")}`,
+    );
+  } else if (!archive?.isAhead) {
+    lines.push("According to its last known cluster state, this node has all acknowledged commits");
+  }
   return lines;
 }
 
@@ -136,17 +150,21 @@ function describeSiteRecovery(facts: RecoveryFacts, site: SiteFacts): string[] {
   const lost = lostMemberIds(facts);
   const running = lost.filter((id) => site.reports.get(id) && dataDirIdOf(state, id));
   const lines = [
-    `Site ${site.name} would go on with ${site.survivorIds.map(nameOf).join(", ")}, ` +
-    `and without ${lost.map(nameOf).join(", ")}`,
-    ...survivorPositions(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
+    `Site ${site.name} will continue with ${site.survivorIds.map(nameOf).join(", ")}, and without ` +
+    `${lost.map(nameOf).join(", ")}`,
+    ...survivorPositions(state, site).map(({ id, position }) =>
+      `The WAL position of ${nameOf(id)} is ${formatPosition(position)}`
+    ),
   ];
   if (state.flushed) lines.push(`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`);
   lines.push(
-    archive ? describeArchive(archive, nameOf) : "There is no archive",
-    `${nameOf(successorOf(facts))} would become the primary`,
-    `Commits that had not reached site ${site.name} will be missing, although they were acknowledged`,
+    archive ? describeArchive(archive, nameOf) : "The cluster has no WAL archive",
+    `${nameOf(successorOf(facts))} will become the primary`,
+    `Acknowledged commits that were not replicated to site ${site.name} will be lost`,
     "Warning: the lost site keeps accepting writes unless it is powered off, and those writes will be lost",
-    ...running.map((id) => `${nameOf(id)} still answers and may have them, but its copy is not used`),
+    ...running.map((id) =>
+      `${nameOf(id)} is still reachable and may have the missing commits, but its data will not be used`
+    ),
   );
   return lines;
 }
@@ -209,8 +227,7 @@ function forcedFailoverCommand(facts: RecoveryFacts, { phase, target, atMs }: Fo
 /** Says why a recovery is refused while other members answer. */
 export function describeReachableMembers(nameOf: NameOf, members: readonly Pick<Member, "id" | "address">[]): string {
   const locations = members.map(({ id, address }) => `${nameOf(id)} at ${address}`);
-  return `Something still answers for ${locations.join(" and ")}. ` +
-    "Where a majority can be brought back, do that: nothing is lost then. " +
-    "If they are in a second site with this node, add --site. " +
-    "Else stop those nodes too, and recover the one with the best data";
+  return `Other nodes are still reachable: ${locations.join(" and ")}. If possible, restart enough nodes to restore ` +
+    "the quorum, which loses no data. If they are in a secondary site with this node, add --site. " +
+    "Otherwise stop them too, and run pgraft recover on the node with the most recent data";
 }

@@ -40,13 +40,15 @@ interface RejoinOptions {
 export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions): Promise<string[]> {
   const { name } = config.node;
   const { lines, wasRunning } = await resetLocalNode(config, options);
-  if (!wasRunning) return [...lines, `Start ${name}, and it joins the cluster`];
+  if (!wasRunning) return [...lines, `Start ${name} to join the cluster`];
 
   const outcome = await waitForMembership(config);
-  if (outcome.kind === "joined") return [...lines, `${name} has joined: pgraft ctl status shows how far its copy is`];
+  if (outcome.kind === "joined") {
+    return [...lines, `${name} has joined the cluster. Check its replication progress with pgraft ctl status`];
+  }
   throw new Error([
     ...lines,
-    `${name} has not joined yet, and keeps trying: ${outcome.reason}`,
+    `${name} has not joined yet and is still retrying: ${outcome.reason}`,
     "If the secret was wrong, run pgraft rejoin again",
   ].join(". "));
 }
@@ -86,7 +88,8 @@ async function checkMayRejoin(config: NodeConfig, { force }: Pick<RejoinOptions,
   const knowsOtherNodes = cluster.join.length > 0 || cluster.members.some((member) => member.id !== id);
   if (!knowsOtherNodes) {
     throw new Error(
-      `${name} knows no other node, and would bootstrap a new cluster: replace members in [cluster] by join`,
+      `${name} has no other nodes configured, and would bootstrap a new cluster. ` +
+        "Set cluster.join instead of cluster.members",
     );
   }
   // The cluster no longer relies on a removed or ejected node.
@@ -99,12 +102,16 @@ async function checkMayRejoin(config: NodeConfig, { force }: Pick<RejoinOptions,
   // A node that sees a leader is still a member. This is checked before `force`, which must not override it.
   if (status?.raft?.leader_id) {
     throw new Error(
-      `${name} is a member of a working cluster: pgraft ctl node reinit ${id} gives it a new copy of the data`,
+      `${name} is still a member of a working cluster. ` +
+        `To clone its data directory again, run pgraft ctl node reinit ${id}`,
     );
   }
   // The node may have been removed while it was down, or may only be cut off. The operator must decide.
   if (force) return;
-  throw new Error(`${name} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
+  throw new Error(
+    `${name} has no record of being removed, and the cluster may still need its data. ` +
+      "If the node was removed, add --force",
+  );
 }
 
 /** Moves the node's files to a new subdirectory. A database that can be rewound stays in place. */
@@ -122,14 +129,16 @@ async function moveMemberAside(config: NodeConfig, { rewind }: Pick<RejoinOption
     const prepared = await prepareRewind(config, instance, walCopy);
     if (prepared.ok) {
       rewindState = prepared.value;
-      lines.push(`The database will be rewound. Its WAL is kept in ${walCopy}`);
+      lines.push(`The data directory will be rewound. Its WAL was copied to ${walCopy}`);
     } else {
-      lines.push(`The database is cloned and not rewound, because ${prepared.reason}`);
+      lines.push(`The data directory will be cloned instead of rewound, because ${prepared.reason}`);
     }
   }
   if (instance !== null && rewindState === null) {
     const { kind } = await instance.data.inspect();
-    if (kind !== "empty") lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
+    if (kind !== "empty") {
+      lines.push(`The previous data directory was moved to ${await instance.data.moveAside(suffix)}`);
+    }
   }
 
   for (const name of MEMBER_FILES) {
@@ -137,7 +146,7 @@ async function moveMemberAside(config: NodeConfig, { rewind }: Pick<RejoinOption
   }
   // This must follow the loop, which moves the agent's former directory away.
   if (rewindState) await createDurableState(join(dataDir, AGENT_DIRECTORY), rewindState);
-  return [...messages, ...lines, `The node's former files are kept in ${aside}`];
+  return [...messages, ...lines, `The node's previous state files were moved to ${aside}`];
 }
 
 type JoinOutcome = { readonly kind: "joined" } | { readonly kind: "timed_out"; readonly reason: string };
@@ -149,7 +158,9 @@ async function waitForMembership(config: NodeConfig): Promise<JoinOutcome> {
   while (true) {
     const status = await queryStatus(config);
     if (status?.state === "running") return { kind: "joined" };
-    if (clock.nowMs() >= deadlineMs) return { kind: "timed_out", reason: status?.waiting_for ?? "see its log" };
+    if (clock.nowMs() >= deadlineMs) {
+      return { kind: "timed_out", reason: status?.waiting_for ?? "check the node's log" };
+    }
     await pause(clock, JOIN_POLL_MS);
   }
 }

@@ -99,7 +99,7 @@ export class SiteInspector implements AsyncDisposable {
       return await this.#requestReport(member, withWal, { timeoutMs: withWal ? WAL_TIMEOUT_MS : REACH_TIMEOUT_MS });
     } catch (error) {
       // Any failure leaves the member's state unknown. `whyNotRecoverSite()` refuses if it may still be running.
-      LOG.debug("A member did not report its state", { peer: member.id, reason: messageOf(error) });
+      LOG.debug("A node did not report its state", { peer: member.id, reason: messageOf(error) });
       return null;
     }
   }

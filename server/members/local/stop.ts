@@ -26,13 +26,17 @@ export async function stopLocalNode(
   const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
   const lines = [wasRunning ? `${name} has stopped` : `${name} was not running`];
   if (!managed) return lines;
-  if (await readEjectionStage(config) === "done") return [...lines, "PostgreSQL was ejected: stop it with pg_ctl"];
-  if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
+  if (await readEjectionStage(config) === "done") {
+    return [...lines, "This node was ejected, so pgraft no longer manages PostgreSQL. Stop it with pg_ctl"];
+  }
+  if (!postgres && onStop === "keep") {
+    return [...lines, "PostgreSQL was not stopped. To stop it, run pgraft stop --postgres"];
+  }
 
   const { messages } = await stopLocalPostgres(config);
   lines.push(...messages);
   if (!wasRunning && config.backup.repository !== null) {
-    lines.push("If a primary was still running here, its last WAL is archived at the next start");
+    lines.push("If PostgreSQL was running as the primary, its remaining WAL will be archived at the next start");
   }
   return [...lines, "PostgreSQL is stopped"];
 }

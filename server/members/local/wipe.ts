@@ -52,7 +52,7 @@ export const MEMBER_FILES = [
 /** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
 export async function refuseWipedNode(directory: string): Promise<void> {
   if (!await pathExists(join(directory, WIPED_FILE))) return;
-  throw new Error(`The node in ${directory} was wiped: disable its service, or run pgraft rejoin`);
+  throw new Error(`The node in ${directory} was wiped. Disable its service, or run pgraft rejoin`);
 }
 
 /** Whether the node has recorded its removal. A wipe deletes that record, so its marker counts too. */
@@ -72,8 +72,8 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   if (!await wasRemoved(dataDir)) {
     // The hint gives the ID, because the name may now belong to a replacement.
     throw new Error(
-      `${name} knows of no removal, so nothing was deleted: ` +
-        `run pgraft ctl node remove ${id}, and let the node hear of it`,
+      `${name} has no record of being removed, so nothing was deleted. ` +
+        `Run pgraft ctl node remove ${id}, and keep the node running until it reports its removal`,
     );
   }
 
@@ -90,5 +90,5 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   const reason = { kind: "operator", command: "pgraft wipe on a removed node" } as const;
   await instance?.data.removeData(reason);
   for (const file of MEMBER_FILES) await destroyPath(join(dataDir, file), reason);
-  return [...messages, ...deletions, `The data of ${name} is deleted. Disable its service`];
+  return [...messages, ...deletions, `The data of ${name} was deleted. Disable the pgraft service on this host`];
 }

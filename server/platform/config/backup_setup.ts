@@ -60,7 +60,7 @@ export async function withBackupSetup(
   const { dataDir } = config.node;
   const path = join(dataDir, BACKUP_SETUP_FILE);
   const { success, output } = v.safeParse(SETTINGS_JSON, await readConfigFileIfExists(path) ?? "{}");
-  if (!success) throw new Error(`${path} is damaged: copy it from another member, or delete it`);
+  if (!success) throw new Error(`${path} is corrupted: copy it from another node, or delete it`);
 
   const isFlag = (name: string): boolean => sources.get(name)?.kind === "flag";
   const cached = Object.entries(output).filter(([name]) => !isFlag(name));

@@ -41,6 +41,6 @@ function formatAssignment({ key, text, isFree }: ConfigEntry): string {
   // pgraft's own settings hold only the paths of secrets. A free-form entry, such as a PostgreSQL parameter
   // (`primary_conninfo`) or a pg_hba rule (`ldapbindpasswd`), may contain the password itself.
   const mayBeSecret = isFree && (SECRET_NAME.test(key) || SECRET_VALUE.test(text));
-  if (mayBeSecret) return `; ${key} is set and not shown`;
+  if (mayBeSecret) return `; ${key} is set (value hidden)`;
   return `${key} = ${quoteIniValue(text)}`.trimEnd();
 }

@@ -22,7 +22,7 @@ import { API_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./
 import type { SettingValues } from "./values.ts";
 
 /** How to create a valid secret. */
-const SECRET_HINT = "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
+const SECRET_HINT = "openssl rand -hex 32, saved in a file with mode 600 owned by the user that runs pgraft";
 
 type AnySetting = SettingDefinition<unknown>;
 
@@ -104,13 +104,13 @@ function checkBootstrapOrJoin(values: SettingValues): void {
     refuseConflict(values, {
       settings: [join, members],
       culprit: join,
-      allowed: "one of them, members for a node that bootstraps the cluster, join for one that comes later",
+      allowed: "only one of them (members to bootstrap a cluster, join to join an existing one)",
     });
   } else if (!bootstraps && !joins) {
     values.refuse(
       null,
       "Neither cluster.members nor cluster.join is set; set members in [cluster] to " +
-        "found a cluster (1@10.0.0.1:7400, 2@10.0.0.2:7400), or join to the peers of a running one",
+        "bootstrap a cluster (1@10.0.0.1:7400, 2@10.0.0.2:7400), or set join to the Raft addresses of an existing cluster",
     );
   }
 }
@@ -124,9 +124,10 @@ function checkOwnMember(values: SettingValues): void {
   const self = members.find((member) => member.id === id);
   const advertised = values.get(RAFT_SETTINGS.advertise);
   if (!self) {
+    const ownId = values.describe(NODE_SETTINGS.id);
     values.refuseValue(
       CLUSTER_SETTINGS.members,
-      ` without this node, ${values.describe(NODE_SETTINGS.id)}; add it, or set cluster.join instead`,
+      `, which does not include this node: ${ownId}; add this node, or set cluster.join instead`,
     );
   } else if (advertised && formatHostPort(advertised) !== formatHostPort(self.address)) {
     values.refuseValue(
@@ -139,7 +140,7 @@ function checkOwnMember(values: SettingValues): void {
 /** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
 function whyUnreachable({ host, port }: HostPort, protocol: "http" | "postgres" = "http"): string | null {
   if (isUnspecified(host)) return "which is a wildcard address";
-  return protocol === "http" && isBlockedPort(port) ? "whose port HTTP clients block" : null;
+  return protocol === "http" && isBlockedPort(port) ? "which uses a port that HTTP clients block" : null;
 }
 
 /** Other nodes must be able to connect to every advertised address. */
@@ -151,7 +152,7 @@ function checkAdvertised(values: SettingValues): void {
     values.refuse(
       CLUSTER_SETTINGS.members,
       `cluster.members has ${id}@${formatHostPort(address)}, ${whyUnreachable(address)}; ` +
-        "allowed: the address at which the peers reach the member",
+        "allowed: an address that the other nodes can connect to",
     );
   }
 
@@ -166,7 +167,7 @@ function checkAdvertised(values: SettingValues): void {
       values.isDefault(setting);
     const isMemberAddress = members.some((member) => formatHostPort(member.address) === formatHostPort(address));
     if (inheritsWildcard || isMemberAddress) continue;
-    values.refuseValue(setting, `, ${why}; set ${settingName(setting)} to the address at which others reach this node`);
+    values.refuseValue(setting, `, ${why}; set ${settingName(setting)} to an address that other hosts can connect to`);
   }
 }
 
@@ -188,13 +189,13 @@ function checkSecret(values: SettingValues): void {
   if (values.isDefault(secretFile)) {
     // A default has no line to point to, so report the error at the setting that makes the secret necessary.
     culprit = joins ? join : members;
-    missing = `cluster.secret_file is not set, nor is there ${secretFile.default}`;
+    missing = `cluster.secret_file is not set and ${secretFile.default} does not exist`;
   }
 
   const hint = joins
-    ? "copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir"
-    : `make one for all of them: ${SECRET_HINT}`;
-  values.refuse(culprit, `Nodes authenticate with a shared secret, and ${missing}; ${hint}`);
+    ? "copy the secret from an existing node: its cluster.secret_file, or the file secret in its node.data_dir"
+    : `create one secret for all nodes: ${SECRET_HINT}`;
+  values.refuse(culprit, `Nodes authenticate with a shared secret, but ${missing}; ${hint}`);
 }
 
 /** Whether two listeners would bind the same port. A wildcard host overlaps with every other host. */
@@ -218,7 +219,7 @@ function checkPorts(values: SettingValues): void {
     refuseConflict(values, {
       settings: [earlier, later],
       culprit: values.isDefault(later) ? earlier : later,
-      allowed: "a port of its own for each",
+      allowed: "a different port for each",
     });
   }
 }
@@ -227,17 +228,17 @@ function checkApi(values: SettingValues): void {
   const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, routeTokenFile } = API_SETTINGS;
   // These mistakes tend to have one cause, so report only the first.
   const unmet = [
-    { setting: tlsCert, needs: tlsKey, advice: "set both or none" },
-    { setting: tlsKey, needs: tlsCert, advice: "set both or none" },
-    { setting: tlsVerifyClients, needs: tlsCert, advice: "set it too" },
-    { setting: tlsVerifyClients, needs: tlsCa, advice: "set it too" },
+    { setting: tlsCert, needs: tlsKey, advice: "set both or neither" },
+    { setting: tlsKey, needs: tlsCert, advice: "set both or neither" },
+    { setting: tlsVerifyClients, needs: tlsCert, advice: "set both" },
+    { setting: tlsVerifyClients, needs: tlsCa, advice: "set both" },
   ].find((dependency) => isUnmet(values, dependency));
   if (unmet) checkDependency(values, unmet);
 
   if (values.get(tokenFile) && values.get(tokenFile) === values.get(routeTokenFile)) {
     values.refuseValue(
       routeTokenFile,
-      ", the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
+      ", the same as api.token_file; allowed: a separate file, so that the router's token cannot make changes",
     );
   }
 }
@@ -256,7 +257,7 @@ function checkTlsFiles(
 function checkTls(values: SettingValues): void {
   const raft = RAFT_SETTINGS;
   checkTlsFiles(values, raft);
-  checkDependency(values, { setting: raft.tlsCaKey, needs: raft.tlsCa, advice: "set both or none" });
+  checkDependency(values, { setting: raft.tlsCaKey, needs: raft.tlsCa, advice: "set both or neither" });
   checkTlsFiles(values, POSTGRESQL_SETTINGS);
 
   // In these sections, `auto_tls` reuses the certificate of `[raft]`. Without one, the port would silently lack TLS.
@@ -270,7 +271,7 @@ function checkTls(values: SettingValues): void {
 
 function checkPostgres(values: SettingValues): void {
   const { dataDir, firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
-  checkDependency(values, { setting: firstUserPasswordFile, needs: firstUser, advice: "set it too, or neither" });
+  checkDependency(values, { setting: firstUserPasswordFile, needs: firstUser, advice: "set both or neither" });
 
   const nodeDir = values.get(NODE_SETTINGS.dataDir);
   const postgresDir = values.get(dataDir);
@@ -282,6 +283,6 @@ function checkPostgres(values: SettingValues): void {
   refuseConflict(values, {
     settings: [dataDir, NODE_SETTINGS.dataDir],
     culprit: dataDir,
-    allowed: "a directory of PostgreSQL's own that does not hold node.data_dir",
+    allowed: "a dedicated data directory that does not contain node.data_dir",
   });
 }

@@ -9,7 +9,7 @@ import { BOOLEAN_TYPE } from "./sections/value_types.ts";
 import { keyOfSetting, KNOWN_SETTINGS, lookUpSettingName, nameOfFlag, type NameTarget } from "./setting_names.ts";
 import type { Assignment, ConfigLayer, ConfigProblem } from "./sources.ts";
 
-const UNEXPECTED_ARGUMENT = "No such argument is expected here";
+const UNEXPECTED_ARGUMENT = "Unexpected argument";
 
 /** The canonical names of all configuration flags, without aliases and short forms. */
 export const SETTING_FLAG_NAMES: readonly string[] = ["--config", "--set", ...KNOWN_SETTINGS.map(({ flag }) => flag)];
@@ -75,7 +75,7 @@ class FlagReader {
 
     // PostgreSQL parameters and pg_hba rules ("free" entries) have no flags of their own, and need `--set`.
     if (target === null || target.kind === "free") {
-      return this.refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
+      return this.refuse(flag, `Unknown option${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
     }
     if (value !== null) return this.#assign(flag, name, value);
 
@@ -83,7 +83,7 @@ class FlagReader {
     if (target.kind !== "setting") return this.#assign(flag, name, "");
     const { type } = target.setting.definition;
     if (type === BOOLEAN_TYPE) return this.#assign(flag, name, "true");
-    this.refuse(flag, `A value is missing after it; allowed: ${type.allowed}`);
+    this.refuse(flag, `Option requires a value; allowed: ${type.allowed}`);
   }
 
   refuse(flag: string, message: string): void {
@@ -91,14 +91,16 @@ class FlagReader {
   }
 
   #readConfigFlag(path: string | null): void {
-    if (!path) return this.refuse("--config", "A file is missing after it");
+    if (!path) return this.refuse("--config", "Option requires a file name");
     this.#configFile ??= path;
-    if (this.#configFile !== path) this.refuse("--config", `Both ${this.#configFile} and ${path} are given`);
+    if (this.#configFile !== path) {
+      this.refuse("--config", `Option specified twice, with ${this.#configFile} and ${path}`);
+    }
   }
 
   #readSetFlag(value: string): void {
     const equals = value.indexOf("=");
-    if (equals < 1) return this.refuse("--set", "The flag needs section.key=value");
+    if (equals < 1) return this.refuse("--set", "Option requires section.key=value");
     const name = value.slice(0, equals).trim();
     this.#assign(`--set ${name}`, name, value.slice(equals + 1), keyOfSetting(name));
   }

@@ -13,7 +13,7 @@ export function describeDefault({ definition }: KnownSetting): string {
   if (definition.derived !== undefined) return `default: ${definition.derived}`;
   if (definition.default === undefined) return "required";
   if (definition.default === "") return "default: empty";
-  if (definition.defaultIfExists) return `default: ${definition.default} when it is there`;
+  if (definition.defaultIfExists) return `default: ${definition.default} if it exists`;
   return `default: ${definition.default}`;
 }
 

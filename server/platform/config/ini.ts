@@ -53,7 +53,7 @@ function unquote(text: string): string {
   const hasUnknownEscape = /\\(?![\\"])/.test(inner.replaceAll("\\\\", ""));
   if (hasUnknownEscape) {
     throw new SyntaxError(
-      'Only \\" and \\\\ are escapes between double quotes; write \\\\ for a backslash, or use single quotes',
+      'Only \\" and \\\\ are valid escapes inside double quotes; write \\\\ for a backslash, or use single quotes',
     );
   }
   return inner.replaceAll(/\\([\\"])/g, "$1");
@@ -71,7 +71,7 @@ function readValue(written: string): string {
     if (!opensQuote(text, position)) continue;
     // Skip the quoted text, in which `;` and `#` are ordinary characters.
     position = closingQuote(text, position);
-    if (position < 0) throw new SyntaxError(`The quote ${character} is never closed`);
+    if (position < 0) throw new SyntaxError(`Missing closing quote ${character}`);
   }
   return unquote(text.slice(0, position).trim());
 }
@@ -79,14 +79,16 @@ function readValue(written: string): string {
 function readSection(line: string): string {
   const [, name] = /^\[\s*([A-Za-z0-9_.-]+)\s*\]\s*(?:[;#].*)?$/.exec(line) ?? [];
   if (name) return name;
-  throw new SyntaxError("A section is written as [name] on a line of its own");
+  throw new SyntaxError("Invalid section header; expected [name] on its own line");
 }
 
 function readPair(line: string): { key: string; value: string } {
   const equals = line.indexOf("=");
-  if (equals < 0) throw new SyntaxError("A line is a [section], a key = value or a comment");
+  if (equals < 0) throw new SyntaxError("Syntax error; expected [section], key = value or a comment");
   const key = line.slice(0, equals).trim();
-  if (!/^[^\s"';#[\]]+$/.test(key)) throw new SyntaxError("A key is one word without quotes, brackets, ; and #");
+  if (!/^[^\s"';#[\]]+$/.test(key)) {
+    throw new SyntaxError("Invalid key; a key must be one word without quotes, brackets, ; or #");
+  }
   return { key, value: readValue(line.slice(equals + 1)) };
 }
 
@@ -122,7 +124,7 @@ export function parseIni(
       const earlier = entries.get(entryId);
       if (earlier) {
         const label = section === "" ? key : `${key} in [${section}]`;
-        throw new SyntaxError(`${label} is already set in line ${earlier.line}; keep one of them`);
+        throw new SyntaxError(`${label} is already set on line ${earlier.line}; remove one of them`);
       }
       entries.set(entryId, { section, key, value, line });
     } catch (error) {

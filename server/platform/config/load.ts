@@ -101,7 +101,7 @@ async function resolveIndependentSettings(values: SettingValues, readFile: Confi
     if (isSet) continue;
     values.refuse(
       null,
-      `${name} is not set and has no default; set ${definition.key} in [${section}], ${flag} or ${variable}; allowed: ${definition.type.allowed}`,
+      `${name} is required; set ${definition.key} in [${section}], ${flag} or ${variable}; allowed: ${definition.type.allowed}`,
     );
   }
 }
@@ -143,7 +143,8 @@ function warnOfPostgresSettings(values: SettingValues, sources: ReadonlyMap<stri
     const list = ignored.join(", ");
     values.warnings.push({
       origin: values.origin(POSTGRESQL_SETTINGS.managed),
-      message: `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${list}`,
+      message:
+        `postgresql.managed is false, so PostgreSQL, the router and the SQL functions are disabled; ignored: ${list}`,
     });
   }
 }

@@ -25,14 +25,14 @@ export async function readConfigFileIfExists(path: string): Promise<string | nul
 
 /** Throws unless the file belongs to this user or to root, and has none of the forbidden mode bits. */
 function checkOwnerAndMode(path: string, info: Deno.FileInfo): void {
-  if (!info.isFile) throw new Error(`The secret ${path} is no regular file`);
+  if (!info.isFile) throw new Error(`Secret file ${path} is not a regular file`);
   const ownUid = Deno.uid();
   const isRootOwned = info.uid === 0 && ownUid !== 0;
   if (info.uid !== ownUid && !isRootOwned) {
     const advice = ownUid === 0
-      ? `run chown root ${path} && chmod 600 ${path}, or run this as that user`
+      ? `run chown root ${path} && chmod 600 ${path}, or run this command as that user`
       : explainReadPermission(path);
-    throw new Error(`The secret ${path} belongs to user ${info.uid}, who can change it; ${advice}`);
+    throw new Error(`Secret file ${path} is owned by another user (UID ${info.uid}); ${advice}`);
   }
 
   const forbidden = isRootOwned ? FORBIDDEN_MODE_BITS_IF_ROOT_OWNED : FORBIDDEN_MODE_BITS;
@@ -40,14 +40,14 @@ function checkOwnerAndMode(path: string, info: Deno.FileInfo): void {
     const mode = (info.mode & 0o777).toString(8).padStart(3, "0");
     const safeMode = isRootOwned ? 640 : 600;
     throw new Error(
-      `The secret ${path} has mode ${mode}, so others than its owner can use it; run chmod ${safeMode} ${path}`,
+      `Secret file ${path} has mode ${mode}, which gives other users access; run chmod ${safeMode} ${path}`,
     );
   }
 }
 
 async function openSecret(path: string): Promise<Deno.FsFile> {
   return await Deno.open(path).catch((cause) => {
-    throw new Error(`The secret ${path} cannot be read: ${whyUnreadable(path, cause)}`, { cause });
+    throw new Error(`Could not read secret file ${path}: ${whyUnreadable(path, cause)}`, { cause });
   });
 }
 
@@ -64,9 +64,9 @@ async function readPrivateText(path: string): Promise<string> {
   // The extra byte distinguishes an oversized file from one of exactly the maximum size.
   const buffer = new Uint8Array(MAX_SECRET_BYTES + 1);
   const size = await readFully(file, buffer);
-  if (size > MAX_SECRET_BYTES) throw new Error(`The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`);
+  if (size > MAX_SECRET_BYTES) throw new Error(`Secret file ${path} is larger than ${MAX_SECRET_BYTES} bytes`);
   const text = new TextDecoder().decode(buffer.subarray(0, size));
-  if (text.trim() === "") throw new Error(`The secret ${path} is empty`);
+  if (text.trim() === "") throw new Error(`Secret file ${path} is empty`);
   return text;
 }
 
@@ -80,13 +80,13 @@ export async function readSecretFile(path: string): Promise<string> {
   const secret = (await readPrivateText(path)).trim();
   if (secret.length >= MIN_SECRET_LENGTH) return secret;
   throw new Error(
-    `The secret ${path} is shorter than ${MIN_SECRET_LENGTH} characters; make one with openssl rand -hex 32`,
+    `The secret in ${path} is shorter than ${MIN_SECRET_LENGTH} characters; generate one with openssl rand -hex 32`,
   );
 }
 
 /** Reads a role's password. It may be short, and keeps outer white space, as with PostgreSQL's own tools. */
 export async function readPasswordFile(path: string): Promise<string> {
   const password = (await readPrivateText(path)).replace(/\r?\n$/, "");
-  if (/[\r\n\0]/.test(password)) throw new Error(`The secret ${path} has more than one line`);
+  if (/[\r\n\0]/.test(password)) throw new Error(`Secret file ${path} has more than one line`);
   return password;
 }

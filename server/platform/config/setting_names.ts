@@ -62,17 +62,17 @@ export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
 export const FREE_SECTIONS: readonly FreeSection[] = [
   {
     name: "postgresql.parameters",
-    help: "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
+    help: "PostgreSQL parameters; used only at bootstrap, then managed with pgraft ctl config",
     validate: (key) =>
       /^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)*$/.test(key)
         ? null
-        : "is no parameter's name; allowed: letters, digits, _ and $, with dots between parts",
+        : "is not a valid parameter name; allowed: letters, digits, _ and $, with dots between parts",
     aliases: ["replication.wal_level", "replication.max_wal_senders", "replication.max_replication_slots"],
   },
   {
     name: "postgresql.hba",
     help:
-      "Rules of pg_hba.conf, in this order, after pgraft's own; the key names are free; they seed the first formation",
+      "pg_hba.conf rules, applied in order after pgraft's own rules; key names are arbitrary; used only at bootstrap",
     validate: (_key, rule) => whyInvalidHbaRule(rule),
     aliases: [],
   },

@@ -21,13 +21,13 @@ export type SettingTexts = Readonly<Record<string, string>>;
 export function settingsOfFlags(args: readonly string[]): SettingTexts {
   const { assignments, errors, configFile } = readFlagLayer(args);
   if (errors.length > 0) throw new Error(errors.map(formatConfigProblem).join("; "));
-  if (configFile !== null) throw new Error("--config names a file to read: give --dir for the directory to write");
+  if (configFile !== null) throw new Error("--config cannot be used here: use --dir to specify the output directory");
   return Object.fromEntries(assignments.map(({ name, key, text }) => {
     const target = lookUpSettingName(name, key);
-    if (/[\r\n]/.test(text)) throw new Error(`${name} has a line break: remove it`);
+    if (/[\r\n]/.test(text)) throw new Error(`${name} must not contain a line break`);
     if (target?.kind === "free") return [`${target.section.name}.${target.key}`, text];
     if (target?.kind === "setting" && target.part === "whole") return [target.setting.name, target.rewrite(text)];
-    throw new Error(`${name} cannot be written: use a name of pgraft serve --help`);
+    throw new Error(`${name} cannot be written to the configuration file: use a setting listed by pgraft serve --help`);
   }));
 }
 

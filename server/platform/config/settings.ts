@@ -48,7 +48,7 @@ export const NODE_SETTINGS = {
   name: defineSetting({
     key: "name",
     type: NAME_TYPE,
-    derived: "node and node.id",
+    derived: "node<ID>",
     help: "The name of this node in lists and logs",
     aliases: ["node_name", "pgraft.node_name", "pgraft.name"],
   }),
@@ -56,19 +56,20 @@ export const NODE_SETTINGS = {
     key: "zone",
     type: optionalType(NAME_TYPE, "none"),
     default: "",
-    help: "The data centre or availability zone in which this node runs",
+    help: "The data center or availability zone in which this node runs",
   }),
   site: defineSetting({
     key: "site",
     type: optionalType(NAME_TYPE, "main"),
     default: "",
-    help: "The region in which this node runs, fixed when it joins; only the primary's site votes and confirms commits",
+    help:
+      "The site (region) of this node, fixed when it joins; only nodes in the primary's site vote and confirm commits",
   }),
   dataDir: defineSetting({
     key: "data_dir",
     type: PATH_TYPE,
     default: "/var/lib/pgraft",
-    help: "The directory of the Raft log and of everything else that pgraft keeps",
+    help: "Directory for the Raft log and all other pgraft state",
     aliases: ["cluster.data_dir", "raft_data_dir", "pgraft.data_dir"],
   }),
   nice: defineSetting({
@@ -99,7 +100,7 @@ export const CLUSTER_SETTINGS = {
     key: "members",
     type: MEMBERS_TYPE,
     default: "",
-    help: "The members that found the cluster, this node among them, the same on all of them",
+    help: "Nodes that bootstrap the cluster, including this node; must be the same on all of them",
     aliases: [
       "raft_peer_addresses",
       "node_endpoints",
@@ -112,19 +113,19 @@ export const CLUSTER_SETTINGS = {
     key: "join",
     type: PEERS_TYPE,
     default: "",
-    help: "Peers of a running cluster that this node joins, in place of members",
+    help: "Raft addresses of an existing cluster to join; use instead of members",
   }),
   adopt: defineSetting({
     key: "adopt",
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether bootstrap adopts a member's existing database; the same on all initial members",
+    help: "Whether bootstrap adopts a node's existing database; must be the same on all initial nodes",
   }),
   bootstrapFile: defineSetting({
     key: "bootstrap_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
-    help: "A file without which this node does not bootstrap a cluster alone; it deletes the file afterwards",
+    help: "File that must exist for this node to bootstrap a single-node cluster; deleted after bootstrap",
   }),
   secretFile: defineSetting({
     key: "secret_file",
@@ -133,13 +134,13 @@ export const CLUSTER_SETTINGS = {
     defaultIfExists: true,
     isSecretPath: true,
     help:
-      "The file with the secret that nodes need to join, the same on all of them; a node that bootstraps alone creates one in data_dir",
+      "File containing the shared secret required to join the cluster; a node that bootstraps alone creates one in data_dir",
   }),
   synchronousMode: defineSetting({
     key: "synchronous_mode",
     type: enumSettingType(["quorum", "strict", "off"]),
     default: "quorum",
-    help: "How standbys must confirm a commit; used at bootstrap only, after which the replicated value applies",
+    help: "Synchronous replication mode; used only at bootstrap, then stored in the cluster configuration",
     aliases: [{ name: "synchronous_replication", rewrite: modeFromBoolean }],
   }),
   maximumLagBytes: defineSetting({
@@ -147,14 +148,14 @@ export const CLUSTER_SETTINGS = {
     type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
     default: "1MB",
     help:
-      "How much WAL failover --allow-data-loss may lose with synchronous_mode = off; used at bootstrap only, after which the replicated value applies",
+      "Maximum amount of WAL that failover --allow-data-loss may lose with synchronous_mode = off; used only at bootstrap, then stored in the cluster configuration",
   }),
   failoverTimeoutMs: defineSetting({
     key: "failover_timeout",
     type: durationType({ min: 1000, max: 600_000 }, "s"),
     default: "10s",
     help:
-      "How long the primary must be continuously unreachable, hung or failing before a failover starts; used at bootstrap only, after which the replicated value applies",
+      "How long the primary must be continuously unreachable, hung or failing before a failover starts; used only at bootstrap, then stored in the cluster configuration",
     aliases: [{ name: "failover_timeout_ms", rewrite: (text) => /^\d+$/.test(text) ? `${text}ms` : text }],
   }),
   survive: defineSetting({
@@ -162,21 +163,21 @@ export const CLUSTER_SETTINGS = {
     type: enumSettingType(["node", "zone"]),
     default: "node",
     help:
-      "With zone, every commit waits for a second zone; used at bootstrap only, after which the replicated value applies",
+      "Failure domain that commits must survive; with zone, every commit waits for a second zone; used only at bootstrap, then stored in the cluster configuration",
   }),
   preferredZone: defineSetting({
     key: "preferred_zone",
     type: optionalType(NAME_TYPE, "none"),
     default: "",
     help:
-      "The zone that gets the primary back by a switchover; used at bootstrap only, after which the replicated value applies",
+      "Preferred zone for the primary, restored by automatic switchover; used only at bootstrap, then stored in the cluster configuration",
   }),
   kvQuotaBytes: defineSetting({
     key: "kv_quota",
     type: byteSizeType({ min: MB, max: 1024 * MB }),
     default: "64MB",
     help:
-      "How much memory keys may take, and how much of the replicated log is kept; used at bootstrap only, after which the replicated value applies",
+      "Size limit of the key-value store, and of the retained replicated log; used only at bootstrap, then stored in the cluster configuration",
   }),
 };
 
@@ -201,15 +202,15 @@ export const RAFT_SETTINGS = {
     key: "listen",
     type: ADDRESS_TYPE,
     default: "0.0.0.0:7400",
-    help: "Where this node listens for its peers",
+    help: "Listen address for connections from other nodes",
     aliases: ["raft.listen_addr", { name: "pgraft.listen_peer_urls", rewrite: addressFromUrl }],
     parts: { host: ["raft_bind_address", "pgraft.listen_address"], port: ["raft_port", "rale_port", "pgraft_port"] },
   }),
   advertise: defineSetting({
     key: "advertise",
     type: ADDRESS_TYPE,
-    derived: "this node's address in cluster.members, else raft.listen",
-    help: "Where peers reach this node",
+    derived: "this node's address in cluster.members, otherwise raft.listen",
+    help: "Address that other nodes use to connect to this node",
     aliases: [{ name: "pgraft.initial_advertise_peer_urls", rewrite: addressFromUrl }],
     parts: { host: ["hostname", "pgraft.address", "pgraft.node_ip"], port: ["pgraft.port"] },
   }),
@@ -218,7 +219,7 @@ export const RAFT_SETTINGS = {
     isShared: true,
     type: durationType({ min: 10, max: MINUTE_MS }, "ms"),
     default: "100ms",
-    help: "The interval between the leader's heartbeats",
+    help: "The interval between the Raft leader's heartbeats",
     aliases: ["heartbeat_interval", "heartbeat_interval_ms", "raft_heartbeat_interval", "pgraft.heartbeat_interval"],
   }),
   electionTimeoutMs: defineSetting({
@@ -226,7 +227,7 @@ export const RAFT_SETTINGS = {
     isShared: true,
     type: durationType({ min: 100, max: 5 * MINUTE_MS }, "ms"),
     default: "1s",
-    help: "How long a leader may be silent before another is elected, at least 3 heartbeats",
+    help: "Time without contact from the Raft leader before an election starts; at least 3 heartbeat intervals",
     aliases: ["election_timeout", "election_timeout_ms", "raft_election_timeout", "pgraft.election_timeout"],
   }),
   snapshotDistance: defineSetting({
@@ -234,7 +235,7 @@ export const RAFT_SETTINGS = {
     isShared: true,
     type: integerType({ min: 100, max: 100_000_000 }),
     default: "10000",
-    help: "The fewest entries between two snapshots of the replicated state, unless they exceed 16 MB",
+    help: "Minimum number of Raft log entries between snapshots, unless they exceed 16 MB",
     aliases: [
       "snapshot_distance",
       "raft.snapshot_threshold",
@@ -248,27 +249,27 @@ export const RAFT_SETTINGS = {
     isShared: true,
     type: integerType({ min: 1, max: 10_000 }),
     default: "4096",
-    help: "The most entries that a leader sends in one message",
+    help: "Maximum number of entries that the Raft leader sends in one message",
     aliases: ["pgraft.batch_size"],
   }),
   maxEntrySizeBytes: defineSetting({
     key: "max_entry_size",
     type: byteSizeType({ min: KB, max: 64 * MB }),
     default: "1MB",
-    help: "The largest entry that the replicated log takes",
+    help: "Maximum size of a replicated log entry",
     aliases: ["max_entry_size", "max_request_bytes", "pgraft.max_request_bytes"],
   }),
   autoTls: defineSetting({
     key: "auto_tls",
     type: BOOLEAN_TYPE,
     derived: "true unless raft.advertise is on loopback",
-    help: "Whether a node without tls_cert makes its own, with an authority that follows from the cluster's secret",
+    help: "Whether to generate a certificate when tls_cert is not set, using a CA derived from the cluster secret",
   }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
-    help: "The certificate chain for mutual TLS with peers, PEM; all peer traffic then uses TLS",
+    help: "Certificate chain for mutual TLS between nodes (PEM); enables TLS for all peer traffic",
     aliases: ["peer_cert_file", "pgraft.peer_cert_file"],
   }),
   tlsKey: defineSetting({
@@ -276,14 +277,14 @@ export const RAFT_SETTINGS = {
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
     isSecretPath: true,
-    help: "The private key of that certificate, PEM, without a passphrase",
+    help: "Private key for tls_cert (PEM, no passphrase)",
     aliases: ["peer_key_file", "pgraft.peer_key_file"],
   }),
   tlsCa: defineSetting({
     key: "tls_ca",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
-    help: "The authorities that sign the certificates of all members, PEM",
+    help: "CA certificates used to verify all nodes (PEM)",
     aliases: ["peer_trusted_ca_file", "pgraft.peer_trusted_ca_file"],
   }),
   tlsCaKey: defineSetting({
@@ -291,14 +292,14 @@ export const RAFT_SETTINGS = {
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     isSecretPath: true,
-    help: "The P-256 key of an authority in tls_ca, PEM; the node then issues and renews tls_cert itself",
+    help: "P-256 private key of a CA in tls_ca (PEM); if set, the node issues and renews tls_cert automatically",
   }),
   tlsNames: defineSetting({
     key: "tls_names",
     type: HOSTS_TYPE,
     default: "",
     help:
-      "Further names and addresses for the certificate that the node issues, such as one that clients use for all nodes",
+      "Additional host names and IP addresses for the generated certificate, such as a name that clients use for all nodes",
   }),
 };
 
@@ -308,15 +309,15 @@ export const API_SETTINGS = {
     key: "listen",
     type: ADDRESS_TYPE,
     default: "127.0.0.1:8008",
-    help: "Where this node answers HTTP",
+    help: "Listen address of the HTTP API",
     aliases: [{ name: "pgraft.listen_client_urls", rewrite: addressFromUrl }],
     parts: { host: ["http_bind_address"], port: ["http_port", "api_port"] },
   }),
   advertise: defineSetting({
     key: "advertise",
     type: ADDRESS_TYPE,
-    derived: "api.listen; the host of raft.advertise where that is every interface",
-    help: "Where other nodes and pgraft ctl reach this node's HTTP interface",
+    derived: "api.listen, with a wildcard host replaced by the host of raft.advertise",
+    help: "Address that other nodes and pgraft ctl use to connect to this node's HTTP API",
     aliases: [{ name: "pgraft.advertise_client_urls", rewrite: addressFromUrl }],
   }),
   uiUrl: defineSetting({
@@ -324,18 +325,18 @@ export const API_SETTINGS = {
     isShared: true,
     type: optionalType(WEB_UI_URL_TYPE, "the advertised address"),
     default: "",
-    help: "Where browsers reach the page, as through a load balancer; links lead there",
+    help: "External URL of the web UI, for example behind a load balancer; used in links",
     aliases: ["api.page_url"],
   }),
   socket: defineSetting({
     key: "socket",
     type: PATH_TYPE,
     derived: "api.sock in node.data_dir",
-    help: "The unix socket of the same interface, whose owner may do everything without a token",
+    help: "Unix socket of the HTTP API; its owner has full access without a token",
   }),
   socketGroup: defineSetting({
     key: "socket_group",
-    type: optionalType(USER_TYPE, "the owner alone"),
+    type: optionalType(USER_TYPE, "the owner only"),
     default: "",
     help: "The OS group whose members may use the socket as well",
   }),
@@ -344,28 +345,28 @@ export const API_SETTINGS = {
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     isSecretPath: true,
-    help: "The file of a token that allows everything, over TCP",
+    help: "File containing a token with full API access over TCP",
   }),
   routeTokenFile: defineSetting({
     key: "route_token_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     isSecretPath: true,
-    help: "The file of a token for pgraft router",
+    help: "File containing a token for pgraft router",
   }),
   metricsEnabled: defineSetting({
     key: "metrics_enabled",
     isShared: true,
     type: BOOLEAN_TYPE,
     default: "true",
-    help: "Whether /metrics answers",
+    help: "Whether /metrics is enabled",
     aliases: ["pgraft.metrics_enabled"],
   }),
   metricsNeedToken: defineSetting({
     key: "metrics_need_token",
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether /metrics is for callers with a token only",
+    help: "Whether /metrics requires a token",
   }),
   // These two are for tools that were written for Patroni or ramd.
   metricsAliases: defineSetting({
@@ -373,25 +374,25 @@ export const API_SETTINGS = {
     isShared: true,
     type: enumSettingType(["none", "patroni", "ramd", "all"]),
     default: "none",
-    help: "Whose metric names /metrics has besides pgraft's",
+    help: "Compatibility metric names that /metrics exposes in addition to pgraft's",
   }),
   openPatroniStatus: defineSetting({
     key: "open_patroni_status",
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether anybody may read /patroni, /cluster and /history without a token",
+    help: "Whether /patroni, /cluster and /history can be read without a token",
   }),
   autoTls: defineSetting({
     key: "auto_tls",
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether the HTTP interface, without tls_cert, uses the certificate of [raft]",
+    help: "Whether the HTTP API uses the [raft] certificate when tls_cert is not set",
   }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "plain HTTP"),
     default: "",
-    help: "The certificate chain of the HTTP interface, PEM; it answers HTTPS only then",
+    help: "Certificate chain of the HTTP API (PEM); if set, the API accepts only HTTPS",
     aliases: ["cert_file", "tls_cert_file", "pgraft.cert_file"],
   }),
   tlsKey: defineSetting({
@@ -399,21 +400,21 @@ export const API_SETTINGS = {
     type: optionalType(PATH_TYPE, "plain HTTP"),
     default: "",
     isSecretPath: true,
-    help: "The private key of tls_cert, PEM",
+    help: "Private key for tls_cert (PEM)",
     aliases: ["key_file", "tls_key_file", "pgraft.key_file"],
   }),
   tlsCa: defineSetting({
     key: "tls_ca",
-    type: optionalType(PATH_TYPE, "not checked"),
+    type: optionalType(PATH_TYPE, "no verification"),
     default: "",
-    help: "The authorities that sign the certificates of HTTP interfaces and of their callers, PEM",
+    help: "CA certificates used to verify HTTP API servers and clients (PEM)",
     aliases: ["trusted_ca_file", "tls_ca_file", "pgraft.trusted_ca_file"],
   }),
   tlsVerifyClients: defineSetting({
     key: "tls_verify_clients",
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether callers must show a certificate that an authority of tls_ca has signed",
+    help: "Whether clients must present a certificate signed by a CA in tls_ca",
     aliases: ["client_cert_auth", "pgraft.client_cert_auth"],
   }),
 };
@@ -431,7 +432,7 @@ export const BRIDGE_SETTINGS = {
     isShared: true,
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether each call of an SQL function is logged with how long it took",
+    help: "Whether each call of an SQL function is logged with its duration",
     aliases: ["pgraft.trace_enabled"],
   }),
   healthPeriodMs: defineSetting({
@@ -447,7 +448,7 @@ export const BRIDGE_SETTINGS = {
     isShared: true,
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether each of those checks is logged, not only changes",
+    help: "Whether every health check is logged, not only status changes",
     aliases: ["pgraft.health_verbose"],
   }),
 };
@@ -466,21 +467,21 @@ export const LOG_SETTINGS = {
       warn: "warning",
     }),
     default: "info",
-    help: "The least severe messages that are logged",
+    help: "Minimum severity of logged messages",
     aliases: ["log_level", "raft_log_level", "pgraft.log_level"],
   }),
   format: defineSetting({
     key: "format",
     type: enumSettingType(["text", "json"]),
     default: "text",
-    help: "The form of log lines",
+    help: "Log output format",
     aliases: ["log_format"],
   }),
   file: defineSetting({
     key: "file",
     type: optionalType(PATH_TYPE, "standard error"),
     default: "",
-    help: "The file to append the log to; SIGHUP opens it again after a rotation",
+    help: "The file to append the log to; SIGHUP reopens it after rotation",
     aliases: ["log_file"],
   }),
   audit: defineSetting({
@@ -488,7 +489,7 @@ export const LOG_SETTINGS = {
     type: enumSettingType(["control", "all", "off"]),
     default: "control",
     help:
-      "Which changing calls are logged: of cluster, nodes and configuration, those of keys and entries as well, or none",
+      "Which write requests are logged: cluster, node and configuration changes (control), also key-value and log writes, or none",
   }),
 };
 

@@ -104,7 +104,7 @@ export async function readFileLayer(
   try {
     text = await readFile(path);
   } catch (error) {
-    const message = `The configuration cannot be read: ${whyUnreadable(path, error)}`;
+    const message = `Could not read the configuration file: ${whyUnreadable(path, error)}`;
     const isDenied = error instanceof Deno.errors.PermissionDenied;
     if (!isDenied) return failed(message);
     return { assignments: [], errors: [{ origin: originAt(0), message, isDenied }] };
@@ -112,9 +112,9 @@ export async function readFileLayer(
 
   if (text === null) {
     // The default file is optional, because flags and the environment can configure a node completely.
-    return explicitPath === null ? { assignments: [] } : failed("There is no such file");
+    return explicitPath === null ? { assignments: [] } : failed("File does not exist");
   }
-  if (text.length > MAX_FILE_LENGTH) return failed("The file is over 1 MB, too large for a configuration");
+  if (text.length > MAX_FILE_LENGTH) return failed("The configuration file is larger than 1 MB");
 
   const { entries, errors } = parseIni(text);
   return {
@@ -150,7 +150,7 @@ export function readEnvironmentLayer(env: Environment): ConfigLayer {
       CONFIG_FILE_VARIABLE,
       ...KNOWN_SETTINGS.map((setting) => setting.variable),
     ]);
-    warnings.push({ origin, message: `Nothing reads this environment variable${didYouMean(suggestion)}` });
+    warnings.push({ origin, message: `Unknown environment variable${didYouMean(suggestion)}` });
   }
   return { assignments, warnings };
 }

@@ -25,28 +25,28 @@ export function whyInvalidParameterName(name: string): string | null {
   const suggestion = SETTABLE_NAMES.find((candidate) =>
     candidate.endsWith(`.${key}`) && editDistance(candidate, name) <= 1
   );
-  return suggestion ? `${name} would do nothing${didYouMean(suggestion)}` : null;
+  return suggestion ? `${name} would have no effect${didYouMean(suggestion)}` : null;
 }
 
 /** Says what to write instead of a name that is in one of pgraft's sections, but cannot be set for the cluster. */
 function describeMisusedName(name: string): string {
   const target = lookUpSettingName(name, name);
-  if (target === null) return `${name} is no setting of pgraft${didYouMean(findNearestSetting(name))}`;
+  if (target === null) return `${name} is not a pgraft setting${didYouMean(findNearestSetting(name))}`;
   switch (target.kind) {
     case "removed":
       return target.message;
     case "inert":
-      return `${name} has no meaning here: ${target.reason}`;
+      return `${name} has no effect: ${target.reason}`;
     case "free": {
       const prefix = target.section.name === "postgresql.hba" ? HBA_PREFIX : "";
-      return `Write ${prefix}${target.key} instead of ${name}`;
+      return `Use ${prefix}${target.key} instead of ${name}`;
     }
     case "setting": {
       const { setting } = target;
       // `ctl config set` takes the settings of `[cluster]` without their section.
       const settable = SETTABLE_NAMES.find((candidate) => [candidate, `cluster.${candidate}`].includes(setting.name));
-      if (settable) return `Write ${settable} instead of ${name}`;
-      return `${name} is each node's own: set ${setting.definition.key} in [${setting.section}] of its file, and restart pgraft there`;
+      if (settable) return `Use ${settable} instead of ${name}`;
+      return `${name} is a per-node setting: set ${setting.definition.key} in [${setting.section}] of the node's configuration file, and restart pgraft on that node`;
     }
   }
 }

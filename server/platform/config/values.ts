@@ -74,7 +74,7 @@ export class SettingValues {
     const target = lookUpSettingName(name, key);
     if (target === null) {
       const hint = didYouMean(suggestSettingName(name)) || "; pgraft serve --help lists all settings";
-      this.errors.push({ origin, message: `${name} is no setting${hint}` });
+      this.errors.push({ origin, message: `Unknown setting ${name}${hint}` });
     } else if (target.kind === "setting") {
       this.#addSetting(target.setting, target.part, { ...raw, text: target.rewrite(text) });
     } else if (target.kind === "free") {
@@ -82,7 +82,7 @@ export class SettingValues {
     } else if (target.kind === "removed") {
       this.errors.push({ origin, message: target.message });
     } else {
-      const message = `${name} has no meaning here: ${target.reason}`;
+      const message = `${name} has no effect: ${target.reason}`;
       if (!this.warnings.some((warning) => warning.message === message)) this.warnings.push({ origin, message });
     }
   }
@@ -109,7 +109,7 @@ export class SettingValues {
   #addFree(section: FreeSection, key: string, raw: RawValue): void {
     const name = `${section.name}.${key}`;
     const violation = hasControlCharacter(raw.text)
-      ? "has a control character; allowed: text of one line"
+      ? "contains a control character; allowed: a single line of text"
       : section.validate(key, raw.text);
     if (violation !== null) {
       this.errors.push({ origin: raw.origin, message: `${name} ${violation}` });
@@ -126,7 +126,7 @@ export class SettingValues {
     const alias = other.name === name ? "" : ` as ${other.name}`;
     this.errors.push({
       origin: raw.origin,
-      message: `${labelOf(raw, name)} is already set${alias} at ${formatOrigin(other.origin)}; keep one of them`,
+      message: `${labelOf(raw, name)} is already set${alias} at ${formatOrigin(other.origin)}; remove one of them`,
     });
   }
 
@@ -154,7 +154,8 @@ export class SettingValues {
     } else {
       const shown = quoteInvalidText(setting, text);
       const reason = parsed.reason ? `: ${parsed.reason}` : "";
-      const message = `${labelOf(source, settingName(setting))} is ${shown}${reason}; allowed: ${setting.type.allowed}`;
+      const label = labelOf(source, settingName(setting));
+      const message = `Invalid value ${shown} for ${label}${reason}; allowed: ${setting.type.allowed}`;
       this.errors.push({ origin, message });
     }
     return true;
@@ -206,6 +207,6 @@ function labelOf(raw: RawValue | undefined, name: string): string {
 
 /** Quotes a value for an error message, unless it may be a secret that was given in place of its path. */
 function quoteInvalidText(setting: AnySetting, text: string): string {
-  if (setting.isSecretPath) return "a text that is not shown";
+  if (setting.isSecretPath) return "(hidden)";
   return JSON.stringify(text.length > MAX_QUOTED_CHARS ? `${text.slice(0, MAX_QUOTED_CHARS)}…` : text);
 }

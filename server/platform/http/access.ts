@@ -90,14 +90,14 @@ function requireIdentity(rules: AccessRules, { headers }: RouteRequest): CallerI
   if (rules.mayBeUnapplied?.(token)) {
     throw new Problem(
       "no_quorum",
-      "This node has not caught up with its cluster, so it can't check a token; try again",
+      "Could not verify the token because this node has not caught up with the cluster; try again",
     );
   }
 
   if (authorization === null) {
     throw new Problem(
       "unauthorized",
-      `A call over TCP needs a token, also from this machine; ${rules.authenticationHint}`,
+      `Requests over TCP require a token, even from localhost; ${rules.authenticationHint}`,
       {
         headers: { "www-authenticate": "Bearer" },
       },
@@ -118,7 +118,7 @@ function tokenOf(authorization: string, headers: Headers): string {
   const [, scheme = "", value = ""] = /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
   if (scheme.toLowerCase() !== "basic") return value;
   if (headers.has("origin") || headers.has("sec-fetch-site")) {
-    throw new Problem("forbidden", "A browser may not use HTTP Basic; send the token as Bearer");
+    throw new Problem("forbidden", "HTTP Basic authentication is not allowed from a browser; use a bearer token");
   }
   try {
     return /^[^:]*:(.*)$/.exec(atob(value))?.[1] ?? "";

@@ -85,7 +85,7 @@ class RestartingServer implements SocketServer {
 
   async shutdown(): Promise<void> {
     this.#isShutDown = true;
-    await this.#server.shutdown().catch(logAtDebug("The API's socket had already failed"));
+    await this.#server.shutdown().catch(logAtDebug("The API socket had already failed"));
   }
 
   async close(): Promise<void> {
@@ -114,7 +114,7 @@ class RestartingServer implements SocketServer {
         this.#server = await open();
       } catch (error) {
         // `#server` is still the failed one, so the loop tries again.
-        LOG.debug("Could not reopen the API's socket", { reason: messageOf(error) });
+        LOG.debug("Could not reopen the API socket", { reason: messageOf(error) });
       }
     }
   }
@@ -122,7 +122,7 @@ class RestartingServer implements SocketServer {
 
 /** A failure is only logged, because the next attempt to listen removes the leftover socket first. */
 function removeSocket(path: string): Promise<void> {
-  return Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
+  return Deno.remove(path).catch(logAtDebug("Could not remove the API socket"));
 }
 
 /** Listens on a socket that only its owner can use. This must stay synchronous, because the umask is process-wide. */
@@ -136,7 +136,7 @@ function listen(
     using socketPath = openSocketPath(path);
     return Deno.serve({ path: socketPath.path, signal, onListen: () => {} }, (request) => handler(request));
   } catch (error) {
-    throw new Error(`Can't listen at the socket ${path}: ${messageOf(error)}`, { cause: error });
+    throw new Error(`Could not listen on socket ${path}: ${messageOf(error)}`, { cause: error });
   } finally {
     Deno.umask(mask);
   }
@@ -147,12 +147,12 @@ async function removeStaleSocket(path: string): Promise<void> {
   const info = await nullIfMissing(Deno.lstat(path));
   if (info === null) return;
   if (!info.isSocket) {
-    throw new Error(`api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`);
+    throw new Error(`api.socket is ${path}, which exists and is not a socket: move the file, or choose another path`);
   }
 
   const owner = await identifyListener(path);
   if (owner !== null) {
-    throw new Error(`${owner} listens at the socket ${path} already: stop it, or set api.socket to another path`);
+    throw new Error(`${owner} is already listening on socket ${path}: stop it, or set api.socket to another path`);
   }
   await Deno.remove(path);
 }
@@ -175,7 +175,7 @@ async function identifyListener(path: string): Promise<string | null> {
       signal: AbortSignal.timeout(IDENTIFY_TIMEOUT_MS),
     });
     const { id, name } = await response.json();
-    return `The agent of node ${id} (${name})`;
+    return `pgraft on node ${id} (${name})`;
   } catch (error) {
     // An unknown program may respond with anything, or not at all.
     LOG.debug("The socket's listener did not identify itself", { reason: messageOf(error) });
@@ -187,7 +187,7 @@ async function identifyListener(path: string): Promise<string | null> {
 async function requireGroup(group: string, directory: string): Promise<number> {
   const gid = findGroup(group);
   if (gid === null) {
-    throw new Error(`api.socket_group is ${group}, and there is no such group: make it, or name another`);
+    throw new Error(`api.socket_group is ${group}, but that group does not exist: create it, or specify another group`);
   }
 
   const info = await Deno.stat(directory);
@@ -195,6 +195,6 @@ async function requireGroup(group: string, directory: string): Promise<number> {
   const mayEnter = info.mode !== null && (info.mode & executeBit) !== 0;
   if (mayEnter) return gid;
   throw new Error(
-    `api.socket_group is ${group}, which may not enter ${directory}: set api.socket to a path in a directory that it may enter, such as /run/pgraft/api.sock`,
+    `api.socket_group is ${group}, which cannot access directory ${directory}: set api.socket to a path in a directory that the group can access, such as /run/pgraft/api.sock`,
   );
 }

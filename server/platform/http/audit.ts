@@ -136,7 +136,7 @@ export class AuditTrail {
       for (const entry of earlier) this.#changes.add(`${entry.caller} ${entry.outcome}`, entry);
     } catch (error) {
       // The file does not exist at the first start. A damaged one is overwritten at the next change.
-      LOG.debug("No earlier changes were read", { reason: messageOf(error) });
+      LOG.debug("Could not read the saved audit entries", { reason: messageOf(error) });
     }
     this.#file = file;
   }
@@ -154,7 +154,7 @@ export class AuditTrail {
     this.#saving = this.#saving.then(() => {
       this.#isSaveQueued = false;
       return writePrivateFile(file, JSON.stringify(this.#changes.entries));
-    }).catch((error) => LOG.debug("The changes were not saved", { reason: messageOf(error) }));
+    }).catch((error) => LOG.debug("Could not save the audit entries", { reason: messageOf(error) }));
   }
 
   /** Decides whether to log a call. The throttles come last, because consulting them counts the call. */

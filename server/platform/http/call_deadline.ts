@@ -83,7 +83,7 @@ export function proposeLimitsFor(deadline: CallDeadline): Required<Pick<ProposeO
  */
 export function requireTimeLeft(deadline: CallDeadline): void {
   if (deadline.remainingMs() > 0) return;
-  throw new Problem("no_quorum", "The client's timeout expired before the change could start; nothing happened");
+  throw new Problem("no_quorum", "The client's timeout expired before the change could start; nothing was changed");
 }
 
 /**
@@ -94,7 +94,7 @@ export function problemOfCall(problem: Problem, deadline: CallDeadline): Problem
   if (!deadline.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) return problem;
   return new Problem(
     "outcome_unknown",
-    "Only the first step of the change is committed: no leader accepted the next one. Check the cluster's state and repeat the request",
+    "Only the first step of the change was committed: no Raft leader accepted the next one. Check the cluster's state and retry the request",
     { cause: problem },
   );
 }
@@ -108,5 +108,5 @@ export function clientTimeoutOf({ headers }: Pick<Request, "headers">): number {
   const text = headers.get(TIMEOUT_HEADER);
   if (text === null) return Infinity;
   if (/^\d{1,9}$/.test(text)) return Number(text);
-  throw new Problem("bad_request", "X-Pgraft-Timeout-Ms must be a whole number of milliseconds");
+  throw new Problem("bad_request", "X-Pgraft-Timeout-Ms must be an integer number of milliseconds");
 }

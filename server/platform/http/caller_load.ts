@@ -62,7 +62,9 @@ export class CallerLoad {
   }
 
   #tooManyOpen(requests: string): Problem {
-    return busyProblem(`${requests} of ${this.caller} are open on this node; end some, or use another token`);
+    return busyProblem(
+      `${requests} from ${this.caller} are already in progress on this node; close some, or use another token`,
+    );
   }
 
   /** Counts memory that is in use already. */
@@ -141,8 +143,9 @@ export class OpenRequest {
       // The reservation is still queued, so release it as soon as it is granted.
       pending.then((release) => release());
     }
+    const limitMb = MAX_CALLER_BYTES >> 20;
     throw busyProblem(
-      `The requests and unread responses of ${load.caller} take ${MAX_CALLER_BYTES >> 20} MB; read those, or send less`,
+      `The requests and unread responses of ${load.caller} have reached the limit of ${limitMb} MB; read the responses, or send less data`,
     );
   }
 

@@ -143,7 +143,7 @@ export function integerParameter(summary: string, bounds: Bounds = {}): Paramete
       const text = input ?? "";
       const value = Number(text);
       const isValid = /^\d{1,16}$/.test(text) && value >= min && value <= max;
-      return isValid ? value : refuse(`"${text}" is no whole number from ${min} to ${max}`);
+      return isValid ? value : refuse(`"${text}" is not an integer from ${min} to ${max}`);
     },
   };
 }
@@ -188,7 +188,7 @@ export function requiredStringParameter(summary: string): Parameter<string, true
 }
 
 /** The `:id` of a member in a path. */
-export const MEMBER_ID = { id: integerParameter("The member's number", { min: 1, max: 1000 }) };
+export const MEMBER_ID = { id: integerParameter("The node ID", { min: 1, max: 1000 }) };
 
 /** A member ID in a body. */
 export const MEMBER_ID_FIELD = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));

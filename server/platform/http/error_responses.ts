@@ -27,7 +27,7 @@ const RAFT_PROBLEMS: Readonly<Record<RaftErrorCode, ProblemCode>> = {
 export function problemOf(error: unknown, isChange: boolean): Problem {
   if (error instanceof Problem) return error;
   if (!(error instanceof RaftError)) {
-    return new Problem("internal", `The node failed on this request: ${messageOf(error)}`, { cause: error });
+    return new Problem("internal", `Internal error: ${messageOf(error)}`, { cause: error });
   }
   const mapped = RAFT_PROBLEMS[error.code];
   // A change that was in progress when the node ended may have been committed.

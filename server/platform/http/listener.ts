@@ -112,7 +112,7 @@ export class HttpListener {
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     this.#server.on(
       "error",
-      (cause) => reject(new Error(`Can't listen at ${formatHostPort(where)}: ${messageOf(cause)}`, { cause })),
+      (cause) => reject(new Error(`Could not listen on ${formatHostPort(where)}: ${messageOf(cause)}`, { cause })),
     );
     this.#server.listen(where, resolve);
     await promise;

@@ -56,7 +56,7 @@ export function openapiOf(version: string, routes: readonly Route[]): JsonSchema
     info: {
       title: "pgraft",
       version,
-      description: "A node of a pgraft cluster. docs/reference/http-api.md says what the routes are for.",
+      description: "The HTTP API of a pgraft node. See docs/reference/http-api.md for details.",
     },
     paths,
     components: {
@@ -64,7 +64,7 @@ export function openapiOf(version: string, routes: readonly Route[]): JsonSchema
       schemas: { problem: jsonSchemaOf(v.object({ ...entries, code })) },
       responses: {
         problem: {
-          description: "A problem (RFC 9457)",
+          description: "An error (RFC 9457)",
           content: contentOf({ $ref: "#/components/schemas/problem" }, "application/problem+json"),
         },
       },
@@ -128,8 +128,8 @@ export function openapiRoute(version: string, others: readonly Route[]): Route {
     method: "GET",
     path: "/openapi.json",
     access: "read",
-    summary: "All routes in OpenAPI 3.1",
-    answers: { 200: { summary: "The description", schema: { type: "object" } } },
+    summary: "Get the OpenAPI 3.1 description of this API",
+    answers: { 200: { summary: "The OpenAPI document", schema: { type: "object" } } },
     handle: () => {
       response ??= jsonResponse(openapiOf(version, [...others, route]));
       return response;

@@ -62,6 +62,6 @@ export function requirePermission(identity: CallerIdentity, permission: Permissi
   if (hasPermission(identity, permission)) return;
   throw new Problem(
     "forbidden",
-    `${what} needs the right to ${permission}, and the call came with the right ${identity.permission} (${identity.caller})`,
+    `${what} requires the ${permission} permission, but the client (${identity.caller}) has the ${identity.permission} permission`,
   );
 }

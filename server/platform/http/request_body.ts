@@ -16,7 +16,7 @@ export function readBodyText(request: RouteRequest, maxBytes: number, deadlines:
   const timeout = Promise.withResolvers<never>();
   const { met: cancelTimeout } = deadlines.begin(() =>
     timeout.reject(
-      new Problem("request_timeout", `The body did not come within ${deadlines.timeoutMs} ms; send it without pauses`),
+      new Problem("request_timeout", `Timed out after ${deadlines.timeoutMs} ms waiting for the request body`),
     )
   );
   return Promise.race([readUpTo(request, maxBytes).finally(cancelTimeout), timeout.promise]);
@@ -43,6 +43,9 @@ async function readUpTo(request: RouteRequest, maxBytes: number): Promise<string
 
 function requireSize(bytes: number, maxBytes: number): void {
   if (bytes > maxBytes) {
-    throw new Problem("too_large", `The body exceeds ${maxBytes} bytes; send less, or raise max_entry_size`);
+    throw new Problem(
+      "too_large",
+      `The request body exceeds ${maxBytes} bytes; send less data, or raise max_entry_size`,
+    );
   }
 }

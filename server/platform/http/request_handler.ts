@@ -162,7 +162,7 @@ export class RequestHandler {
     const { request, source, requestId, query, from, isChange } = context;
     const { rules, maxBodyBytes } = this.#options;
     const isPublic = route.access === "open";
-    if (!isPublic && this.#drained) throw new Problem("stopping", "The node is stopping; ask another one");
+    if (!isPublic && this.#drained) throw new Problem("stopping", "The node is stopping; try another node");
 
     context.identity = authenticate(rules, route, request, source);
     authorize(context.identity, route);

@@ -135,9 +135,9 @@ export function parseJsonObject(text: string): Record<string, unknown> {
   try {
     value = JSON.parse(text);
   } catch (cause) {
-    throw new Problem("bad_request", "The body is not JSON", { cause });
+    throw new Problem("bad_request", "The request body is not valid JSON", { cause });
   }
-  if (!isObject(value)) throw new Problem("bad_request", "The body is not a JSON object");
+  if (!isObject(value)) throw new Problem("bad_request", "The request body is not a JSON object");
   return value;
 }
 

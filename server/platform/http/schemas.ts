@@ -45,15 +45,21 @@ export const PROBLEM_RESPONSE = v.object({
   type: v.string(),
   title: v.string(),
   status: UINT,
-  code: described(v.union([v.string(), UINT]), "What went wrong; etcd's routes may name gRPC's number"),
+  code: described(v.union([v.string(), UINT]), "The error code; etcd-compatible routes may return a numeric gRPC code"),
   detail: v.string(),
   request_id: v.string(),
   leader: described(
     v.optional(v.object({ id: UINT, api: v.string() })),
     "The Raft leader, if it can serve the request",
   ),
-  missing: described(v.optional(v.array(UINT)), "The members that a refused failover cannot seal"),
-  rules: described(v.optional(v.array(v.string())), "The sync rules that a refused failover would abandon"),
+  missing: described(
+    v.optional(v.array(UINT)),
+    "For a rejected failover, the nodes that cannot be stopped from receiving WAL",
+  ),
+  rules: described(
+    v.optional(v.array(v.string())),
+    "For a rejected failover, the synchronous standby requirements that it would abandon",
+  ),
   current: described(v.optional(v.unknown()), "The current value after a failed condition"),
 });
 
@@ -101,7 +107,7 @@ export const HEALTH_RESPONSE = responseSchema("This node's health, in etcd's for
   reason: v.string(),
 });
 
-export const LOG_LEVEL_RESPONSE = responseSchema("The level in force, and that of the configuration", {
+export const LOG_LEVEL_RESPONSE = responseSchema("The current and the configured log level", {
   level: v.string(),
   configured: v.string(),
 });
@@ -126,13 +132,13 @@ export const NOW_EVENT = v.object({
 const CHANGE_RESPONSE = responseSchema("The state of the change", {
   id: v.string(),
   state: v.picklist(["unknown", "committed", "begun", "refused", "cancelled", "over"]),
-  reason: described(v.optional(v.string()), "The reason for a refusal"),
+  reason: described(v.optional(v.string()), "Why the change was rejected"),
 });
 
 const TOKEN = v.object({
   name: v.string(),
   permission: v.picklist(PERMISSIONS),
-  prefix: described(v.string(), "With the right keys, what every key must begin with"),
+  prefix: described(v.string(), "The key prefix that a token with the keys permission is restricted to"),
   created_at_ms: v.number(),
   expires_at_ms: described(v.nullable(v.number()), "Null if the token never expires"),
 });
@@ -142,7 +148,7 @@ export type TokenJson = JsonOf<typeof TOKEN>;
 /** The response field that lists the members which a cluster-wide query did not reach. */
 export const MISSING = described(
   v.array(v.object({ ...OF_NODE, reason: v.string() })),
-  "The members that could not be asked",
+  "The nodes that could not be queried",
 );
 /** The members that did not respond to a cluster-wide query. */
 export type MissingMembersJson = JsonOf<typeof MISSING>;
@@ -156,10 +162,10 @@ const CHANGE_ID = { id: requiredStringParameter("The Idempotency-Key of the chan
 
 /** The routes for the log level, metrics, the outcome of changes, and API tokens. */
 export const PLATFORM_API = {
-  "GET /v1/log-level": { access: "read", summary: "This node's log level", response: LOG_LEVEL_RESPONSE },
+  "GET /v1/log-level": { access: "read", summary: "Get this node's log level", response: LOG_LEVEL_RESPONSE },
   "PUT /v1/log-level": {
     access: "operate",
-    summary: "Log at another level until this node's process ends; null goes back to what is configured",
+    summary: "Set this node's log level until pgraft restarts; null restores the configured level",
     body: v.strictObject({ level: v.nullable(v.picklist(["debug", "info", "warning", "error"])) }),
     response: LOG_LEVEL_RESPONSE,
     isIdempotent: true,
@@ -175,7 +181,7 @@ export const PLATFORM_API = {
   },
   "GET /v1/changes/:id": {
     access: "read",
-    summary: "The outcome of a change",
+    summary: "Get the outcome of a change",
     params: CHANGE_ID,
     response: CHANGE_RESPONSE,
   },
@@ -203,7 +209,7 @@ export const PLATFORM_API = {
   },
   "GET /v1/tokens": {
     access: "administer",
-    summary: "List the tokens and their rights",
+    summary: "List the tokens and their permissions",
     response: responseSchema("All tokens, including expired ones, without their secrets", {
       tokens: v.array(TOKEN),
     }),

@@ -34,6 +34,6 @@ async function openToAppend(path: string): Promise<Deno.FsFile> {
   try {
     return await Deno.open(path, { create: true, append: true, mode: 0o640 });
   } catch (cause) {
-    throw new Error(`${messageOf(cause)}: set file in [log] to a file that the node's user may write`, { cause });
+    throw new Error(`${messageOf(cause)}: set file in [log] to a file that the node's user can write to`, { cause });
   }
 }

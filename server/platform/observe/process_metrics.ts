@@ -8,7 +8,7 @@ import { type CollectedMetric, counterOf, gaugeOf } from "./metrics.ts";
 /** The names that every exporter uses, so that ready-made dashboards find them. */
 export const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
   gaugeOf("process_resident_memory_bytes", "Resident memory of the process", ({ rss }) => rss),
-  gaugeOf("pgraft_heap_total_bytes", "Memory that the JavaScript heap has taken", ({ heapTotal }) => heapTotal),
+  gaugeOf("pgraft_heap_total_bytes", "Memory allocated for the JavaScript heap", ({ heapTotal }) => heapTotal),
   gaugeOf("pgraft_heap_used_bytes", "Memory of the JavaScript heap that is in use", ({ heapUsed }) => heapUsed),
   gaugeOf(
     "pgraft_external_memory_bytes",
@@ -22,7 +22,7 @@ export const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
   }),
   gaugeOf(
     "process_start_time_seconds",
-    "When the process began, in seconds since 1970",
+    "Start time of the process, in seconds since the Unix epoch",
     () => performance.timeOrigin / 1000,
   ),
 ];

@@ -47,23 +47,35 @@ export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   statusField("pgraft_term", "Raft term", "term"),
   gaugeOf(
     "pgraft_role",
-    "1 for the role in the Raft group",
+    "1 for this node's current Raft role, otherwise 0",
     ({ role }) => ROLES.map((candidate) => ({ labels: { role: candidate }, value: Number(candidate === role) })),
   ),
   gaugeOf("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => Number(role === "leader")),
-  statusField("pgraft_leader_id", "The Raft leader that this node knows, 0 for none", "leaderId"),
+  statusField("pgraft_leader_id", "Node ID of the Raft leader as seen by this node; 0 if none", "leaderId"),
   gaugeOf("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => Number(leaderId !== 0)),
-  statusField("pgraft_commit_index", "The last entry that this node knows to be committed", "commitIndex"),
-  statusField("pgraft_applied_index", "The last entry that this node has applied", "appliedIndex"),
-  statusField("pgraft_last_index", "The last entry of the log", "lastIndex"),
-  statusField("pgraft_durable_index", "The last entry that is on this node's disk", "durableIndex"),
-  statusField("pgraft_first_index", "The first entry that the log still has", "firstIndex"),
-  statusField("pgraft_snapshot_index", "The last entry in the newest snapshot, 0 without one", "snapshotIndex"),
-  gaugeOf("pgraft_log_size", "Entries in the log", ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1),
-  statusField("pgraft_log_size_bytes", "Size of the log's entries", "logSizeBytes"),
-  statusField("pgraft_queued_writes", "Writes that wait for the disk", "queuedWrites"),
-  statusField("pgraft_proposals_pending", "Proposals of this node whose outcome is open", "pendingProposals"),
-  statusField("pgraft_reads_pending", "Linearizable reads of this node that wait", "pendingReads"),
+  statusField(
+    "pgraft_commit_index",
+    "Index of the last Raft log entry that this node knows to be committed",
+    "commitIndex",
+  ),
+  statusField("pgraft_applied_index", "Index of the last Raft log entry that this node has applied", "appliedIndex"),
+  statusField("pgraft_last_index", "Index of the last Raft log entry", "lastIndex"),
+  statusField("pgraft_durable_index", "Index of the last Raft log entry that is on this node's disk", "durableIndex"),
+  statusField("pgraft_first_index", "Index of the oldest retained Raft log entry", "firstIndex"),
+  statusField(
+    "pgraft_snapshot_index",
+    "Index of the last Raft log entry in the newest snapshot; 0 if none",
+    "snapshotIndex",
+  ),
+  gaugeOf(
+    "pgraft_log_size",
+    "Number of entries in the Raft log",
+    ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1,
+  ),
+  statusField("pgraft_log_size_bytes", "Size of the Raft log entries", "logSizeBytes"),
+  statusField("pgraft_queued_writes", "Raft writes queued for disk", "queuedWrites"),
+  statusField("pgraft_proposals_pending", "Pending Raft proposals from this node", "pendingProposals"),
+  statusField("pgraft_reads_pending", "Pending linearizable reads on this node", "pendingReads"),
   gaugeOf(
     "pgraft_members",
     "Members of the Raft group by role",
@@ -75,22 +87,22 @@ export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   ),
   gaugeOf(
     "pgraft_member_match_index",
-    "On the leader: the last entry known to be on the member's disk",
+    "On the Raft leader: the last entry known to be on the member's disk",
     perMember(({ matchIndex }) => matchIndex),
   ),
   gaugeOf(
     "pgraft_member_last_contact_seconds",
-    "On the leader: time since the member last answered",
+    "On the Raft leader: time since the member last responded",
     perMember(({ lastContactMs }) => lastContactMs === null ? null : lastContactMs / 1000),
   ),
   gaugeOf(
     "pgraft_member_active",
-    "On the leader: whether the member answered lately",
+    "On the Raft leader: whether the member responded recently",
     perMember(({ active }) => active === null ? null : Number(active)),
   ),
   gaugeOf(
     "pgraft_member_down",
-    "Whether the member's process is gone, as this node's streams show",
+    "Whether the member's process is down, based on this node's peer connections",
     perMember(({ gone }) => Number(gone)),
   ),
 ];
@@ -108,17 +120,17 @@ export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
   ),
   gaugeOf(
     "pgraft_peer_round_trip_seconds",
-    "The last measured round trip to the peer, through both event loops",
+    "The last measured round-trip time to the peer, including event loop delay on both nodes",
     perPeer(({ rttMs }) => rttMs === null ? null : rttMs / 1000),
   ),
   gaugeOf(
     "pgraft_peer_queue_bytes",
-    "Size of the messages that wait to be sent to the peer",
+    "Size of the messages queued for the peer",
     perPeer((stats) => stats.queuedBytes),
   ),
   gaugeOf(
     "pgraft_peer_queue_messages",
-    "Messages that wait to be sent to the peer",
+    "Messages queued for the peer",
     perPeer((stats) => stats.queuedMessages),
   ),
   counterOf(
@@ -128,7 +140,7 @@ export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
   ),
   counterOf(
     "pgraft_peer_received_messages_total",
-    "Messages that came from the peer",
+    "Messages received from the peer",
     perPeer((stats) => stats.receivedMessages),
   ),
 ];
@@ -142,33 +154,33 @@ export function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
   });
   const persisted = registry.counter({
     name: "pgraft_persisted_entries_total",
-    help: "Entries that were written to disk",
+    help: "Raft log entries written to disk",
   });
-  const applied = registry.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
+  const applied = registry.counter({ name: "pgraft_applied_entries_total", help: "Raft log entries applied" });
   const applySeconds = registry.counter({
     name: "pgraft_apply_seconds_total",
     help: "Time spent in the state machine",
   });
   const commitDuration = registry.histogram({
     name: "pgraft_commit_duration_seconds",
-    help: "Time from a proposal of this node until it was applied here",
+    help: "Time from proposing an entry on this node to applying it",
     bounds: LATENCY_BUCKETS_SECONDS,
   });
   const taken = registry.counter({
     name: "pgraft_snapshots_taken_total",
-    help: "Snapshots of this node's state that became durable",
+    help: "Raft snapshots written to disk by this node",
   });
   const snapshotSeconds = registry.counter({
     name: "pgraft_snapshots_taken_seconds_total",
-    help: "Time from the beginning of snapshots until they were durable",
+    help: "Time spent taking Raft snapshots and writing them to disk",
   });
   const installed = registry.counter({
     name: "pgraft_snapshots_installed_total",
-    help: "Snapshots of a leader that this node has installed",
+    help: "Snapshots installed from the Raft leader",
   });
   const snapshotSize = registry.gauge({
     name: "pgraft_snapshot_size_bytes",
-    help: "Size of the last snapshot that was taken or installed, 0 before",
+    help: "Size of the last snapshot that was taken or installed; 0 if none",
   });
   return {
     persisted: (entries, tookMs) => {

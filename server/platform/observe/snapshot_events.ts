@@ -16,12 +16,12 @@ export function withSnapshotEvents(observer: DriverObserver, journal: EventJourn
     ...observer,
     snapshotTaken: (sizeBytes, tookMs) => {
       observer.snapshotTaken?.(sizeBytes, tookMs);
-      const text = `A snapshot of ${sizeBytes} bytes was taken`;
+      const text = `Created a Raft snapshot (${sizeBytes} bytes)`;
       journal.record({ kind: "snapshot", text, fields: { what: "taken", size_bytes: sizeBytes } });
     },
     snapshotUnreadable: (index, error) => {
-      const text = `The snapshot at entry ${index} can't be read for a member that needs it: ` +
-        `${messageOf(error)}; another one is taken in its place. Check this node's disk`;
+      const text = `Could not read the Raft snapshot at entry ${index}, which another node needs: ` +
+        `${messageOf(error)}; creating a new snapshot. Check this node's disk`;
       LOG.error("raft_snapshot_unreadable", "Could not read a Raft snapshot, taking a new one", {
         index,
         reason: messageOf(error),
@@ -30,7 +30,7 @@ export function withSnapshotEvents(observer: DriverObserver, journal: EventJourn
     },
     snapshotInstalled: (sizeBytes) => {
       observer.snapshotInstalled?.(sizeBytes);
-      const text = `The leader's snapshot of ${sizeBytes} bytes was installed`;
+      const text = `Installed a snapshot from the Raft leader (${sizeBytes} bytes)`;
       journal.record({ kind: "snapshot", text, fields: { what: "installed", size_bytes: sizeBytes } });
     },
   };

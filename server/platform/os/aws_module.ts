@@ -16,8 +16,8 @@ export async function importAwsModule<Exports>(): Promise<Exports> {
     return loaded as Exports;
   } catch (error) {
     throw new Error(
-      `AWS's credential library can't be loaded (${messageOf(error)}): ` +
-        "set s3_credentials_file in [backup], or start pgraft as its own user",
+      `Could not load the AWS credential library (${messageOf(error)}): ` +
+        "set s3_credentials_file in [backup], or start pgraft as its service user",
     );
   }
 }
@@ -31,7 +31,7 @@ export async function keepAwsModuleLoadable(): Promise<void> {
   // The request signer is in that cache too, and an S3 repository can be set up at any time.
   await import("aws4fetch");
   if (await mayHaveIamRole()) {
-    await importAwsModule().catch(logAtDebug("The module for AWS's roles was not loaded ahead"));
+    await importAwsModule().catch(logAtDebug("Could not preload the AWS credential library"));
   }
 }
 

@@ -50,7 +50,7 @@ export async function lockDataDirectory(directory: string, signal: AbortSignal):
   if (file === null) return null;
   if (await waitForLock(file, signal)) return file;
   file.close();
-  throw new Deno.errors.Busy(`Another pgraft command is working in ${directory}: let it finish first`);
+  throw new Deno.errors.Busy(`Another pgraft command is using ${directory}: wait for it to finish`);
 }
 
 /** Records this process as the running node until the result is disposed of. The caller holds the Raft log's lock. */
@@ -90,7 +90,9 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   if (!isProcessAlive(Number(pid), startTime)) {
     // Without a lock the file is stale. With one, its holder is a process that is not visible from here.
     if (isUnlocked) return false;
-    throw new Error(`The node in ${directory} runs in another container or on another machine: run this command there`);
+    throw new Error(
+      `The node in ${directory} is running in another container or on another host: run this command there`,
+    );
   }
   // A live process without the lock is still suspended by an earlier command.
   if (isUnlocked && request === "suspend") return true;

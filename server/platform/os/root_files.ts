@@ -90,7 +90,7 @@ export async function resolveTrustedPath(path: string, trusted: TrustedOwners): 
     current = next;
     remaining = rest;
   }
-  throw new Error(`"${path}" contains a loop of symbolic links: correct them`);
+  throw new Error(`"${path}" contains a symbolic link loop: fix the links`);
 }
 
 function componentsOf(path: string): string[] {
@@ -157,7 +157,7 @@ export async function createConfigDirectory(path: string): Promise<void> {
   if (resolved.kind === "exists") return;
   if (resolved.kind === "untrusted") {
     throw new Error(
-      `Others can change ${resolved.path}, so root writes no secrets below it: choose another --dir, or run pgraft init without root`,
+      `Cannot write secrets as root because ${resolved.path} is writable by other users: choose another --dir, or run pgraft init as a non-root user`,
     );
   }
 
@@ -222,7 +222,7 @@ export async function readTextAsRoot(path: string): Promise<string> {
     await file.close();
   }
   throw new Error(
-    `other users can change ${resolved.path}, and root follows no link there: name a regular file by its real path`,
+    `${resolved.path} is writable by other users, so links in it are not followed as root: specify the real path of a regular file`,
   );
 }
 

@@ -43,7 +43,7 @@ export function becomeUser(account: OsAccount, { lowPorts }: { readonly lowPorts
       libc.setuid(uid) === 0;
     if (!hasSwitched) {
       throw new Error(
-        `pgraft runs as root and may not become ${name}: start it as ${name}, or allow it CAP_SETUID and CAP_SETGID`,
+        `Could not switch from root to user ${name}: start pgraft as ${name}, or grant CAP_SETUID and CAP_SETGID`,
       );
     }
 
@@ -51,7 +51,7 @@ export function becomeUser(account: OsAccount, { lowPorts }: { readonly lowPorts
     const keepsCapability = lowPorts && setCapabilities(libc, CAP_NET_BIND_SERVICE);
     // Without PR_SET_KEEPCAPS, setuid has already cleared the capabilities.
     const hasDropped = keepsCapability || setCapabilities(libc, 0) || !lowPorts;
-    if (!hasDropped) throw new Error(`pgraft cannot drop the capabilities of root: start it as ${name}`);
+    if (!hasDropped) throw new Error(`Could not drop root capabilities: start pgraft as ${name}`);
     // Other processes of this user must not read from memory what root has loaded.
     libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
   });

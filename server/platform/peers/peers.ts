@@ -203,7 +203,7 @@ export class Peers {
   ): RemoteCall<I, O> {
     this.#calls.set(name, (body, caller) => {
       if (caller.isMember || allowsNonMembers) return serve(decodeJson(body), caller);
-      throw new Problem("forbidden", `Node ${caller.id} is not a member: it may only ask to join`);
+      throw new Problem("forbidden", `Node ${caller.id} is not a member of the cluster and can only request to join`);
     });
     return async ({ id, address }, input, options) => {
       const bytes = await this.http.call({ id, address }, name, encodeJson(input), options);
@@ -237,7 +237,7 @@ export class Peers {
   /** Returns only a committed member list: a returning member must not rely on one that may be rolled back. */
   committedMembers(): MemberList {
     if (this.membership.isCommitted()) return this.membership.current();
-    throw new Problem("busy", "The members are being changed; ask again");
+    throw new Problem("busy", "A membership change is in progress; try again");
   }
 
   /**
@@ -274,7 +274,7 @@ export class Peers {
     try {
       const serve = this.#calls.get(name);
       if (serve) return { ok: true, value: await serve(body, caller) };
-      return { ok: false, code: "not_found", detail: `There is no call "${name}"` };
+      return { ok: false, code: "not_found", detail: `Unknown peer request "${name}"` };
     } catch (error) {
       return failureResponse(error);
     }

@@ -35,7 +35,7 @@ export async function refuseUnmarkedDirectory(directory: string): Promise<void> 
 
 function unknownFormat(directory: string): Error {
   const path = join(directory, FORMAT_FILE);
-  return new Error(`${path} is missing or damaged: copy it from another member, or choose an empty data_dir in [node]`);
+  return new Error(`${path} is missing or corrupted: copy it from another node, or choose an empty data_dir in [node]`);
 }
 
 /** Refuses a directory that this build can't use, and changes nothing. Returns its level; null if it is new. */
@@ -84,8 +84,8 @@ export async function createConfiguredDirectory(
     await create();
   } catch (error) {
     throw new Error(
-      `"${path}" can't be this node's directory (${messageOf(error)}): ` +
-        `set ${setting} to one that its user may make or write`,
+      `Could not use directory "${path}" (${messageOf(error)}): ` +
+        `set ${setting} to a directory that the node's user can create or write to`,
       { cause: error },
     );
   }

@@ -31,12 +31,12 @@ export const NO_LEVEL: Level = { level: 0, since: "" };
  * Explains why a build cannot run at a level; null if it can. The caller prepends the subject, such as "The cluster".
  */
 export function whyUnfit({ min, max }: LevelRange, { level, since }: Level): string | null {
-  if (level > max) return `is at feature level ${level}, which needs pgraft ${since} or later: install that`;
+  if (level > max) return `is at feature level ${level}, which requires pgraft ${since} or later: upgrade pgraft`;
   // A cluster without a level has no state yet, so any build can run it.
   if (level === NO_LEVEL.level) return null;
   if (level >= min) return null;
-  return `is at feature level ${level}, but this pgraft needs ${min}: ` +
-    "put the previous version back, and run pgraft ctl upgrade level first";
+  return `is at feature level ${level}, but this version of pgraft requires level ${min}: ` +
+    "reinstall the previous version, and run pgraft ctl upgrade level first";
 }
 
 /** Throws for a level that is too new. The node must stop, or its state would diverge from the other nodes'. */

@@ -58,14 +58,16 @@ export class ListSnapshot<Header, Item> {
     return {
       piece: (data) => {
         const piece = decodeIfValid(this.#pieceFormat, data);
-        if (piece?.version !== SNAPSHOT_VERSION) throw badSnapshotError("a piece is damaged, or of another version");
-        if (piece.first !== added) throw badSnapshotError("a piece is out of order");
+        if (piece?.version !== SNAPSHOT_VERSION) {
+          throw badSnapshotError("a chunk is corrupted or has an unsupported version");
+        }
+        if (piece.first !== added) throw badSnapshotError("a chunk is out of order");
         for (const item of piece.items) add(item);
         added += piece.items.length;
         last = piece;
       },
       done: () => {
-        if (last?.count !== added) throw badSnapshotError(`it ends after ${added} items`);
+        if (last?.count !== added) throw badSnapshotError(`the data is truncated after ${added} items`);
         done(last.header);
       },
     };

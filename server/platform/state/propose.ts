@@ -108,7 +108,7 @@ export class Proposer {
     const { key } = present(operation.idempotencyKey, "a key");
     const wasCancelled = await this.cancel(key, deadline);
     if (!wasCancelled) return { kind: "key_taken" };
-    throw new Problem("conflict", "The change was cancelled; nothing happened");
+    throw new Problem("conflict", "The request was canceled; nothing was changed");
   }
 }
 
@@ -143,7 +143,7 @@ export function requireLevel(
   if (behind.length > 0) steps.unshift(`upgrade pgraft on ${behind.map(({ id }) => nameOf(id)).join(", ")}`);
   throw new Problem(
     "conflict",
-    `${what} needs feature level ${level}, and the cluster is at ${machine.level}: ${steps.join(", and ")}`,
+    `${what} requires feature level ${level}, but the cluster is at level ${machine.level}: ${steps.join(", and ")}`,
   );
 }
 

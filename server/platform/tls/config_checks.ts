@@ -81,7 +81,7 @@ export async function checkPostgresCertificate({ postgresql }: NodeConfig): Prom
   if (!isSignedWithEdDsa(certificate)) return;
   throw new TlsError(
     "postgresql.tls_cert",
-    `the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
+    `the certificate in ${cert} is signed with EdDSA, which does not support channel binding; use a CA with an ECDSA or RSA key`,
   );
 }
 

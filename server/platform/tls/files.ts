@@ -67,13 +67,13 @@ async function readCertificates(setting: string, path: string): Promise<string> 
   } catch (error) {
     throw new TlsError(
       setting,
-      `the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
+      `could not parse the certificate in ${path} (${messageOf(error)}); provide a complete PEM certificate`,
       { cause: error },
     );
   }
   throw new TlsError(
     setting,
-    `the file ${path} holds no PEM certificate; name one that begins with -----BEGIN CERTIFICATE-----`,
+    `the file ${path} contains no PEM certificate; specify a file that begins with -----BEGIN CERTIFICATE-----`,
   );
 }
 
@@ -86,24 +86,24 @@ async function readKey(setting: string, path: string): Promise<string> {
     const octal = (mode & 0o777).toString(8).padStart(3, "0");
     throw new TlsError(
       setting,
-      `the key ${path} has mode ${octal}, so everybody on this machine can use it; run chmod 640 ${path}`,
+      `the key ${path} has mode ${octal}, which gives all users on this host access; run chmod 640 ${path}`,
     );
   }
   // Check for the common mistakes before parsing, so that each gets its own remedy.
   if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(
       setting,
-      `the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
+      `the key in ${path} is protected by a passphrase, which is not supported; remove the passphrase: openssl pkey -in ${path} -out NEW`,
     );
   }
   if (!PRIVATE_KEY.test(text)) {
-    throw new TlsError(setting, `the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
+    throw new TlsError(setting, `the file ${path} contains no PEM private key; specify the key for tls_cert`);
   }
   try {
     createPrivateKey(text);
     return text;
   } catch (error) {
-    throw new TlsError(setting, `the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
+    throw new TlsError(setting, `could not parse the key in ${path}; provide a complete PEM key`, { cause: error });
   }
 }
 
@@ -113,11 +113,11 @@ async function readText(setting: string, path: string): Promise<string> {
     if (size <= MAX_FILE_BYTES) return await Deno.readTextFile(path);
   } catch (error) {
     const why = error instanceof Deno.errors.PermissionDenied
-      ? `can't be read; ${explainReadPermission(path)}`
-      : `can't be read (${messageOf(error)}); correct the path`;
+      ? `could not be read; ${explainReadPermission(path)}`
+      : `could not be read (${messageOf(error)}); check the path`;
     throw new TlsError(setting, `the file ${path} ${why}`, { cause: error });
   }
-  throw new TlsError(setting, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
+  throw new TlsError(setting, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; specify a PEM file`);
 }
 
 /** Returns the leaf of a chain. {@linkcode readTlsFiles} has checked that there is one. */

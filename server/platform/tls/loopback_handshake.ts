@@ -65,7 +65,7 @@ export async function testHandshake(
     throw new TlsError(
       `${files.section}.tls_cert`,
       `the certificate in ${files.cert} would not be accepted by a client that trusts ${files.ca} ` +
-        `(${messageOf(error)}); issue one anew, with a key and a signature that TLS 1.2 takes`,
+        `(${messageOf(error)}); reissue it with a key type and signature algorithm that TLS 1.2 supports`,
       { cause: error },
     );
   } finally {

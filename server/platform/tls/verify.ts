@@ -45,7 +45,7 @@ export async function verifyTls(
     const { section, cert, key } = files;
     throw new TlsError(
       `${section}.tls_key`,
-      `the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
+      `the key in ${key} does not match the first certificate in ${cert}; specify a matching key and certificate`,
     );
   }
 
@@ -81,7 +81,7 @@ function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
   if (notAfter <= now) {
     throw new ValidityError(
       setting,
-      `${description} expired on ${formatUtc(notAfter)}; put a renewed one in its place`,
+      `${description} expired on ${formatUtc(notAfter)}; renew the certificate`,
     );
   }
 
@@ -89,7 +89,7 @@ function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
   if (notBefore <= now) return;
   throw new ValidityError(
     setting,
-    `${description} is not valid before ${formatUtc(notBefore)}; correct the clock of this machine, or issue one anew`,
+    `${description} is not valid before ${formatUtc(notBefore)}; check the system clock, or reissue the certificate`,
   );
 }
 
@@ -111,7 +111,7 @@ function checkChain(
   throw new TlsError(
     `${section}.tls_cert`,
     `the certificate of ${subjectOf(last)} in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, ` +
-      `which holds ${trusted}; use one that an authority there has signed, or add what is missing to one of the files`,
+      `which contains ${trusted}; use a certificate signed by a trusted CA, or add the missing CA certificate to either file`,
   );
 }
 
@@ -135,7 +135,7 @@ export function checkCertificateName(
   const kind = isIp ? "IP" : "DNS";
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate in ${cert} ${description}, and others reach this node as ${host} (${setting}); ` +
+    `the certificate in ${cert} ${description}, but this node's advertised address is ${host} (${setting}); ` +
       `issue one for ${kind}:${host}, or correct ${setting}`,
   );
 }
@@ -151,7 +151,7 @@ function checkPurpose({ section, cert }: TlsFiles, leaf: X509Certificate, isClie
   if (missing.length === 0) return;
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate in ${cert} may not be used for ${missing.join(" and ")}; ` +
-      "issue one whose extendedKeyUsage allows it, or that has none",
+    `the certificate in ${cert} is not valid for ${missing.join(" and ")}; ` +
+      "issue one whose extendedKeyUsage allows this usage, or one without that extension",
   );
 }

@@ -90,7 +90,7 @@ export class HbaCheck {
     const refused = (why: string): HbaVerdict => ({ kind: "refused", why });
     if (!client || !seen) {
       return refused(
-        `the router can't check the addresses "${connection.client}" and "${connection.seen}" against pg_hba.conf`,
+        `the router cannot check the addresses "${connection.client}" and "${connection.seen}" against pg_hba.conf`,
       );
     }
     if (hbaVersions === null) return refused("the pg_hba rules of the server are changing: try again");
@@ -161,15 +161,14 @@ function describeBypass(bypass: HbaBypass, { client, seen, encryption, login }: 
     case "rejected":
       return `pg_hba.conf rejects connection for ${who}`;
     case "no_proxy_entry":
-      return `pg_hba.conf admits ${who}, but not the router's host "${seen}"`;
+      return `pg_hba.conf allows ${who}, but not the router's host "${seen}"`;
     case "trusted":
-      return `pg_hba.conf trusts the router's host "${seen}", so the router passes no encryption through for ${who}`;
+      return `pg_hba.conf trusts the router's host "${seen}", so encrypted passthrough is not allowed for ${who}`;
     case "ident":
       return `an ident rule in pg_hba.conf would authenticate the router instead of ${who}: use another method`;
     case "guarded":
-      return `no pg_hba.conf entry names both role and address for ${who}`;
+      return `a pg_hba.conf entry with an explicit role name and address is required for ${who}`;
     case "differs":
-      return `pg_hba.conf asks for ${bypass.asked} for ${who}, ` +
-        `but for ${bypass.seen} for the router's host "${seen}"`;
+      return `pg_hba.conf specifies ${bypass.asked} for ${who}, but ${bypass.seen} for the router's host "${seen}"`;
   }
 }

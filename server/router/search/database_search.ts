@@ -55,7 +55,7 @@ export class DatabaseSearch {
     const hasTurn = await pollUntil(claimTurn, { clock: this.clock, timeoutMs, everyMs: TURN_WAIT.everyMs });
     // This must follow an await, because `run` adds the entry only after this method has returned its promise.
     this.#waiting.delete(database);
-    if (!hasTurn) throw new Error("too many databases are being searched");
+    if (!hasTurn) throw new Error("too many databases are being inspected");
 
     try {
       return await this.#connectAndSearch(database);
@@ -90,7 +90,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
   const unlogged = await findUnlogged(query, oid, declaredList(presets, "unlogged_caches"));
   // A list that has reached its limit may be incomplete.
   if (unlogged.length === MAX_UNLOGGED || presets.length === MAX_SETTINGS) {
-    throw new Error("it has too many unlogged relations or defaults");
+    throw new Error("the database has too many unlogged relations or parameter defaults");
   }
 
   const matchesOf = (wanted: DefinitionMatch["kind"]): string[] =>
@@ -102,7 +102,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
 
   const blockers = [...hidden.markers.values()].map((cause) => new MoveBlocker("backend_state", cause));
   for (const what of matchesOf("command")) {
-    blockers.push(new MoveBlocker("backend_state", `${what}, which pgraft.stateless does not name`));
+    blockers.push(new MoveBlocker("backend_state", `${what}, which is not listed in pgraft.stateless`));
   }
   // A setting with a computed name is safe only if the operator has declared that all names are known.
   const isListComplete = declaredList(presets, "session_settings_complete").some(isOn);

@@ -7,23 +7,26 @@ import * as v from "valibot";
 import { described, responseSchema, UINT } from "../../platform/http/schemas.ts";
 
 export const MOVE_RISKS_RESPONSE = responseSchema(
-  "What a change of primary would empty, and what keeps all sessions of a database from moving",
+  "Relations that a primary change would empty, and database-wide session migration blockers",
   {
     unlogged: described(
       v.array(v.object({
         database: v.string(),
         relation: v.string(),
         bytes: UINT,
-        cache: described(v.boolean(), "Whether pgraft.unlogged_caches names it"),
+        cache: described(v.boolean(), "Whether the relation is listed in pgraft.unlogged_caches"),
       })),
-      "The unlogged relations that have content, the largest first",
+      "Non-empty unlogged relations, largest first",
     ),
     blockers: v.array(v.object({
       database: v.string(),
       reason: v.string(),
-      text: described(v.string(), 'It continues the words "a session that"'),
+      text: described(v.string(), 'Description that completes the phrase "a session that"'),
     })),
     unexamined: v.array(v.object({ database: v.string(), reason: v.string() })),
-    next: described(v.nullable(v.string()), "The first database for which no time was left; ask again with it as from"),
+    next: described(
+      v.nullable(v.string()),
+      "First database not examined before the timeout; pass it as `from` to continue",
+    ),
   },
 );

@@ -63,7 +63,7 @@ export class NodeClient {
       this.#isRefusing = REFUSAL_STATUSES.includes(response.status) && await this.#isCurrent(token);
       const json = await response.json();
       if (response.ok) return json;
-      throw new Error(json.detail ?? `Status ${response.status}`);
+      throw new Error(json.detail ?? `HTTP status ${response.status}`);
     });
   }
 
@@ -90,7 +90,7 @@ export class NodeClient {
   /** Whether a refused token is still the one in the file. A token is often revoked right after it was replaced. */
   async #isCurrent(token: string): Promise<boolean> {
     // If the file can't be read, for whatever reason, there is no other token to try.
-    const latest = await this.options.rereadToken().catch(logAtDebug("Could not read the router's token again"));
+    const latest = await this.options.rereadToken().catch(logAtDebug("Could not reload the router's token"));
     return latest === undefined || latest === token;
   }
 }

@@ -103,12 +103,12 @@ export class RemoteRoutes implements RouteSource {
 
   routes(): Routes {
     if (this.#routes) return { table: this.#routes.table, hba: new Map(this.#routes.hba) };
-    const why = "The cluster refuses this router's token or version";
+    const why = "The cluster rejected this router's token or version";
     return { table: { ...EMPTY_ROUTING_TABLE, isRejected: true, why }, hba: new Map() };
   }
 
   async confirm(): Promise<void> {
-    if (!this.#followed) throw new Error("No node answers");
+    if (!this.#followed) throw new Error("No node is reachable");
     await this.#exchange(this.#followed, { confirm: true });
   }
 
@@ -118,7 +118,7 @@ export class RemoteRoutes implements RouteSource {
     for (const link of [this.#followed, others[0]]) {
       if (!link) continue;
       const reply = await link.client.post<{ answer: string | null }>("ask", question, QUESTION_TIMEOUT_MS).catch(
-        logAtDebug("A node did not answer a question"),
+        logAtDebug("A request to a node failed"),
       );
       if (reply) return reply.answer;
     }
@@ -187,7 +187,7 @@ export class RemoteRoutes implements RouteSource {
 
   /** Sends a request without a retry. The next poll repeats a lost report, and a lost answer times out on the node. */
   #send(link: NodeLink, part: Partial<RouterPoll>): void {
-    this.#scope.spawn(() => this.#exchange(link, part).catch(logAtDebug("A report did not reach a node")));
+    this.#scope.spawn(() => this.#exchange(link, part).catch(logAtDebug("Could not send a report to a node")));
   }
 
   /** Sends one poll, and applies the response. It blocks only if `part` has the node's current `version`. */
@@ -216,7 +216,9 @@ export class RemoteRoutes implements RouteSource {
       this.#learnMembers(link, update.routes.membership);
     }
     for (const query of update.queries) {
-      this.#scope.spawn(() => this.#answerQuery(link, query).catch(logAtDebug("A node's query got no answer")));
+      this.#scope.spawn(() =>
+        this.#answerQuery(link, query).catch(logAtDebug("Could not respond to a node's request"))
+      );
     }
     this.#chooseNode();
   }

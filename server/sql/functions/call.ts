@@ -32,7 +32,7 @@ export function requireNumberArgument(
   const value = args[index];
   if (typeof value !== "number") throw invalidArgument(name, value);
   if (value >= min && value <= max) return value;
-  throw new SqlProblem("22023", `invalid ${name}: ${value} is not from ${min} to ${max}`);
+  throw new SqlProblem("22023", `invalid ${name}: ${value} is out of range (${min} to ${max})`);
 }
 
 export function requireBooleanArgument(args: readonly BridgeArgument[], index: number, name: string): boolean {
@@ -43,6 +43,6 @@ export function requireBooleanArgument(args: readonly BridgeArgument[], index: n
 
 function invalidArgument(name: string, value: BridgeArgument | undefined): SqlProblem {
   return value === null || value === undefined
-    ? new SqlProblem("22004", `${name} is NULL: give a value`)
-    : new SqlProblem("42804", `${name}: ${value} is of another type`);
+    ? new SqlProblem("22004", `${name} must not be NULL`)
+    : new SqlProblem("42804", `invalid ${name}: ${value} has the wrong type`);
 }

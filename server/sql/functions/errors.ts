@@ -29,11 +29,11 @@ const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
 };
 
 const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
-  busy: "Nothing happened: try again.",
-  not_leader: "Nothing happened: the leader has changed, so try again.",
-  no_quorum: "Nothing happened: try again once a leader is known.",
-  outcome_unknown: "It may have happened, or may happen yet: look before you repeat it.",
-  too_large: "Nothing happened.",
+  busy: "Nothing was changed. Try again.",
+  not_leader: "Nothing was changed. There is a new Raft leader; try again.",
+  no_quorum: "Nothing was changed. Try again once a Raft leader is elected.",
+  outcome_unknown: "The change may have been applied, or may still be. Check before retrying.",
+  too_large: "Nothing was changed.",
 };
 
 /** A problem with an explicit SQLSTATE. */

@@ -56,8 +56,8 @@ export async function executeCall(context: BridgeContext, call: BridgeCall, dead
   if (!perform) {
     throw new SqlProblem(
       "42883", // undefined_function
-      `The agent does not know "${call.operation}"`,
-      "Run the same version of pgraft as that of the extension, or a later one.",
+      `pgraft on this node does not support "${call.operation}"`,
+      "Upgrade pgraft to the version of the extension or later.",
     );
   }
   // pgraft_get_queue_status() lists the changes in progress.

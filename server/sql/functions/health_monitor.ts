@@ -94,7 +94,7 @@ export class HealthMonitor {
       // A node that has only just begun to run has heard no report yet, and would say that clients can't write.
       const ranThroughoutWait = wasRunning && node.stage === "running";
       if (ranThroughoutWait && !signal.aborted) {
-        await this.check().catch(logAtDebug("The health was not checked"));
+        await this.check().catch(logAtDebug("Health check failed"));
       }
     }
   }

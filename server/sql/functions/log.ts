@@ -53,7 +53,7 @@ async function readEntry({ node }: BridgeContext, index: number): Promise<Entry>
     last: log.lastPosition(),
   }));
   if (!entry) {
-    throw new SqlProblem(NO_DATA_FOUND, `invalid log index ${index}: entries ${first} to ${last} are there`);
+    throw new SqlProblem(NO_DATA_FOUND, `invalid log index ${index}: available entries are ${first} to ${last}`);
   }
   return { index, term: entry.term, data: requireText(byteStringToBytes(entry.data), `Entry ${index}`) };
 }
@@ -79,7 +79,10 @@ async function waitForCommit({ node }: BridgeContext, index: number): Promise<tr
   const neverAborted = new AbortController().signal;
   const isCommitted = await node.waitFor(() => log.lastPosition() >= index, COMMIT_WAIT_MS, neverAborted);
   if (isCommitted) return true;
-  throw new SqlProblem(NO_DATA_FOUND, `invalid log index ${index}: the newest entry here is ${log.lastPosition()}`);
+  throw new SqlProblem(
+    NO_DATA_FOUND,
+    `invalid log index ${index}: the latest entry on this node is ${log.lastPosition()}`,
+  );
 }
 
 function indexArgument(args: readonly BridgeArgument[]): number {
@@ -95,7 +98,7 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     const { node } = context;
     // A follower may not have heard of the present term yet.
     const currentTerm = await node.read(() => node.status().term);
-    if (term !== currentTerm) throw new Problem("conflict", `invalid term ${term}: the present one is ${currentTerm}`);
+    if (term !== currentTerm) throw new Problem("conflict", `invalid term ${term}: the current term is ${currentTerm}`);
     return await append(context, text, deadline);
   },
   pgraft_read_log: async (context, args) => JSON.stringify(await readEntry(context, indexArgument(args))),

@@ -46,7 +46,7 @@ function isSameAddress(a: HostPort, b: HostPort): boolean {
 /** Reads the address from the arguments `(node_id, address, port)`. */
 function addressArguments(args: readonly BridgeArgument[]): HostPort {
   const host = requireTextArgument(args, 1, "address").trim();
-  if (host === "") throw new SqlProblem(INVALID_PARAMETER_VALUE, "invalid address: it is empty");
+  if (host === "") throw new SqlProblem(INVALID_PARAMETER_VALUE, "invalid address: must not be empty");
   return { host, port: requireNumberArgument(args, 2, "port", PORT_RANGE) };
 }
 
@@ -55,7 +55,7 @@ function peerArgument(args: readonly BridgeArgument[]): HostPort {
   const peer = requireTextArgument(args, 0, "peer").trim();
   const address = parseHostPort(peer);
   if (address) return address;
-  throw new SqlProblem(INVALID_PARAMETER_VALUE, `invalid address: "${peer}" is no host:port`);
+  throw new SqlProblem(INVALID_PARAMETER_VALUE, `invalid address: "${peer}" is not in host:port format`);
 }
 
 /** Whether a member has this ID and this address. Throws if one has only the ID or only the address. */
@@ -66,14 +66,15 @@ async function isMemberAt(context: BridgeContext, id: number, address: HostPort)
     members.find((member) => isAddressOf(context, member, address));
   if (!existing) return false;
   if (existing.id === id && isAddressOf(context, existing, address)) return true;
-  throw new SqlProblem(DUPLICATE_OBJECT, `Node ${existing.id} at ${existing.address} is a member already`);
+  throw new SqlProblem(DUPLICATE_OBJECT, `Node ${existing.id} at ${existing.address} is already a member`);
 }
 
 function unreachable(why: string): SqlProblem {
   return new SqlProblem(
     "08001", // sqlclient_unable_to_establish_sqlconnection
     why,
-    "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
+    "Start pgraft serve on the new node with join set to a member of this cluster. The node " +
+      "then joins automatically.",
   );
 }
 

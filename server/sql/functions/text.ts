@@ -30,7 +30,7 @@ export function requireText(bytes: Uint8Array, what: string): string {
   if (text !== null) return text;
   throw new SqlProblem(
     "22021",
-    `${what} is not text: its bytes are no UTF-8, or hold a zero`,
-    "Read it over HTTP, in base64.",
+    `${what} is not text: it contains invalid UTF-8 or a NUL byte`,
+    "Use the HTTP API to read it as base64.",
   );
 }

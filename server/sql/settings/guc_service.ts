@@ -159,7 +159,7 @@ export class GucService {
 
   #refuse(guc: Guc, text: string | undefined, why: string): void {
     const value = text === undefined ? "DEFAULT" : `"${text}"`;
-    const reason = `${value} is refused: ${why}`;
+    const reason = `${value} was rejected: ${why}`;
     this.#refusals.set(guc, reason);
     LOG.warning("sql_setting_rejected", "Invalid value for parameter, keeping the current one", {
       parameter: guc.name,

@@ -34,7 +34,8 @@ function alias(key: string, derive?: (config: NodeConfig) => unknown): Guc {
   const { section, property, definition } = setting;
   const value = ({ config }: LocalNode): unknown => derive ? derive(config) : configValue(config, section, property);
   if (definition.isShared) return { name, kind: "live", setting, description: definition.help, value };
-  const why = `it needs a restart: set ${definition.key} in [${section}] of pgraft.conf, and restart pgraft serve`;
+  const why = `changing it requires a restart: set ${definition.key} in [${section}] of ` +
+    "pgraft.conf, and restart pgraft serve";
   return { name, kind: "restart", why, description: definition.help, value };
 }
 
@@ -52,7 +53,7 @@ function ignored(key: string, value: unknown): Guc {
     name,
     kind: "inert",
     why: target.reason,
-    description: "A legacy setting without effect",
+    description: "Legacy setting that has no effect",
     value: () => value,
   };
 }
@@ -65,8 +66,7 @@ function peersOf(node: LocalNode): string[] {
   return node.hasJoined ? node.raft.status().members.map(({ id, address }) => `${id}:${address}`) : [];
 }
 
-const MEMBERS_WHY =
-  "the members are those of the Raft group: use pgraft_add_node and pgraft_remove_node, or pgraft ctl node";
+const MEMBERS_WHY = "membership is managed by Raft: use pgraft_add_node and pgraft_remove_node, or pgraft ctl node";
 
 /** Every name, in the order of `pgraft.settings`. */
 export const GUCS: readonly Guc[] = [
@@ -94,19 +94,19 @@ export const GUCS: readonly Guc[] = [
   alias("listen_client_urls", ({ api }) => urlOf(api, api.listen)),
   alias("advertise_client_urls", ({ api }) => urlOf(api, api.advertise)),
 
-  readOnly("cluster_size", MEMBERS_WHY, (node) => peersOf(node).length, "How many members there are"),
+  readOnly("cluster_size", MEMBERS_WHY, (node) => peersOf(node).length, "Number of nodes in the cluster"),
   ...["peers", "cluster_addresses", "initial_cluster"].map((key) =>
-    readOnly(key, MEMBERS_WHY, (node) => peersOf(node).join(","), "The members")
+    readOnly(key, MEMBERS_WHY, (node) => peersOf(node).join(","), "IDs and addresses of the nodes")
   ),
   readOnly(
     "is_primary",
-    "the group decides who is the primary: use pgraft_switchover",
+    "the cluster selects the primary: use pgraft_switchover",
     (node) => ownOpenEpoch(node) !== 0,
-    "Whether this node is PostgreSQL's primary, soon after a change",
+    "Whether this node is the primary; updated shortly after a primary change",
   ),
   readOnly(
     "enabled",
-    "to switch pgraft off, use pgraft ctl failover pause or stop its service",
+    "to disable pgraft, use pgraft ctl failover pause or stop its service",
     () => true,
     "Always on",
   ),

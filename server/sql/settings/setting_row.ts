@@ -58,7 +58,8 @@ function statusOf(guc: Guc, node: LocalNode, entry: FileEntry | null): Pick<Sett
     // This case comes first, so that an attempt to change an ignored parameter also shows as refused.
     const applied = showGuc(guc, node);
     const overridden =
-      `"${text}" is set in this server's files, and all nodes have ${applied}: it was set elsewhere or later`;
+      `"${text}" in this server's configuration files is overridden by the cluster value ${applied}, which ` +
+      "was set elsewhere or later";
     return { state: "refused", reason: entry?.refusal ?? overridden };
   }
   if (guc.kind === "inert") return { state: "inert", reason: guc.why };

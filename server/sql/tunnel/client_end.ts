@@ -82,7 +82,7 @@ export class TunnelClientEnd {
   async #forward(connection: Deno.Conn, remoteId: number): Promise<void> {
     using client = connection;
     if (this.#clients.size >= MAX_SESSIONS) {
-      return await sendUnreachable(client, remoteId, `${MAX_SESSIONS} such sessions are open already`);
+      return await sendUnreachable(client, remoteId, `too many tunneled sessions (limit ${MAX_SESSIONS})`);
     }
 
     // Register the client first: the remote node reacts to our request by requesting the client's download.
@@ -99,7 +99,7 @@ export class TunnelClientEnd {
 
 /** Sends a PostgreSQL error in place of the server, unless the client has already disconnected. */
 async function sendUnreachable(client: Deno.Conn, remoteId: number, reason: string): Promise<void> {
-  const message = `The PostgreSQL of node ${remoteId} can't be reached: ${reason}`;
+  const message = `PostgreSQL on node ${remoteId} is unreachable: ${reason}`;
   const response = errorResponse({ severity: "FATAL", sqlState: CONNECTION_FAILURE, message });
   await writeAll(client, bytesOfRawText(response)).catch(nullIfClosed);
 }

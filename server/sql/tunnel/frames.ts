@@ -71,7 +71,7 @@ export async function downloadInto(
   name: string,
 ): Promise<DownloadOutcome> {
   const peer = node.otherMembers().find(({ id }) => id === peerId);
-  if (!peer) return { kind: "unreachable", reason: "it is no member" };
+  if (!peer) return { kind: "unreachable", reason: "the node is not a member of the cluster" };
 
   let hasWritten = false;
   try {

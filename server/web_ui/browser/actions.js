@@ -38,7 +38,7 @@ async function runTask(id, kind) {
     if (task?.number === taskNumber && task.state === "refused") throw new Error(task.why);
     await new Promise((resolve) => setTimeout(resolve, TASK_POLL_MS));
   }
-  throw new Error(`The ${kind} has not ended yet; the node's page shows its outcome`);
+  throw new Error(`The ${kind} is still in progress. See the node's details for the result`);
 }
 
 /** Returns the current database nodes. They may have changed since the dialog was opened. */
@@ -59,7 +59,7 @@ function isPrimaryNow(id) {
 async function previewSwitchoverFrom(id) {
   if (!isPrimaryNow(id)) return [];
   await checkOperation({ kind: "switchover" });
-  return ["It is the primary, so it switches over first.", ...await describeSwitchoverImpact()];
+  return ["This node is the primary, so a switchover is performed first.", ...await describeSwitchoverImpact()];
 }
 
 /**
@@ -90,7 +90,7 @@ export function switchoverAction(cluster, chosen) {
       name: "target",
       label: "New primary",
       value: `${chosen ?? ""}`,
-      options: [["", "The best standby"], ...choicesOf(standbys)],
+      options: [["", "Select automatically"], ...choicesOf(standbys)],
     }],
     command: ({ target }) => `pgraft ctl switchover ${choiceArgument(target)}`.trim(),
     async plan({ target }) {
@@ -120,17 +120,17 @@ async function planOneRestart(id) {
   const switching = await previewSwitchoverFrom(id);
   const risk = await call("GET /v1/restart", { node: id }).then(
     () => [],
-    (error) => [`Now is a bad time: ${error.message}.`],
+    (error) => [`Restarting now is unsafe: ${error.message}.`],
   );
   return {
     effects: [
-      `PostgreSQL restarts on ${name}, and its sessions end unless a router moves them.`,
+      `PostgreSQL restarts on ${name}, and its sessions are terminated unless a router moves them.`,
       ...risk,
       ...switching,
     ],
     async run() {
       await runTask(id, "restart");
-      return `${name} is restarted.`;
+      return `${name} was restarted.`;
     },
   };
 }
@@ -142,7 +142,7 @@ async function planOneRestart(id) {
  */
 async function planRollingRestart(job) {
   const { nodes } = await checkOperation(job);
-  if (nodes.length === 0) return { effects: ["No node waits for a restart."], run: null };
+  if (nodes.length === 0) return { effects: ["No node has a pending restart."], run: null };
 
   const effects = [`PostgreSQL restarts on one node at a time: ${nodes.map(nodeName).join(", ")}.`];
   if (nodes.some(isPrimaryNow)) {
@@ -152,7 +152,7 @@ async function planRollingRestart(job) {
     effects,
     async run() {
       await call("POST /v1/schedule", { body: job });
-      return "The restart has begun. The overview shows how far it is.";
+      return "Restart started. See Overview for progress.";
     },
   };
 }
@@ -169,11 +169,11 @@ export function restartAction(cluster, chosen = "--all") {
     permission: "operate",
     fields: [{
       name: "nodes",
-      label: "Where",
+      label: "Nodes",
       value: chosen,
       options: [
         ["--all", "All nodes, one at a time"],
-        ["--pending", "The nodes whose settings wait for it"],
+        ["--pending", "Nodes with a pending restart"],
         ...choicesOf(cluster.members),
       ],
     }],
@@ -199,7 +199,7 @@ export function reloadAction(cluster, chosen = "--all") {
     permission: "operate",
     fields: [{
       name: "nodes",
-      label: "Where",
+      label: "Nodes",
       value: chosen,
       options: [["--all", "All nodes"], ...choicesOf(cluster.members)],
     }],
@@ -208,7 +208,10 @@ export function reloadAction(cluster, chosen = "--all") {
       const members = databaseNodes().filter(({ id }) => nodes === "--all" || `${id}` === nodes);
       const names = members.map(({ name }) => name).join(", ");
       return {
-        effects: [`PostgreSQL reads its files again on ${names}.`, "No session ends, and no write waits."],
+        effects: [
+          `PostgreSQL reloads its configuration files on ${names}.`,
+          "Sessions and writes are not interrupted.",
+        ],
         async run() {
           for (const { id } of members) await runTask(id, "reload");
           return `Reloaded: ${names}.`;
@@ -226,10 +229,10 @@ export function pauseAction(subcommand) {
   const pauses = subcommand === "pause";
   const effects = pauses
     ? [
-      "A primary that is lost is not replaced until you resume, and commits keep waiting for the same standbys.",
-      "Clients notice nothing, and a switchover still works.",
+      "A failed primary is not replaced until you resume, and the synchronous standbys do not change.",
+      "Clients are not affected, and a switchover still works.",
     ]
-    : ["A primary that is lost is replaced again, at once if it is lost now."];
+    : ["Automatic failover is enabled again. If the primary is down, a failover starts immediately."];
   return {
     title: pauses ? "Pause failover" : "Resume failover",
     verb: pauses ? "Pause" : "Resume",
@@ -240,16 +243,16 @@ export function pauseAction(subcommand) {
 }
 
 const BEGIN_MAINTENANCE = {
-  verb: "Begin maintenance",
+  verb: "Start maintenance",
   argument: "on",
-  effect: "gets no new clients, and is never promoted. It still streams and confirms commits.",
+  effect: "receives no new clients and will not be promoted. It continues to replicate and acknowledge commits.",
   outcome: "is in maintenance.",
 };
 const END_MAINTENANCE = {
   verb: "End maintenance",
   argument: "off",
-  effect: "gets clients again, and may be promoted.",
-  outcome: "serves again.",
+  effect: "receives clients again and can be promoted.",
+  outcome: "is back in service.",
 };
 
 /**
@@ -259,7 +262,7 @@ const END_MAINTENANCE = {
 export function maintenanceAction({ id, name, maintenance }) {
   const { verb, argument, effect, outcome } = maintenance ? END_MAINTENANCE : BEGIN_MAINTENANCE;
   return {
-    title: `${verb} of ${name}`,
+    title: `${verb} on ${name}`,
     verb,
     permission: "operate",
     command: () => `pgraft ctl node maintenance ${name} ${argument}`,

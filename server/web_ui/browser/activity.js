@@ -12,7 +12,7 @@ import { ageText, countText, durationText, nodeName } from "./core/format.js";
 
 /** A session that waits for synchronous standbys has already committed locally. */
 const NOT_ROLLED_BACK =
-  "Its commit is not rolled back: others can read it, and a failover may lose it. Its client sees no success.";
+  "The commit is not rolled back: it becomes visible, but a failover may lose it. The client receives no confirmation.";
 
 /**
  * Cancels a statement or terminates a session. The request includes its start time, so that it cannot hit a later
@@ -27,11 +27,11 @@ function signalAction(kind, session) {
   const cancels = kind === "cancel";
   const start = cancels ? session.statement_start ?? "" : session.session_start;
 
-  const effects = [`It belongs to ${user ?? "autovacuum"} on ${node}.`];
+  const effects = [`The session belongs to ${user ?? "autovacuum"} on ${node}.`];
   if (statement) effects.push(statement);
-  if (cancels) effects.push("Its client gets an error, and stays connected.");
+  if (cancels) effects.push("The client receives an error and stays connected.");
   else if (session.waits_for_standbys) effects.push(NOT_ROLLED_BACK);
-  else effects.push("Its client is disconnected, and what it has not committed is rolled back.");
+  else effects.push("The client is disconnected, and any open transaction is rolled back.");
 
   return {
     title: `${cancels ? "Cancel the statement of" : "Terminate"} session ${pid}`,
@@ -42,7 +42,8 @@ function signalAction(kind, session) {
       effects,
       async run() {
         const sent = await call(`POST /v1/nodes/:id/${kind}`, { id, body: { pid, start } });
-        const text = sent.ended ? "It has ended." : "It got the signal, but has not ended yet.";
+        const endedText = cancels ? "The statement has ended." : "The session was terminated.";
+        const text = sent.ended ? endedText : "The signal was sent, but has not taken effect yet.";
         return sent.waited_for_standbys ? `${text} ${NOT_ROLLED_BACK}` : text;
       },
     }),
@@ -87,13 +88,13 @@ const MAX_INDENTS = 4;
  * @param {SessionJson} session
  */
 function sessionStatus({ waits_for_standbys, blocked_by: blockers, blocking, state, wait }) {
-  if (waits_for_standbys) return { tone: "warning", text: "waits for standbys" };
+  if (waits_for_standbys) return { tone: "warning", text: "waiting for standbys" };
   if (blockers.length > 0) {
     // PostgreSQL reports a prepared transaction as PID 0.
     const names = blockers.map((pid) => pid || "a prepared transaction");
-    return { tone: "warning", text: `waits for ${names.join(", ")}` };
+    return { tone: "warning", text: `blocked by ${names.join(", ")}` };
   }
-  if (blocking) return { tone: "problem", text: `blocks others, ${state}` };
+  if (blocking) return { tone: "problem", text: `blocking others, ${state}` };
   if (state !== "active") return { tone: "ok", text: state ?? "starting" };
   return { tone: "ok", text: wait ? `running, ${wait}` : "running" };
 }
@@ -124,7 +125,7 @@ function sessionRow(session, depth) {
       tag("small", who.filter(Boolean).join(" ")),
       statement !== null && tag("pre", statement),
       session.waits_for_standbys &&
-        quiet("It can't be cancelled: its client would be told of a commit that no standby holds."),
+        quiet("This statement cannot be canceled: an unreplicated commit would be reported as successful."),
     ),
     tag(
       "div.row",
@@ -138,18 +139,22 @@ function sessionRow(session, depth) {
 function statementsTable({ statements }) {
   if (!statements) {
     return [
-      quiet("This needs pg_stat_statements in the database postgres. Adding it may restart the nodes, one at a time:"),
+      quiet("Requires pg_stat_statements in database postgres. Adding it may restart the nodes, one at a time:"),
       commandBox("pgraft ctl database extension add pg_stat_statements --database postgres"),
     ];
   }
   const rows = statements.map((row) => [
-    row.statement === null ? quiet("Only administrators see it.") : tag("pre", row.statement),
+    row.statement === null ? quiet("Requires the administer permission.") : tag("pre", row.statement),
     row.database,
     countText(row.calls),
     durationText(row.mean_ms),
     durationText(row.total_ms),
   ]);
-  return dataTable(["Statement", "Database", "Calls", "Mean", "Total"], rows, "None has run on this primary yet.");
+  return dataTable(
+    ["Statement", "Database", "Calls", "Mean", "Total"],
+    rows,
+    "No statements have run on this primary yet.",
+  );
 }
 
 /**
@@ -165,9 +170,9 @@ function sessionPanels(overview, { sessions, totals, missing }) {
     const tree = sessionTree(sessions.filter(({ node_id }) => node_id === id));
     const rows = tree.map(({ session, depth }) => sessionRow(session, depth));
     return panel(
-      id === primary ? `${node}, the primary` : node,
+      id === primary ? `${node} (primary)` : node,
       tag("span.quiet", countText(total, "session")),
-      rows.length === 0 ? quiet("No statement runs, and no transaction is open.") : tag("ul.stack", rows),
+      rows.length === 0 ? quiet("No active statements or open transactions.") : tag("ul.stack", rows),
     );
   });
   return [panels, missing.length > 0 && missingMembers(missing)];
@@ -180,7 +185,7 @@ export const ACTIVITY_VIEW = {
     withResponse("GET /v1/sessions", (response) => sessionPanels(overview, response)),
     panel(
       "Statements",
-      tag("span.quiet", "on the primary, by their total time"),
+      tag("span.quiet", "on the primary, by total time"),
       withResponse("GET /v1/statistics", statementsTable),
     ),
   ],

@@ -19,23 +19,25 @@ import { nodeNowMs } from "./core/state.js";
 async function readArchive() {
   const response = await call("GET /v1/backups");
   if (response.archive) return { ...response, archive: response.archive };
-  throw new Error(response.health?.problems[0] ?? "There is no backup target: run pgraft ctl backup setup REPOSITORY");
+  throw new Error(
+    response.health?.problems[0] ?? "No backup repository is configured. Run pgraft ctl backup setup REPOSITORY",
+  );
 }
 
 /** @param {BodyFor<"POST /v1/backup-job">} body */
 function startBackupJob(body) {
-  return call("POST /v1/backup-job", { body }).then(() => "It has begun. The page of backups shows how far it is.");
+  return call("POST /v1/backup-job", { body }).then(() => "Job started. See Backups for progress.");
 }
 
 /** @returns {PageAction} */
 function backupAction() {
   return {
-    title: "Make a base backup",
+    title: "Create a base backup",
     verb: "Back up",
     permission: "operate",
     fields: [
-      { name: "kind", label: "Pages", options: [["incremental", "Those that have changed"], ["full", "All"]] },
-      { name: "name", label: "A name to restore it by, if you like" },
+      { name: "kind", label: "Type", options: [["incremental", "Incremental"], ["full", "Full"]] },
+      { name: "name", label: "Name (optional)" },
     ],
     command({ kind, name }) {
       const args = ["pgraft ctl backup create"];
@@ -51,7 +53,7 @@ function backupAction() {
       const effects = [`The primary copies the database to ${archive.repository}. Writes continue.`];
       if (last) {
         const duration = durationText(last.ended_at_ms - last.started_at_ms);
-        effects.push(`An earlier one took ${duration} and ${sizeText(last.stored_bytes)}.`);
+        effects.push(`A previous backup took ${duration} and used ${sizeText(last.stored_bytes)}.`);
       }
       return {
         effects,
@@ -80,12 +82,12 @@ function localTimeOf(atMs) {
  */
 function restoreAction(newestMs) {
   return {
-    title: "Get a past state back",
-    verb: "Rehearse with a test restore",
+    title: "Point-in-time recovery",
+    verb: "Run a test restore",
     permission: "operate",
     fields: [{
       name: "time",
-      label: "The second to go back to, in your time zone",
+      label: "Recovery target time (your time zone)",
       type: "datetime-local",
       value: localTimeOf(newestMs),
       isRequired: true,
@@ -98,17 +100,17 @@ function restoreAction(newestMs) {
       const atMs = new Date(time).getTime();
       const { archive, backups } = await readArchive();
       const base = backups.findLast(({ ended_at_ms }) => ended_at_ms <= atMs);
-      if (!base) throw new Error("No backup is as old as that");
+      if (!base) throw new Error("No base backup was completed before that time");
       // Recovery needs all WAL from the end of the base backup to the target time.
       const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= base.ended_at_ms);
-      if (gap) throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.reason}`);
-      if (atMs > (archive.archived_at_ms ?? 0)) throw new Error("The archive does not reach that time yet");
+      if (gap) throw new Error(`The archive is missing WAL after ${timeText(gap.after_ms)}: ${gap.reason}`);
+      if (atMs > (archive.archived_at_ms ?? 0)) throw new Error("WAL has not been archived up to that time yet");
 
       const effects = [
         `The command below restores backup ${base.id}, and replays ${durationText(atMs - base.ended_at_ms)} of WAL.`,
-        `Run it on a member with ${sizeText(base.database_bytes)} to spare. ` +
-        "It opens that state read-only, to copy data back from; the cluster is not changed.",
-        "To go on from that state instead, found a new cluster with pgraft restore.",
+        `Run it on a node with ${sizeText(base.database_bytes)} of free disk space. ` +
+        "It starts a temporary read-only instance to copy data from. The cluster is not changed.",
+        "To restore the whole cluster instead, create a new one with pgraft restore.",
       ];
       if (archive.test_took_ms !== null) {
         effects.push(`The last test restore took ${durationText(archive.test_took_ms)}.`);
@@ -124,8 +126,8 @@ function restoreAction(newestMs) {
  * @param {NonNullable<BackupsJson["key"]>} key
  */
 function backupKeyText({ id, encrypts, is_kept: isSaved }) {
-  const purpose = encrypts ? "encrypts" : "proves but does not encrypt";
-  return `${id}, ${purpose}, ${isSaved ? "a copy is confirmed" : "no copy is confirmed"}`;
+  const purpose = encrypts ? "encryption enabled" : "authentication only (no encryption)";
+  return `${id}, ${purpose}, ${isSaved ? "confirmed as saved" : "not confirmed as saved"}`;
 }
 
 /**
@@ -136,13 +138,13 @@ function backupKeyText({ id, encrypts, is_kept: isSaved }) {
 function archivePanel({ health, archive, key, jobs }) {
   if (!health) {
     return panel(
-      "No backups are set up",
+      "Backups are not configured",
       null,
       quiet(
-        "Standbys repeat a DROP TABLE at once. To go back to any second, run this on any member. Nothing restarts:",
+        "Replication does not protect against mistakes such as DROP TABLE. To enable point-in-time recovery, run this on any node (no restart required):",
       ),
       tag("pre", "pgraft ctl backup setup s3://BUCKET/PREFIX"),
-      quiet("The target may also be a directory that all members share."),
+      quiet("The repository can also be a directory shared by all nodes."),
     );
   }
 
@@ -157,12 +159,12 @@ function archivePanel({ health, archive, key, jobs }) {
     ],
     tag("div", health.problems.map((text) => warningText(asSentence(text)))),
     factList([
-      ["Target", archive?.repository ?? null],
+      ["Repository", archive?.repository ?? null],
       ["Key", key && backupKeyText(key)],
-      ["Reaches back to", time(archive?.restorable_from_ms)],
-      ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`],
+      ["Recovery window start", time(archive?.restorable_from_ms)],
+      ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "start of archive"}, ${archive.lsn}`],
       [
-        "Gaps",
+        "Missing WAL",
         archive && (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.reason}`).join("; ") || "none"),
       ],
       ["Last test restore", time(archive?.tested_at_ms)],
@@ -190,8 +192,8 @@ function backupRow(backup) {
 /** @param {BackupsJson} response */
 function baseBackupsPanel({ health, backups }) {
   if (!health) return null;
-  const heads = ["Ended", "Backup", "Type", "Stored", "Made on", "State"];
-  return panel("Base backups", null, dataTable(heads, backups.toReversed().map(backupRow), "There is none yet."));
+  const heads = ["Completed", "Backup", "Type", "Stored size", "Node", "State"];
+  return panel("Base backups", null, dataTable(heads, backups.toReversed().map(backupRow), "No backups yet."));
 }
 
 /** @type {PageView} */

@@ -33,7 +33,7 @@ const CHART_HEIGHT = 100;
 const CHARTS = [
   { field: "writes", title: "Writes per second", format: countText, minScale: 16 },
   { field: "commit_ms", title: "Commit latency", format: durationText, minScale: 4 },
-  { field: "lag_bytes", title: "Largest lag", format: sizeText, minScale: 65_536 },
+  { field: "lag_bytes", title: "Max replication lag", format: sizeText, minScale: 65_536 },
   { field: "sessions", title: "Sessions", format: countText, minScale: 8 },
 ];
 
@@ -150,7 +150,7 @@ export function chartsPanel(overview) {
   const spanMs = minutes * 60_000;
   const recent = samples.filter(({ at_ms }) => at_ms >= endMs - spanMs);
   return panel(
-    minutes === 60 ? "The last hour" : `The last ${minutes} minutes`,
+    minutes === 60 ? "Last hour" : `Last ${minutes} minutes`,
     tag("span.quiet", pointedAtMs === null ? "" : `at ${timeText(pointedAtMs)}`),
     tag("div.charts", CHARTS.map((chart) => chartOf(overview, recent, spanMs, chart))),
   );

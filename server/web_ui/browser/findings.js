@@ -21,7 +21,7 @@ export function isInContainers({ members }) {
   return members.every(({ runs }) => runs === "container" || runs === "kubernetes");
 }
 
-const URGENCIES = { problem: "Act now. Seen", warning: "Look soon. Seen", notice: "Seen" };
+const URGENCIES = { problem: "Problem", warning: "Warning", notice: "Active" };
 
 /**
  * Says where to run a finding's command, judging by the program that it invokes.
@@ -37,7 +37,7 @@ function whereToRun(overview, { command, member_id: id }) {
     return isInContainers(overview) ? "in any node's container" : "on any node";
   }
   // Any other program acts on the machine that it runs on.
-  return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each missing node";
+  return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each unreachable node";
 }
 
 /**
@@ -52,7 +52,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   const member = byId(cluster.members, id);
   /** @type {(href: string, text: string) => Markup} */
   const link = (href, text) => h("a.button", { href }, text);
-  if (check === "backups") return link("#/backups", "Show the backups");
+  if (check === "backups") return link("#/backups", "Show backups");
   switch (code) {
     case "node_unreachable":
       // The member does not respond.
@@ -63,21 +63,21 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
     case "upgrade_kept":
     case "upgrade_statistics":
     case "upgrade_files":
-      return link("#/upgrade", "Show the upgrade");
+      return link("#/upgrade", "Show upgrade");
     case "paused":
       return actionButton("Resume…", pauseAction("resume"));
     case "restart":
       return actionButton("Restart…", restartAction(cluster, "--pending"));
     case "maintenance":
-      return member ? actionButton("End it…", maintenanceAction(member)) : null;
+      return member ? actionButton("End maintenance…", maintenanceAction(member)) : null;
     case "locks":
     case "connections":
-      return link("#/activity", "Show the sessions");
+      return link("#/activity", "Show sessions");
     case "config":
-      return link("#/history", "Go back to a version");
+      return link("#/history", "Show configuration history");
     case "failover":
       // The overview has the epoch of the latest change only, so an earlier failover links to the history.
-      return link(change?.lost_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "See what happened");
+      return link(change?.lost_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "Show details");
     default:
       return member ? link(`#/node/${member.id}`, `Show ${member.name}`) : null;
   }
@@ -113,7 +113,7 @@ function findingCard(overview, finding) {
  */
 function syncStandbysText({ required, standbys }) {
   const names = standbys.map(nodeName);
-  if (required === 0) return "no standby";
+  if (required === 0) return "none";
   if (required === 1) return names.join(" or ");
   return `${required} of ${names.join(", ")}`;
 }
@@ -130,15 +130,15 @@ export function findingsPanel(overview) {
   );
   const hasOnlyNotices = findings.every(({ severity }) => severity === "notice");
   return panel(
-    hasOnlyNotices ? "Nothing needs you" : "What needs you",
+    hasOnlyNotices ? "No action required" : "Needs attention",
     null,
     tag("ul.findings", findings.map((finding) => findingCard(overview, finding))),
     hasOnlyNotices && factList([
       ["Primary", primary && nodeName(primary.id)],
-      ["Commits wait for", sync && syncStandbysText(sync)],
+      ["Synchronous standbys", sync && syncStandbysText(sync)],
       ["PostgreSQL", [...versions].join(", ")],
-      ["Members", countText(members.length)],
+      ["Nodes", countText(members.length)],
     ]),
-    hasOnlyNotices && quiet("pgraft ctl health doctor looks for what may cause trouble later."),
+    hasOnlyNotices && quiet("Run pgraft ctl health doctor to check for potential problems."),
   );
 }

@@ -38,7 +38,7 @@ function primaryChangesTable({ history }) {
     ],
     record.downtime_ms === null ? "–" : durationText(record.downtime_ms),
   ]);
-  return dataTable(["When", "What", "Why", "Pause of writes"], rows, "There is no database yet.");
+  return dataTable(["Time", "Event", "Reason", "Downtime"], rows, "The database is not initialized yet.");
 }
 
 /** @param {ResponseFrom<"GET /v1/config/history">} response The newest version is first. */
@@ -46,10 +46,10 @@ function configVersionsTable({ versions }) {
   const rows = versions.map(({ version, at_ms, author, comment, changes }, index) => [
     timeText(at_ms),
     [author, comment && quiet(comment)],
-    changes ? tag("pre", changes.map(differenceText).join("\n")) : "The version before it is gone.",
-    index === 0 ? `${version}, in force` : actionButton(`Back to ${version}…`, rollbackAction(version)),
+    changes ? tag("pre", changes.map(differenceText).join("\n")) : "The previous version is no longer available.",
+    index === 0 ? `${version} (current)` : actionButton(`Roll back to ${version}…`, rollbackAction(version)),
   ]);
-  return dataTable(["When", "Who and why", "Differences", "Version"], rows, "There is no database yet.");
+  return dataTable(["Time", "Author and comment", "Changes", "Version"], rows, "The database is not initialized yet.");
 }
 
 /** @param {ResponseFrom<"GET /v1/audit">["calls"][number]} entry */
@@ -64,12 +64,12 @@ function auditRow(entry) {
 }
 
 function auditTable() {
-  if (!hasPermission("administer")) return quiet("Only administrators see this.");
+  if (!hasPermission("administer")) return quiet("Requires the administer permission.");
   return withResponse("GET /v1/audit", ({ calls, missing }) => [
     dataTable(
       ["Time", "Caller", "Request", "Result", "Node"],
       calls.map(auditRow),
-      "Nobody has changed anything yet.",
+      "No audit log entries.",
     ),
     missingMembers(missing),
   ]);
@@ -83,7 +83,7 @@ export const HISTORY_VIEW = {
     return requests;
   },
   render: () => [
-    panel("Changes of primary", null, withResponse("GET /v1/failover/history", primaryChangesTable)),
+    panel("Primary changes", null, withResponse("GET /v1/failover/history", primaryChangesTable)),
     panel("Configuration", null, withResponse("GET /v1/config/history", configVersionsTable)),
     panel("Audit log", null, auditTable()),
   ],

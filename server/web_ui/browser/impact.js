@@ -11,8 +11,8 @@ export async function describeSessionImpact() {
   const { movable, ending, missing } = await call("POST /v1/router/preflight");
   const endingCount = ending.reduce((sum, group) => sum + group.count, 0);
   return [
-    `Of the routers' sessions on the primary, ${movable} would move and ${endingCount} would end. ` +
-    "Sessions that bypass the routers end.",
+    `Routed sessions on the primary: ${movable} would move and ${endingCount} would be terminated. ` +
+    "Sessions that bypass the routers are terminated.",
     ...ending.map((group) => `${group.count} × a session that ${group.text}.`),
     ...missing.map(({ reason }) => `Not counted: ${reason}.`),
   ];
@@ -40,17 +40,17 @@ export async function describeSwitchoverImpact() {
   const effects = [
     downtimeMs === null
       ? "Writes pause briefly, and no commit is lost."
-      : `Writes pause; last time for about ${durationText(downtimeMs)}. No commit is lost.`,
+      : `Writes pause (about ${durationText(downtimeMs)} in the last switchover). No commit is lost.`,
     ...sessions,
   ];
   if (risks.next !== null) {
-    effects.push(`The databases from ${risks.next} on were not examined; see pgraft ctl switchover --dry-run.`);
+    effects.push(`${risks.next} and all later databases were not checked; see pgraft ctl switchover --dry-run.`);
   }
   for (const { database, relation, bytes } of risks.unlogged) {
-    effects.push(`The unlogged relation ${relation} in ${database} is emptied: ${sizeText(bytes)}.`);
+    effects.push(`The unlogged relation ${relation} in ${database} (${sizeText(bytes)}) will be emptied.`);
   }
   for (const { database, reason } of risks.unexamined) {
-    effects.push(`${database} was not examined for unlogged relations: ${reason}.`);
+    effects.push(`${database} was not checked for unlogged relations: ${reason}.`);
   }
   return effects;
 }

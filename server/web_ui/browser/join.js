@@ -20,20 +20,20 @@ export function addNodeAction({ members, layout }) {
   const toleratedFailures = voters - quorum;
   return {
     title: "Add a node",
-    verb: "Make a join token",
+    verb: "Create join token",
     permission: "administer",
     command: () => "pgraft ctl token join",
     plan() {
       const effects = [
-        "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
-        "The new node clones the database, which reads all of it on a member. Writes go on.",
-        `Of then ${countText(voters, "voter")}, ${toleratedFailures} may fail.`,
+        "Creates a single-use command for the new host, valid for 1 hour. Anyone who has it can copy all data.",
+        "The new node clones the entire database from an existing node. Writes continue.",
+        `With ${countText(voters, "voting node")}, the quorum tolerates ${countText(toleratedFailures, "failure")}.`,
       ];
       if (layout) {
-        effects.push("Add --node-zone NAME or --node-site NAME to the command, to say where the new machine is.");
+        effects.push("Add --node-zone NAME or --node-site NAME to the command to set the new node's location.");
       }
       for (const { id, answers } of state.overview?.members ?? []) {
-        if (!answers) effects.push(`${nodeName(id)} does not answer. If it is lost for good, replace it instead.`);
+        if (!answers) effects.push(`${nodeName(id)} is unreachable. If it is permanently lost, replace it instead.`);
       }
       return { effects, run: () => createJoinCommand("") };
     },
@@ -48,7 +48,7 @@ export function addNodeAction({ members, layout }) {
 async function createJoinCommand(flags) {
   const { token } = await call("POST /v1/join-tokens");
   return {
-    text: "Install pgraft on the new machine, and run this there:",
+    text: "Install pgraft on the new host, then run:",
     command: `sudo pgraft init --join ${token}${flags}`,
   };
 }
@@ -82,16 +82,16 @@ export function replaceAction({ id, name }) {
   const resetCommand = volumeResetCommand(id, quotedName);
   return {
     title: `Replace ${name}`,
-    verb: "Make a join token",
+    verb: "Create join token",
     permission: "administer",
     command: () => resetCommand ?? "pgraft ctl token join",
     plan: () => ({
       effects: [
-        `Do this only if ${name} is lost for good. If it can start again, it catches up by itself.`,
+        `Do this only if ${name} is permanently lost. If it can start again, it catches up automatically.`,
         resetCommand
-          ? `The command below deletes the volume of ${name}, which then copies the database anew. Writes go on.`
-          : "You get a command for the new machine. It works once, for an hour. " +
-            `That machine takes the name and the place of ${name}, and copies the database. Writes go on.`,
+          ? `The command below deletes the volume of ${name}, which then clones the database again. Writes continue.`
+          : "Creates a single-use command for the new host, valid for 1 hour. " +
+            `The new host replaces ${name} under the same name and clones the database. Writes continue.`,
       ],
       run: resetCommand ? null : () => createJoinCommand(` --replace ${quotedName}`),
     }),

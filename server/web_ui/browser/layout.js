@@ -35,12 +35,12 @@ function headlineOf(overview) {
   if (connectionError !== null || isOverdue) {
     return {
       level: "old",
-      text: `${asSentence(connectionError ?? "The node does not answer")} What you see is old.`,
-      detail: `It is from ${timeText(atMs)}, ${ageText(ageMs)} ago. The page keeps trying.`,
+      text: `${asSentence(connectionError ?? "The node is not responding")} This data is out of date.`,
+      detail: `Last updated at ${timeText(atMs)}, ${ageText(ageMs)} ago. Reconnecting…`,
     };
   }
   if (cluster.has_quorum) return summary;
-  return { ...summary, detail: `This is what ${nodeName(node)} knows without a majority, so it may be old.` };
+  return { ...summary, detail: `${nodeName(node)} has no quorum, so this data may be out of date.` };
 }
 
 /** @param {string} name */
@@ -57,7 +57,7 @@ function signInForm() {
   };
   const isConnecting = connection !== null && connectionError === null;
   if (isConnecting) return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
-  const error = signInMessage ?? (connectionError && `${asSentence(connectionError)} The page keeps trying.`);
+  const error = signInMessage ?? (connectionError && `${asSentence(connectionError)} Reconnecting…`);
   return h(
     "main.entrance",
     { key: "entrance" },
@@ -91,7 +91,7 @@ function topBar(overview) {
   for (const [path, { view, tab }] of VIEWS) {
     if (tab) tabs.push(h("a.tab", { href: `#/${path}`, "aria-current": view === currentView() && "page" }, tab));
   }
-  const access = overview.permission === "read" ? "read-only" : `may ${overview.permission}`;
+  const access = overview.permission === "read" ? "read-only" : `${overview.permission} permission`;
   return h(
     "header.top",
     { key: "top" },
@@ -120,7 +120,8 @@ function signedInPage(overview) {
       tag(`section.summary.${level}`, tag("h1", text), tag("p", detail)),
       h("p.unseen", { role: "status" }, announced),
       h("div.stack.view", { key: route.slice(0, 2).join("/"), tabindex: -1 }, currentView().render(overview)),
-      overview.permission === "read" && quiet("You can only look. pgraft ctl ui prints a link that allows actions."),
+      overview.permission === "read" &&
+        quiet("You have read-only access. To make changes, sign in with a link from pgraft ctl ui."),
     ),
     dialog && actionDialog(dialog),
   ];

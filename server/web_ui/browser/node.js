@@ -54,10 +54,10 @@ function nodeFacts(overview, member, vitals) {
       `${roleText(cluster, member)}, ${stateText(overview, member)}${cloneProgressText(member)}` +
       (member.maintenance ? ", in maintenance" : ""),
     ],
-    ["Trouble", member.trouble ?? member.config?.fault ?? null],
-    ["Streams from", upstream ? `${nodeName(upstream)}; ${lag}` : null],
+    ["Details", member.trouble ?? member.config?.fault ?? null],
+    ["Upstream", upstream ? `${nodeName(upstream)}; ${lag}` : null],
     ["Sessions", sessions === null ? null : `${countText(sessions)} of ${vitals?.connection_limit}`],
-    ["Waits for a restart", member.config?.pending_restart.join(", ") ?? null],
+    ["Pending restart", member.config?.pending_restart.join(", ") ?? null],
     ["PostgreSQL", host ? `${member.postgresql_version} at ${host}:${port}` : null],
     ["WAL", member.lsn ? `${member.lsn} on timeline ${member.timeline}` : null],
     ["pgraft", `${vitals?.version} at ${member.api}`],
@@ -79,7 +79,7 @@ function slotRow(slot) {
   return [
     slot.name,
     slot.database ? `${slot.type}, in ${slot.database}` : slot.type,
-    slot.wal_status === "lost" ? "has lost WAL" : reader,
+    slot.wal_status === "lost" ? "required WAL removed" : reader,
     sizeText(slot.retained_bytes),
     slot.safe_bytes === null ? "no limit" : sizeText(Math.max(0, slot.safe_bytes)),
   ];
@@ -89,9 +89,9 @@ function slotsTable() {
   return withResponse("GET /v1/slots", ({ slots, missing }) => {
     if (missing.length > 0) return missingMembers(missing);
     return dataTable(
-      ["Slot", "Type", "Reader", "Keeps", "May keep more"],
+      ["Slot", "Type", "Consumer", "Retained WAL", "Remaining until limit"],
       slots.map(slotRow),
-      "It has no replication slots.",
+      "No replication slots.",
     );
   });
 }
@@ -104,7 +104,9 @@ function logPanel({ id, kind }) {
     kind === "data" &&
     h("a.tab", { href: `#/node/${id}/postgresql`, "aria-current": showsPostgres && "true" }, "PostgreSQL"),
   ];
-  if (!hasPermission("administer")) return panel("Log", null, quiet("Only administrators see the logs."));
+  if (!hasPermission("administer")) {
+    return panel("Log", null, quiet("Viewing logs requires the administer permission."));
+  }
   return panel(
     "Log",
     tabs,
@@ -133,11 +135,11 @@ export const NODE_VIEW = {
   render(overview) {
     const { cluster, members } = overview;
     const member = selectedMember(overview);
-    if (!member) return quiet("This node is not a member.");
+    if (!member) return quiet("This node is not in the cluster.");
     const { id, name, kind, maintenance } = member;
     const vitals = byId(members, id);
     const actions = kind === "data" && [
-      id !== cluster.primary?.id && actionButton("Make it the primary…", switchoverAction(cluster, id)),
+      id !== cluster.primary?.id && actionButton("Make primary…", switchoverAction(cluster, id)),
       actionButton("Restart…", restartAction(cluster, `${id}`)),
       actionButton("Reload…", reloadAction(cluster, `${id}`)),
       actionButton(maintenance ? "End maintenance…" : "Maintenance…", maintenanceAction(member)),

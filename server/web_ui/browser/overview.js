@@ -45,8 +45,8 @@ function demoPanel({ cluster }) {
     tag(
       "div.row",
       button("button.primary", "Kill the primary", "kill", isHealthy),
-      button("button", "Freeze it", "freeze", isHealthy),
-      button("button", "Bring it back", "mend", hasStoppedNode && cluster.has_quorum),
+      button("button", "Freeze the primary", "freeze", isHealthy),
+      button("button", "Recover the node", "mend", hasStoppedNode && cluster.has_quorum),
     ),
   );
 }
@@ -71,12 +71,12 @@ function clusterPanel(overview) {
 
 /** @type {[string, string][]} */
 const GLOSSARY = [
-  ["Primary", "The one PostgreSQL that takes writes. The standbys copy it, and one takes over if it fails."],
-  ["Router", "The port on each node that leads clients to the primary, wherever that is."],
-  ["WAL, lag", "PostgreSQL's log of changes, and how much of it a standby has yet to apply."],
+  ["Primary", "The node that accepts writes. Standbys replicate from it, and one is promoted if it fails."],
+  ["Router", "The proxy on each node that routes clients to the current primary."],
+  ["WAL, lag", "PostgreSQL's write-ahead log, and how much of it a standby has yet to apply."],
   ["Raft leader", "The node that coordinates the cluster's decisions. It need not be the primary."],
-  ["Witness", "A node that votes, and has no database."],
-  ["Epoch, timeline", "How pgraft and PostgreSQL count the changes of primary."],
+  ["Witness", "A node that counts toward the quorum but has no database."],
+  ["Timeline", "A branch of WAL history. PostgreSQL starts a new one at each promotion."],
 ];
 
 /**
@@ -99,12 +99,14 @@ function databasePanels({ dsn, members }) {
       dsn
         ? [
           commandBox(dsn),
-          quiet("It names every router, so it works while a node is down. pgraft ctl dsn prints other formats."),
+          quiet(
+            "Lists every router, so clients can connect while a node is down. For other formats, run pgraft ctl dsn.",
+          ),
         ]
         : quiet("No node has a router."),
-      tag("details", tag("summary", "What the words on this page mean"), factList(GLOSSARY)),
+      tag("details", tag("summary", "Glossary"), factList(GLOSSARY)),
     ),
-    panel("Disks", bytes ? tag("span.quiet", `The databases take ${sizeText(bytes)}`) : null, disks),
+    panel("Disks", bytes ? tag("span.quiet", `Total database size: ${sizeText(bytes)}`) : null, disks),
   );
 }
 

@@ -14,7 +14,7 @@ import { h, tag } from "./core/dom.js";
 import { asSentence, byId, capitalized, countText, durationText, nodeName, sizeText, timeText } from "./core/format.js";
 import { state, update } from "./core/state.js";
 import { clusterDiagram } from "./diagram.js";
-import { changeTitle, PHASES } from "./timeline.js";
+import { changeTitle, PHASE_LABELS, PHASES } from "./timeline.js";
 
 /** The steps of a replay: the time before the change, and then one for each phase. */
 const STEP = { before: 0, detect: 1, seal: 2, promote: 3, barrier: 4, open: 5 };
@@ -33,9 +33,9 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
   // primary falls through to the later cases.
   if (id === from && step === STEP.before) return { role: "Primary", state: "running", tone: "primary" };
   if (id === to) {
-    if (step === STEP.promote) return { role: "Taking over", state: "promoting", tone: "warning" };
-    if (step === STEP.barrier) return { role: "Taking over", state: "committing", tone: "warning" };
-    if (step === STEP.open) return { role: "Primary", state: "open", tone: "primary" };
+    if (step === STEP.promote) return { role: "New primary", state: "promoting", tone: "warning" };
+    if (step === STEP.barrier) return { role: "New primary", state: "committing", tone: "warning" };
+    if (step === STEP.open) return { role: "Primary", state: "running", tone: "primary" };
   }
 
   // An old primary that reported its WAL position is shown as a standby from that step on.
@@ -43,14 +43,14 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
   if (id === from && (step === STEP.detect || !isSealed)) {
     return kind === "switchover"
       ? { role: "Old primary", state: "shut down", tone: "warning" }
-      : { role: "Old primary", state: "lost", tone: "down" };
+      : { role: "Old primary", state: "unavailable", tone: "down" };
   }
 
-  if (!isSealed) return { role: "Standby", state: "not waited for", tone: "warning" };
+  if (!isSealed) return { role: "Standby", state: "not required", tone: "warning" };
   if (step === STEP.before) return { role: "Standby", state: "streaming", tone: "ok" };
   if (step === STEP.detect) return { role: "Standby", state: "no upstream", tone: "warning" };
-  if (step < STEP.barrier) return { role: "Standby", state: "sealed", tone: "warning" };
-  return { role: "Standby", state: "following", tone: "ok" };
+  if (step < STEP.barrier) return { role: "Standby", state: "replication stopped", tone: "warning" };
+  return { role: "Standby", state: "streaming", tone: "ok" };
 }
 
 /**
@@ -71,8 +71,8 @@ function pastScene(record, step) {
   const primary = step === STEP.barrier ? 0 : upstream;
   /** @type {SceneNode["router"]} */
   const router = primary
-    ? { label: "connects", isWaiting: false, flows: [{ to: primary, kind: "writes" }] }
-    : { label: "holds", isWaiting: true, flows: [] };
+    ? { label: "routing", isWaiting: false, flows: [{ to: primary, kind: "writes" }] }
+    : { label: "waiting", isWaiting: true, flows: [] };
 
   return [...ids].sort((a, b) => a - b).map((id) => {
     const shown = pastStateOf(record, step, id);
@@ -97,9 +97,11 @@ function pastScene(record, step) {
 function dataLossText(record) {
   const rules = record.gave_up;
   const reason = record.possible_loss;
-  if (rules.length > 0) return `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`;
+  if (rules.length > 0) {
+    return `These synchronous replication requirements are overridden, so commits may be lost: ${rules.join("; ")}.`;
+  }
   if (reason) return `Commits may be lost, because ${reason}.`;
-  return "The leader waits for as many as the sync rules need.";
+  return "The Raft leader waits for as many nodes as synchronous replication requires.";
 }
 
 /**
@@ -110,22 +112,22 @@ function dataLossText(record) {
 function stepExplanations(record) {
   const { from, to, detail, why, sealed, timeline } = record;
   const discarded = record.given_up;
-  const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "no position"}`).join(", ");
+  const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "an unknown position"}`).join(", ");
   const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) => {
     const size = bytes === null ? "WAL" : sizeText(bytes);
     const withCommits = commits === null ? "" : ` with ${countText(commits, "commit")}`;
-    return ` To follow, ${nodeName(id)} discarded ${size}${withCommits} that the new primary lacks.`;
+    return ` To rejoin, ${nodeName(id)} discarded ${size}${withCommits} that the new primary does not have.`;
   });
   const risk = dataLossText(record);
   return [
     from ? `${nodeName(from)} is the primary.` : "There is no primary yet.",
     asSentence(detail),
-    `The members stop streaming, and say where their WAL ends${ends && `: ${ends}`}. ${risk}`,
+    `The nodes stop streaming and report their WAL positions${ends && `: ${ends}`}. ${risk}`,
     to
       ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(why))}`
-      : "No winner is chosen.",
-    "It commits once and waits as the sync rule says, so that no client reads what a further failure could take back.",
-    `The routers connect their clients to it.${tails.join("")}`,
+      : "No new primary was selected.",
+    "The new primary waits for any synchronous standbys to confirm a test commit, so that clients never read data that another failover could lose.",
+    `The routers connect clients to the new primary.${tails.join("")}`,
   ];
 }
 
@@ -159,7 +161,7 @@ function replayOf(record) {
       h(
         "button.plain",
         { type: "button", onclick: () => update({ replay: { step: index, isPlaying: false } }) },
-        capitalized(PHASES[index - 1] ?? "before"),
+        PHASES.map((phase) => PHASE_LABELS[phase])[index - 1] ?? "Before",
       ),
       h("span.bar", { style: { "--share": `${Math.max(0, ms ?? 0) / longestMs}` } }),
       tag("span.number", ms === null ? "" : durationText(ms)),
@@ -187,6 +189,6 @@ export const REPLAY_VIEW = {
   render: () =>
     withResponse("GET /v1/failover/history", ({ history }) => {
       const record = history.find(({ epoch }) => `${epoch}` === state.route[1]);
-      return record ? replayOf(record) : quiet("This change of primary is not among the last 100.");
+      return record ? replayOf(record) : quiet("Primary change not found. The history contains only the last 100.");
     }),
 };

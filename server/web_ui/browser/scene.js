@@ -13,8 +13,8 @@ import { ageText, byId, countText, sizeText } from "./core/format.js";
  * @param {MemberJson} member
  */
 export function stateText({ members }, { id, state, copy }) {
-  if (!byId(members, id)?.answers) return "no answer";
-  if (!copy?.total_bytes) return state;
+  if (!byId(members, id)?.answers) return "unreachable";
+  if (!copy?.total_bytes) return state === "sealed" ? "replication stopped" : state;
   const percent = Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes));
   return `${state === "cloning" ? state : "catching up"} ${percent} %`;
 }
@@ -39,8 +39,8 @@ export function cloneProgressText({ copy }) {
 export function roleText({ primary, has_quorum: hasQuorum }, { id, kind, role }) {
   if (kind === "witness") return "Witness";
   if (id === primary?.id) return "Primary";
-  if (role === "primary" && primary === null && hasQuorum) return "Taking over";
-  return role === "standby" ? "Standby" : "Member";
+  if (role === "primary" && primary === null && hasQuorum) return "Promoting";
+  return role === "standby" ? "Standby" : "Node";
 }
 
 /**
@@ -123,7 +123,7 @@ function noteOf({ cluster, members }, member) {
   const parts = [];
   if (isUp(member)) {
     const sessions = byId(members, member.id)?.sessions ?? null;
-    if (warningsOf(cluster, member).length > 0) parts.push("▲ needs you");
+    if (warningsOf(cluster, member).length > 0) parts.push("▲ warning");
     else if (sessions !== null) parts.push(countText(sessions, "session"));
   }
   if (member.raft === "leader" || member.raft === "learner") parts.push(`Raft ${member.raft}`);

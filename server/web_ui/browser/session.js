@@ -97,8 +97,8 @@ export async function signIn(token, signInMessage = null) {
   if (await followCluster(connection) !== "refused") return;
 
   const why = isSession
-    ? "Your sign-in has expired, or was revoked."
-    : "The token was refused. It may be mistyped, expired or revoked.";
+    ? "Your session has expired or was revoked."
+    : "The token was rejected. It may be mistyped, expired or revoked.";
   // If a link failed and the stored token never worked, the link's error is the more useful one.
   const hasConnected = connection.last !== null;
   await signIn(null, hasConnected ? why : signInMessage ?? why);
@@ -111,7 +111,7 @@ export async function signOut() {
     try {
       await call("DELETE /v1/ui/session");
     } catch (error) {
-      warning = `This browser is signed out, but its token is not revoked. ${asSentence(errorText(error))}`;
+      warning = `This browser is signed out, but its token could not be revoked. ${asSentence(errorText(error))}`;
     }
     localStorage.removeItem(HOME);
   }
@@ -134,6 +134,6 @@ export async function redeemAndStoreLink(link) {
     const text = asSentence(errorText(error));
     return isUnauthorized(error)
       ? text
-      : `${text} Signing in needs a majority of the nodes: see pgraft ctl status, and open the link again.`;
+      : `${text} Signing in requires a quorum. Check pgraft ctl status, then open the link again.`;
   }
 }

@@ -15,8 +15,8 @@ const HBA_PREFIX = "hba.";
 /** @param {readonly string[] | null} parameters Those that need a restart; null if that is unknown. */
 function restartNotice(parameters) {
   if (parameters === null) return "Some parameters take effect only after a restart.";
-  if (parameters.length === 0) return "It takes effect on all nodes at once, and no session ends.";
-  return `${parameters.join(", ")} takes effect after a restart, which you start when it suits you.`;
+  if (parameters.length === 0) return "The change applies to all nodes immediately. No sessions are terminated.";
+  return `${parameters.join(", ")} will take effect after a restart. Nodes are not restarted automatically.`;
 }
 
 /**
@@ -30,12 +30,12 @@ async function planConfigChange(route, body) {
   const checked = await call(route, { body: { ...body, dry_run: true } });
   const { changes, version } = checked;
   const restarts = checked.needs_restart ?? null;
-  if (changes.length === 0) return { effects: ["Nothing differs from what is in force."], run: null };
+  if (changes.length === 0) return { effects: ["No changes to apply."], run: null };
   return {
     effects: [...changes.map(differenceText), restartNotice(restarts)],
     async run() {
       const applied = await call(route, { body: { ...body, expected_version: version } });
-      return `Version ${applied.version} is in force.`;
+      return `Configuration version ${applied.version} applied.`;
     },
   };
 }
@@ -68,9 +68,9 @@ export function settingAction(name = "", value = "") {
     verb: "Apply",
     permission: "administer",
     fields: [
-      { name: "name", label: "Parameter, or hba.NAME for a rule", value: name, isRequired: true },
-      { name: "value", label: "Value; none resets it", value },
-      { name: "comment", label: "Why, for the history" },
+      { name: "name", label: "Parameter, or hba.NAME for a pg_hba rule", value: name, isRequired: true },
+      { name: "value", label: "Value (leave empty to reset)", value },
+      { name: "comment", label: "Comment (optional)" },
     ],
     command({ name = "", value = "", comment }) {
       const quotedName = shellQuote(name.trim() || "NAME");
@@ -92,8 +92,8 @@ export function settingAction(name = "", value = "") {
  */
 export function rollbackAction(version) {
   return {
-    title: `Go back to version ${version} of the configuration`,
-    verb: "Go back",
+    title: `Roll back to configuration version ${version}`,
+    verb: "Roll back",
     permission: "administer",
     command: () => `pgraft ctl config rollback ${version}`,
     plan: () => planConfigChange("POST /v1/config/rollback", { version }),
@@ -109,15 +109,15 @@ function settingsTable({ version, cluster, parameters, hba, members }) {
     return [
       tag("code", name),
       [
-        value === null ? quiet("Only administrators see it.") : tag("code", value),
-        waiting && warningText(`It waits for a restart of ${waiting}.`),
+        value === null ? quiet("Requires the administer permission.") : tag("code", value),
+        waiting && warningText(`Restart pending on ${waiting}.`),
       ],
       actionButton("Change…", settingAction(name, value ?? "")),
     ];
   });
   return [
-    dataTable(["Name", "Value", "Action"], rows, "Nothing is set."),
-    quiet(`This is version ${version}. `, h("a", { href: "#/history" }, "The history"), " has the earlier ones."),
+    dataTable(["Name", "Value", "Action"], rows, "No settings."),
+    quiet(`Configuration version ${version}. See `, h("a", { href: "#/history" }, "History"), " for earlier versions."),
   ];
 }
 
@@ -126,7 +126,7 @@ export const SETTINGS_VIEW = {
   reads: () => [requestTo("GET /v1/config")],
   render: () =>
     panel(
-      "Settings of all nodes",
+      "Cluster settings",
       actionButton("Set a parameter…", settingAction()),
       withResponse("GET /v1/config", settingsTable),
     ),

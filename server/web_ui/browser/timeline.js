@@ -12,12 +12,14 @@ import { capitalized, durationText, nodeName, timeText } from "./core/format.js"
  * waits for its synchronous standbys to confirm a test commit.
  */
 export const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
+export const PHASE_LABELS = { detect: "Detect", seal: "Compare", promote: "Promote", barrier: "Verify", open: "Open" };
+
 const PHASE_DESCRIPTIONS = {
-  detect: "the need is seen",
-  seal: "WAL is compared",
-  promote: "one takes over",
-  barrier: "a test commit",
-  open: "clients connect",
+  detect: "failure or request",
+  seal: "WAL positions",
+  promote: "new primary",
+  barrier: "test commit",
+  open: "accept clients",
 };
 
 /**
@@ -60,7 +62,7 @@ export function changeTimeline(record) {
     return h(
       `li.${tone}`,
       { "aria-current": isActive && "step" },
-      tag("span", capitalized(phase), tag("span.quiet", `: ${PHASE_DESCRIPTIONS[phase]}`)),
+      tag("span", PHASE_LABELS[phase], tag("span.quiet", `: ${PHASE_DESCRIPTIONS[phase]}`)),
       h("span.span", {
         style: { "--from": `${endOf(index) / totalMs}`, "--share": `${(endOf(index + 1) - endOf(index)) / totalMs}` },
       }),

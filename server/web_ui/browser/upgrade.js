@@ -20,39 +20,39 @@ function upgradeAction(last) {
   const rehearsed = last?.stage === "rehearsed" ? last : null;
   return {
     title: "Upgrade PostgreSQL to a new major version",
-    verb: "Begin",
+    verb: "Start",
     permission: "administer",
     fields: [
       {
         name: "to",
-        label: "Version, or the directory of its programs",
+        label: "Target version or binary directory",
         value: `${rehearsed?.to ?? ""}`,
         isRequired: true,
       },
       {
         name: "how",
-        label: "What to do",
-        options: [["--dry-run", "Only rehearse"], ["", "Upgrade"], ["--keep-old", "Upgrade, and keep a way back"]],
+        label: "Mode",
+        options: [["--dry-run", "Dry run"], ["", "Upgrade"], ["--keep-old", "Upgrade and allow rollback"]],
       },
     ],
     command: ({ to = "", how }) => `pgraft ctl upgrade --to ${shellQuote(to.trim() || "VERSION")} ${how}`.trim(),
     async plan({ to = "", how }) {
       const body = { to: to.trim(), dry_run: how === "--dry-run", keep_old: how === "--keep-old" };
       const effects = [
-        "Every member checks the new programs, and the primary tries pg_upgrade on a copy of the schema. Writes go on.",
+        "Every node checks the new binaries, and the primary tests pg_upgrade on a copy of the schema. Writes continue.",
       ];
       if (!body.dry_run) {
         effects.push(
-          "Then clients wait while pg_upgrade runs. A failure, or a pause of 5 min, brings the old version back.",
+          "Then clients wait while pg_upgrade runs. The upgrade is rolled back on failure, or after 5 min of downtime.",
           body.keep_old
-            ? "One standby stays on the old version until you finish. It confirms no commits, and can't take over."
-            : "Once the new version takes clients, only a backup leads back.",
+            ? "One standby stays on the old version until you finish. It cannot acknowledge commits or be promoted."
+            : "Once the new version accepts connections, rollback requires restoring a backup.",
           ...await describeSessionImpact(),
         );
       }
       return {
         effects,
-        run: () => call("POST /v1/upgrade", { body }).then(() => "It has begun. This page shows its steps."),
+        run: () => call("POST /v1/upgrade", { body }).then(() => "Started. Progress is shown on this page."),
       };
     },
   };
@@ -65,7 +65,7 @@ function upgradeAction(last) {
 function endUpgradeAction(subcommand) {
   const effect = subcommand === "cancel"
     ? "The cluster stays on the old version, and no commit is lost."
-    : "All members go over to the new version, and remove the old one's files. Then only a backup leads back.";
+    : "All nodes switch to the new version and delete the old data files. After that, rollback requires restoring a backup.";
   return {
     title: `${capitalized(subcommand)} the upgrade`,
     verb: `${capitalized(subcommand)} the upgrade`,
@@ -93,7 +93,7 @@ function upgradeButton(upgrade) {
       return actionButton("Finish…", endUpgradeAction("finish"));
     default:
       // There has been no upgrade, or the last one has ended.
-      return actionButton("Rehearse or upgrade…", upgradeAction(upgrade));
+      return actionButton("Upgrade…", upgradeAction(upgrade));
   }
 }
 
@@ -106,17 +106,17 @@ function upgradePanel({ upgrade }) {
     upgradeButton(upgrade),
     upgrade && factList([
       [
-        upgrade.dry_run ? "Rehearsal" : "Upgrade",
+        upgrade.dry_run ? "Dry run" : "Upgrade",
         `${upgrade.from} to ${upgrade.to ?? "?"}: ${stage.replace("_", " ")}`,
       ],
-      ["Begun", `${timeText(startMs)} by ${upgrade.author}`],
-      ["pg_upgrade in the rehearsal", upgrade.rehearsal_ms && durationText(upgrade.rehearsal_ms)],
-      ["Clients waited", upgrade.pause_ms && durationText(upgrade.pause_ms)],
+      ["Started", `${timeText(startMs)} by ${upgrade.author}`],
+      ["pg_upgrade time in dry run", upgrade.rehearsal_ms && durationText(upgrade.rehearsal_ms)],
+      ["Downtime", upgrade.pause_ms && durationText(upgrade.pause_ms)],
     ]),
     dataTable(
-      ["After", "Step"],
+      ["Elapsed", "Step"],
       steps.map(({ at_ms, text }) => [durationText(at_ms - startMs), text]),
-      "There was none yet.",
+      "No upgrades yet.",
     ),
     notes.map((note) => warningText(note)),
   );

@@ -103,7 +103,7 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
     await site.onMember(`said=$(mktemp)
       ${block(before).trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
-      until grep -q 'It is open' $said; do kill -0 $!; sleep 0.2; done
+      until grep -q 'is accepting read-only connections' $said; do kill -0 $!; sleep 0.2; done
       ${docBlock("docs/runbooks/point-in-time-recovery.md#copy-back")}`);
     assertEquals(await asApp(site, "select count(*) from orders"), "7");
   }

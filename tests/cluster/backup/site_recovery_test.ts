@@ -80,7 +80,7 @@ async function start(nodes: readonly PgNode[]): Promise<void> {
 
 async function untilLeftWith(node: PgNode, commits: string): Promise<void> {
   const status = ["ctl", "--api", `${node.agent.directory}/api.sock`, "status"];
-  const expected = new RegExp(`holds\\s+${commits}\\s+commits`);
+  const expected = new RegExp(`has\\s+${commits}\\s+commits`);
   await until(async () => assertMatch((await runMain(status)).out, expected) ?? true, { what: "it counts" });
   await assertRejects(() => node.query(COUNT));
 }

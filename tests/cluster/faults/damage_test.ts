@@ -120,7 +120,7 @@ Deno.test("R38: a standby that has what its primary lost is kept, and can be mad
     await streaming();
     assertEquals((await cluster.opened()).primary, good);
     assertEquals(await valueOn(good, count), "1000");
-    assertMatch(await runCtl(cluster, "history"), FAILOVER.possiblyLostInEpoch);
+    assertMatch(await runCtl(cluster, "history"), FAILOVER.possiblyLostInHistory);
   }));
 
 for (const who of ["primary", "standby"]) {

@@ -85,7 +85,7 @@ async function demotesOnlyThePrimary(cluster: PgCluster): Promise<void> {
   for (const line of ["demote", "switchover --leader"]) {
     assertMatch((await tryCtl(cluster, `${line} node${standby.id} --force`)).err, FAILOVER.otherPrimary);
   }
-  assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), FAILOVER.primaryInEpoch);
+  assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), FAILOVER.primaryChanged);
 }
 
 /** Everyday commands and health checks. */

@@ -163,6 +163,15 @@ function nodeRows(lines: readonly string[]): string[] {
   return lines.filter((line) => NODE_ROW.test(line)).map((line) => line.split(/ {2,}/).slice(1, 4).join(" ")).sort();
 }
 
+async function currentEpoch(root: string): Promise<unknown> {
+  const directory = (await namesIn(root)).find((name) => name.startsWith("pgraft-demo-"));
+  assert(directory);
+  const path = join(root, directory, "node1", "api.sock");
+  using client = Deno.createHttpClient({ proxy: { transport: "unix", path } });
+  const response = await fetch("http://localhost/v1/cluster", { client });
+  return (await response.json()).primary?.epoch;
+}
+
 const HEALTHY = ["running primary running", "running standby streaming", "running standby streaming"];
 
 async function untilShown(
@@ -183,7 +192,7 @@ async function untilShown(
 const PROMISED = [
   "pgraft demo: 3 nodes with PostgreSQL VERSION",
   "",
-  /^NODE +AGENT +ROLE +STATE +RAFT +TIMELINE +LAG +POSTGRESQL$/,
+  /^NODE +PGRAFT +ROLE +STATE +RAFT +TIMELINE +LAG +POSTGRESQL$/,
   /^1 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
   /^2 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
   /^3 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
@@ -254,6 +263,7 @@ Deno.test({
           DEMO.switchedOver,
         );
         await wait("that no row was lost", HEALTHY, DEMO.noRowsLost);
+        assertEquals(await currentEpoch(root), 4, "kill, freeze and switchover each change the primary exactly once");
 
         await screen.press("t");
         await wait("why not", HEALTHY, DEMO.nothingFrozen);

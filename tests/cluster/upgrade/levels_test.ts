@@ -140,7 +140,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
       await step("back, without a change of primary", () => upgrade.roll("old"));
       await step("with both builds, what is new is refused", async () => {
         await upgrade.roll("new", [first, third]);
-        const behind = `needs feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
+        const behind = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
         await upgrade.assertRefused(`token create ${NEXT.token} --permission read`, new RegExp(behind));
         await upgrade.assertRefused("upgrade level --yes", UPGRADE.twoNodesOutdated);
         assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${behind}`));

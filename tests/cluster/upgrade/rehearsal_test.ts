@@ -106,7 +106,7 @@ test(
       );
       const said = await upgrade(cluster);
       assertMatch(said, UPGRADE.analyzeGaveUp);
-      assertNotMatch(said, /timed|Try 4/);
+      assertNotMatch(said, /timed|attempt 4/);
       assertMatch((await tryCtl(cluster, "health")).out, UPGRADE.analyzeFailed);
     }),
 );

@@ -265,7 +265,7 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   await primary.kill();
   const next = (await cluster.opened(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
-  await tab.untilText("[data-code=node_unreachable]", `pgraft on node${primary.id} does not answer`);
+  await tab.untilText("[data-code=node_unreachable]", `pgraft on node${primary.id} is unreachable`);
   await tab.untilText("dialog", WEB_UI.primaryChanged);
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);

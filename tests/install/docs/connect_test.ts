@@ -9,7 +9,6 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
 import { CATALOG } from "../../wording/patterns/catalog.ts";
 import { CTL } from "../../wording/patterns/ctl.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const WAIT_MS = 120_000;
@@ -80,7 +79,7 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     const asked = `curl -s --cacert ${two.directory}/ca.crt -H "Authorization: Bearer $(cat token)"`;
     assertMatch(await run(`${asked} https://${two.api}/v1/local-login`), /"socket": ?null/);
     const remote = `--api ${two.api} --ca-file ${two.directory}/ca.crt --token-file token`;
-    assertMatch(await ctl(`${remote} sql query -U boss 'select 1'`, 1), HEALTH.loginFails);
+    assertMatch(await ctl(`${remote} sql query -U boss 'select 1'`, 1), CTL.loginFailed);
   });
 
   await t.step("Ctrl-C cancels a statement in psql, and a silent session lives on", async () => {

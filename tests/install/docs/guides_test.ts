@@ -30,7 +30,7 @@ async function getStarted([one, two]: Machines): Promise<void> {
   await one.run(docBlock("docs/start/quick-start.md#switchover"));
   await one.retry(HEALTHY);
   await two.run(docBlock("docs/start/quick-start.md#kill"));
-  assertMatch(await one.run(LOGIN + docBlock("docs/start/quick-start.md#after")), /world[^]*GAP/);
+  assertMatch(await one.run(LOGIN + docBlock("docs/start/quick-start.md#after")), /world[^]*DOWNTIME/);
   await one.retry(HEALTHY);
 }
 

@@ -132,7 +132,7 @@ Deno.test(
 
       await step(t, "the loser of two replacements never takes the winner's place", async () => {
         await late.run("systemctl start pgraft");
-        await late.retry("pgraft ctl status 2>&1 | grep 'the secrets of the two differ'");
+        await late.retry("pgraft ctl status 2>&1 | grep 'the cluster secrets do not match'");
         await late.run("systemctl stop pgraft");
       });
 
@@ -244,7 +244,7 @@ Deno.test(
         await makePrimary(two, "node2");
         await commitRow(machines, 2);
         for (const lost of [two, three]) await lost.run("ip link set eth0 down");
-        await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reached and 2 are needed'");
+        await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reachable and a quorum requires 2'");
         for (const lost of [two, three]) await lost.run(docBlock("docs/runbooks/lost-quorum.md#bar"));
         // The command asks only in a terminal.
         await one.run(

@@ -41,7 +41,7 @@ function refusal(machine: DocMachine, token: string, flags = ""): Promise<string
 
 async function replace(member: DocMachine, machine: DocMachine, name: string): Promise<string> {
   await member.retry(
-    `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl node list | grep ${name}`,
+    `{ pgraft ctl status || true; } | grep 'pgraft on ${name} is unreachable' || ! pgraft ctl node list | grep ${name}`,
   );
   return await machine.run(
     docBlock("docs/runbooks/replace-node.md#replace", { TOKEN: await newToken(member), node2: name }),
@@ -162,7 +162,7 @@ Deno.test(
 
       await step(t, "a new machine inherits the site", async () => {
         await three[Symbol.asyncDispose]();
-        await one.retry("pgraft ctl status | grep 'pgraft on node3 does not answer'");
+        await one.retry("pgraft ctl status | grep 'pgraft on node3 is unreachable'");
         assertMatch(await refusal(four, await newToken(one), "--replace node3 --node-site main"), INIT.siteMismatch);
         assertMatch(await replace(one, four, "node3"), INIT.inSite);
         await untilStreaming(one, 2);
@@ -229,7 +229,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       await editConfig(four, "/^zone = /d; s/^join = .*/join = 10.0.0.4:1/");
       await four.run("systemctl start pgraft");
       assertMatch(
-        await one.retry(`${addNode} > said 2>&1 || true; cat said; ! grep -q 'answers at' said`),
+        await one.retry(`${addNode} > said 2>&1 || true; cat said; ! grep -q 'Could not connect to node' said`),
         MEMBERS.zoneRequired,
       );
       await restartWith(four, "s/^site = main/site = west/");
@@ -250,7 +250,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       });
       const printed = await five.run(restore);
       await five.run("systemctl start pgraft");
-      await five.retry("{ pgraft ctl status || true; } | tr -s ' \\n' ' ' | grep 'the zone of node1 is not known'");
+      await five.retry("{ pgraft ctl status || true; } | tr -s ' \\n' ' ' | grep 'the zone of node1 is unknown'");
       assertMatch(printed, /survive=zone.*--node-zone/);
     });
   });

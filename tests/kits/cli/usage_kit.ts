@@ -22,5 +22,5 @@ export function findUnknownUsage(words: readonly string[]): string | null {
   const unknown = scanned.words.map((word) => word.replace(/=.*/, "")).find((word) =>
     word.startsWith("--") && !names.includes(word)
   );
-  return unknown ? `There is no option ${unknown} here` : null;
+  return unknown ? `Unknown option ${unknown}` : null;
 }

@@ -167,7 +167,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old: `      return markDataUngranted(state, view, server.timeline) ?? {
         kind: "stop",
         mode: isOrderly(phase, view) ? "fast" : "immediate",
-        why: \`Epoch \${phase.epoch} begins\`,
+        why: "A primary change is starting",
       };`,
       new: `      return idle("starting");`,
     }],

@@ -55,9 +55,9 @@ try {
   await linger(/streaming[^]*streaming[^]*none lost/);
   const fromMs = performance.now() - READ_MS;
   await press("k");
-  await linger(/was killed: .* is the primary/);
+  await linger(/was killed: .* is now the primary/);
   await press("b");
-  await linger(/streaming[^]*streaming[^]*none lost[^]*brought back: .* is the primary/);
+  await linger(/streaming[^]*streaming[^]*none lost[^]*was restarted: .* is still the primary/);
   await Deno.writeTextFile(PICTURE, filmSvg(frames.filter(({ atMs }) => atMs >= fromMs)));
 } finally {
   await press("q");

@@ -1,7 +1,7 @@
 /** Errors and notes of the Helm chart. */
 export const CHART = {
   claimNote: /The claim.*/,
-  claimUnused: "leave the claim out",
+  claimUnused: "remove backup.claimName",
   cpuAboveLimit: "lower resources.requests.cpu",
   foreignApplyJob: "The Job db-apply exists",
   foreignDataClaim: "Claim data-db-0 exists",

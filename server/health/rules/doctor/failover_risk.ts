@@ -38,7 +38,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
         code: "slot_copy",
         title,
         text:
-          `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
+          `The logical slot ${slot.name} is not synchronized to ${name}, and will be lost if ${name} is promoted. Synchronization requires an active consumer`,
         command: serverLog(member),
       };
       continue;
@@ -51,7 +51,8 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
         severity: "warning",
         code: "slot_failover",
         title,
-        text: "Before PostgreSQL 17 a change of primary loses every logical slot, and its reader must start over",
+        text:
+          "Before PostgreSQL 17, logical slots are lost when the primary changes, and their consumers must be reinitialized",
         command: "pgraft ctl upgrade --help",
       };
     } else {
@@ -59,8 +60,9 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
         severity: "warning",
         code: "slot_failover",
         title,
-        text: `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. ` +
-          `Set that option of its subscription, or stop its reader and run this ${asSuperuser(member)}`,
+        text:
+          `The logical slot ${slot.name} does not have failover = true, and will be lost when the primary changes. ` +
+          `Enable failover on the subscription, or stop the consumer and run this ${asSuperuser(member)}`,
         command: enableFailoverCommand(member, slot),
       };
     }
@@ -79,8 +81,8 @@ function* checkSlotWalLimit({ members }: Facts): Drafts {
   yield {
     severity: "warning",
     code: "slot_unlimited",
-    title: "slots keep WAL without a limit",
-    text: "So a member that is down can fill the others' disks",
+    title: "replication slots can retain unlimited WAL",
+    text: "While a node is down, its slot can fill the disks of the other nodes",
     command: KEEP_SIZE,
   };
 }
@@ -93,7 +95,7 @@ function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Draft
       severity: "warning",
       code: "weak_commits",
       title: `synchronous_commit is lowered for ${scope}`,
-      text: `So a failover may lose those commits. Run this ${asSuperuser(member)}`,
+      text: `A failover may lose transactions committed with this setting. Run this ${asSuperuser(member)}`,
       command: `${queryOn(member)} ${quoteShellWord(`alter role ${scope} reset synchronous_commit`)}`,
     };
   }
@@ -115,8 +117,8 @@ function* checkSessionObstacles(risks: MoveRisks): Drafts {
     yield {
       severity: "warning",
       code: "sessions_not_movable",
-      title: `a switchover ends every session of the database ${database}`,
-      text: `It ${text}. If that is needless, declare it`,
+      title: `a switchover terminates all sessions in database ${database}`,
+      text: `Each session ${text}. If the sessions are safe to move, declare that in the configuration`,
       command: reason === "computed_setting"
         ? "pgraft ctl config set pgraft.session_settings=NAMES pgraft.session_settings_complete=on"
         : "pgraft ctl config set pgraft.stateless=NAMES",
@@ -132,9 +134,9 @@ function* checkUnloggedRelations(risks: MoveRisks): Drafts {
     yield {
       severity: "warning",
       code: "unlogged",
-      title: `${relation} in the database ${database} is unlogged`,
-      text: `It has ${formatRoundedBytes(bytes)}. A change of primary empties it, ` +
-        "and ends the sessions that could use it. Make it logged, or if it is a cache, say so",
+      title: `${relation} in database ${database} is unlogged`,
+      text: `A primary change discards its contents (${formatRoundedBytes(bytes)}) ` +
+        "and terminates the sessions that could use it. Use SET LOGGED, or declare it as a cache",
       command: "pgraft ctl config set pgraft.unlogged_caches=NAMES",
     };
   }
@@ -143,13 +145,13 @@ function* checkUnloggedRelations(risks: MoveRisks): Drafts {
 /** Reports the databases that the scan skipped or did not reach. */
 function* checkAllExamined(risks: MoveRisks): Drafts {
   const skipped = risks.unexamined.map(({ database }) => database);
-  if (risks.next) skipped.push(`those from ${risks.next} on`);
+  if (risks.next) skipped.push(`${risks.next} and all later databases`);
   if (skipped.length === 0) return;
 
   yield {
     severity: "warning",
     code: "unexamined",
-    title: "some databases were not examined",
+    title: "some databases were not checked",
     text: skipped.join(", "),
     command: "pgraft ctl switchover --dry-run",
   };

@@ -35,8 +35,8 @@ function* checkIdentMaps(hba: readonly NamedHbaRule[]): Drafts {
     yield {
       severity: "warning",
       code: "hba_trust",
-      title: `the rule ${name} is unsafe`,
-      text: "It lets every user of a member's machine in as the superuser",
+      title: `the pg_hba rule ${name} is unsafe`,
+      text: "The rule allows any OS user on a node's host to log in as the superuser",
       command: `pgraft ctl config hba remove ${quoteShellWord(name)}`,
     };
   }
@@ -47,8 +47,8 @@ function* checkAnyClientAdmitted(rules: readonly ParsedHbaRule[]): Drafts {
     yield {
       severity: "warning",
       code: "hba_no_clients",
-      title: "clients can't log in",
-      text: "No rule lets a client in over TCP",
+      title: "clients cannot log in",
+      text: "No pg_hba rule allows TCP connections",
       command: `pgraft ctl config hba add NAME ${RULE_TEMPLATE}`,
     };
   }
@@ -59,14 +59,14 @@ function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
   for (const [index, rule] of rules.entries()) {
     const { name, type, address, method } = rule;
     const shadowing = rules.slice(0, index).find((other) => hidesRule(other, rule));
-    const unsafeTitle = `the rule ${name} is unsafe`;
+    const unsafeTitle = `the pg_hba rule ${name} is unsafe`;
     const replaceCommand = `pgraft ctl config set ${quoteShellWord(`hba.${name}`)}=${RULE_TEMPLATE}`;
     if (shadowing) {
       yield {
         severity: "warning",
         code: "hba_unused",
-        title: `the rule ${name} never applies`,
-        text: `${shadowing.name} comes first and matches all its clients`,
+        title: `the pg_hba rule ${name} never applies`,
+        text: `The earlier rule ${shadowing.name} matches all of its connections`,
         command: `pgraft ctl config hba remove ${quoteShellWord(name)}`,
       };
     } else if (method === "trust" && isLocalAddress(address)) {
@@ -74,7 +74,7 @@ function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
         severity: "warning",
         code: "hba_trust",
         title: unsafeTitle,
-        text: "It lets every user of a member's machine in without a password",
+        text: "The rule allows any OS user on a node's host to log in without a password",
         command: replaceCommand,
       };
     } else if (method === "trust") {
@@ -82,7 +82,7 @@ function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
         severity: "problem",
         code: "hba_trust",
         title: unsafeTitle,
-        text: "It lets other machines in without a password",
+        text: "The rule allows remote hosts to log in without a password",
         command: replaceCommand,
       };
     } else if (method === "password" && type !== "hostssl") {
@@ -90,7 +90,7 @@ function* checkEachRule(rules: ReturnType<typeof parseNamedHba>): Drafts {
         severity: "warning",
         code: "hba_password",
         title: unsafeTitle,
-        text: "It has passwords sent in clear text",
+        text: "The rule allows passwords to be sent in clear text",
         command: replaceCommand,
       };
     }

@@ -30,8 +30,8 @@ function* checkDisksMeasured({ name, state, disks = [] }: MemberFacts): Drafts {
     yield {
       severity: "warning",
       code: "disk_unknown",
-      title: `a disk of ${name} can't be measured`,
-      text: `${path} is missing, or its disk does not answer`,
+      title: `disk space on ${name} could not be checked`,
+      text: `${path} does not exist, or its disk is not responding`,
       command: `df -h ${quoteShellWord(path)}`,
     };
   }
@@ -53,7 +53,7 @@ function* checkClocks({ id, name, links = [] }: MemberFacts, facts: Facts): Draf
       severity: "warning",
       code: "clock",
       title: `the clock of ${name} is ${seconds} s ${direction} that of ${facts.nameOf(to)}`,
-      text: "So now() jumps at a failover. On both machines",
+      text: "now() will jump after a failover. Enable time synchronization on both hosts",
       command: "timedatectl set-ntp true",
     };
   }
@@ -67,12 +67,12 @@ function* checkLimits(member: MemberFacts): Drafts {
 function* checkOpenFiles({ name, runs, maxOpenFiles, server }: MemberFacts): Drafts {
   const needed = server ? Math.max(MIN_OPEN_FILES, FILES_PER_CONNECTION * server.maxConnections) : MIN_OPEN_FILES;
   if (maxOpenFiles && maxOpenFiles < needed) {
-    const limit = runs === "systemd" || !runs ? "LimitNOFILE" : "its limit nofile";
+    const limit = runs === "systemd" || !runs ? "LimitNOFILE" : "the nofile limit";
     yield {
       severity: "warning",
       code: "open_files",
-      title: `${name} may run out of files`,
-      text: `It may open only ${maxOpenFiles} files. Set ${limit} to ${needed} or more`,
+      title: `${name} may run out of file descriptors`,
+      text: `The limit is ${maxOpenFiles} open files. Set ${limit} to at least ${needed}`,
       command: commandsFor({ name, runs }).raiseFileLimit,
     };
   }
@@ -84,7 +84,7 @@ function* checkSlotCount({ name, server }: MemberFacts): Drafts {
   yield {
     severity: "warning",
     code: "slot_count",
-    title: `replication slots run out on ${name}`,
+    title: `${name} is running out of replication slots`,
     text: `${server.slots.length} of ${server.maxSlots} replication slots are in use`,
     command: doubleParameter("max_replication_slots", server.maxSlots),
   };

@@ -25,9 +25,9 @@ function* checkBackupsConfigured({ backup, members }: Facts): Drafts {
   yield {
     severity: "warning",
     code: "no_backups",
-    title: "pgraft makes no backups",
+    title: "backups are not configured",
     text:
-      "Standbys repeat every mistake at once, so only a backup brings a dropped table back. Unless another tool makes them",
+      "Replication does not protect against mistakes such as DROP TABLE. Configure backups, unless another tool takes them",
     command: "pgraft ctl backup setup REPOSITORY",
   };
 }
@@ -46,8 +46,8 @@ function* checkTuning({ members }: Facts): Drafts {
   yield {
     severity: "warning",
     code: "stock_memory",
-    title: "PostgreSQL is not sized to its machines",
-    text: `shared_buffers has the stock 128 MB, and each member has ${memory} of memory or more`,
+    title: "PostgreSQL is not tuned for its hosts",
+    text: `shared_buffers is at its default of 128 MB, but every database node has at least ${memory} of memory`,
     command: TUNE,
   };
 }
@@ -62,7 +62,7 @@ function* checkMemory({ name, machine, server }: MemberFacts): Drafts {
       severity: "warning",
       code: "small_machine",
       title: `${name} has too little memory`,
-      text: `There, ${conflict.text}`,
+      text: `On ${name}, ${conflict.text}`,
       command: TUNE,
     };
   }
@@ -74,8 +74,9 @@ function* checkTls({ name, runs, withoutTls = [] }: MemberFacts): Drafts {
   yield {
     severity: "warning",
     code: "no_tls",
-    title: `other machines reach ${name} without TLS`,
-    text: `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/operate/security.md, then:`,
+    title: `${name} accepts remote connections without TLS`,
+    text:
+      `Set tls_cert, tls_key and tls_ca in ${sections}, following the steps in docs/operate/security.md. Then restart pgraft`,
     command: commandsFor({ name, runs }).restart,
   };
 }

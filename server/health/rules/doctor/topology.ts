@@ -27,15 +27,15 @@ function* checkRedundancy({ members, service, sync, paused, candidates }: Facts)
     yield {
       severity: "warning",
       code: "few_voters",
-      title: "writes may stop if a node is lost",
-      text: "There are fewer than three voters. Add a node or a witness",
+      title: "writes may stop if a node fails",
+      text: "The cluster has fewer than three voting nodes. Add a database node or a witness",
       command: commandsFor(...members).addNode,
     };
   } else if (service?.spare_nodes === 0 && isLayoutAtFault && areAllNodesHealthy(members)) {
     yield {
       severity: "warning",
       code: "no_spare",
-      title: "writes may stop if a node is lost",
+      title: "writes may stop if a node fails",
       text: service.text,
       command: EXPLAIN,
     };
@@ -58,9 +58,9 @@ function* checkReachability({ name, links = [] }: MemberFacts, facts: Facts): Dr
     yield {
       severity: "problem",
       code: "unreachable",
-      title: `${name} can't reach ${port} on ${other?.name}`,
+      title: `${name} cannot reach ${port} on ${other?.name}`,
       text:
-        `At ${address}: ${error}. Correct the firewall, or listen and advertise in [${port.toLowerCase()}] there, until this succeeds`,
+        `Could not connect to ${address}: ${error}. Check the firewall, and the listen and advertise settings in [${port.toLowerCase()}] on ${other?.name}. Then test the connection`,
       command: `nc -zv ${quoteShellWord(target?.host ?? "HOST")} ${target?.port ?? "PORT"}`,
     };
   }

@@ -24,8 +24,8 @@ function* checkPgraftVersion({ name, runs, version }: MemberFacts, facts: Facts)
     yield {
       severity: "warning",
       code: "old_pgraft",
-      title: `pgraft on ${name} is behind`,
-      text: `It runs pgraft ${version}, and another member ${newest}. Install that, then:`,
+      title: `pgraft on ${name} is outdated`,
+      text: `${name} runs pgraft ${version}, but another node runs ${newest}. Install that version and restart pgraft`,
       command: commandsFor({ name, runs }).restart,
     };
   }
@@ -47,17 +47,18 @@ function* checkPostgresVersion(member: MemberFacts, facts: Facts): Drafts {
     yield {
       severity: "problem",
       code: "unsafe_postgresql",
-      title: `PostgreSQL on ${name} has a known defect`,
+      title: `PostgreSQL on ${name} has a known data loss bug`,
       text:
-        `PostgreSQL ${postgresVersion} can lose acknowledged commits at its start. Install ${fixedIn} or later, then:`,
+        `PostgreSQL ${postgresVersion} can lose acknowledged commits during startup. Install ${fixedIn} or later and restart PostgreSQL`,
       command: `pgraft ctl restart ${nodeArgument(id, name)}`,
     };
   } else if (postgresVersion !== newest) {
     yield {
       severity: "warning",
       code: "old_postgresql",
-      title: `PostgreSQL on ${name} is behind`,
-      text: `It runs PostgreSQL ${postgresVersion}, and another member ${newest}. Install that, then:`,
+      title: `PostgreSQL on ${name} is outdated`,
+      text:
+        `${name} runs PostgreSQL ${postgresVersion}, but another node runs ${newest}. Install that version and restart PostgreSQL`,
       command: `pgraft ctl restart ${nodeArgument(id, name)}`,
     };
   }

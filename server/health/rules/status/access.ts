@@ -26,7 +26,7 @@ function* checkRouterAccess({ unroutable }: Facts): Drafts {
     code: "hba_routers",
     title: `routers reject the clients of pg_hba rule ${rule.name}`,
     text:
-      "The rules must also admit each router, with the same method. Replace trust and ident with passwords; client certificates need passthrough. See docs/operate/router.md",
+      "The rules must also allow connections from each router, with the same authentication method. Replace trust and ident with passwords; client certificates need passthrough. See docs/operate/router.md",
     command: rule.commands.join(" && ") || "pgraft ctl config hba list",
   };
 }
@@ -36,7 +36,7 @@ function* checkClusterSecret({ isSecretExposed }: Facts): Drafts {
   yield {
     severity: "warning",
     code: "secret_exposed",
-    title: "a former member may know the cluster secret",
+    title: "a former node may know the cluster secret",
     text: "The secret is still valid after a removal, replacement or restore. " +
       "Rotate it, and store the new one in secret_file, PGRAFT_SECRET or the chart's Secret",
     command: "pgraft ctl token secret rotate",
@@ -82,7 +82,7 @@ function* checkCertificates({ name, nowMs, certificates }: MemberFacts): Drafts 
       code: isUrgent ? "certificate_expiry" : "certificate",
       title: `a certificate of ${owner} ${describeExpiry(days)}`,
       text:
-        "New connections fail once it has expired, which can stop routers and failover. Replace it and its key; that needs no restart. " +
+        "New connections fail once the certificate has expired, which can stop routers and failover. Replace the certificate and its key; no restart is required. " +
         `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
       command: `cp NEW_CERTIFICATE ${quoteShellWord(path)}`,
     };

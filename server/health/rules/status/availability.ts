@@ -38,11 +38,11 @@ function removedFinding(facts: Facts): Draft {
   return {
     severity: "problem",
     code: "no_quorum",
-    title: "this node is no member any more",
+    title: "this node was removed from the cluster",
     text: facts.hasUnsavedCommits
-      ? "Delete nothing here: docs/runbooks/lost-quorum.md says how to save its commits and bring it back"
-      : "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
-    command: "pgraft ctl --api MEMBER status",
+      ? "Do not delete this node's data. See docs/runbooks/lost-quorum.md to save its commits and rejoin the cluster"
+      : "Connect to another node for the cluster status. On this host, run pgraft rejoin to join as a new node, or pgraft wipe to delete the data",
+    command: "pgraft ctl --api ADDRESS status",
   };
 }
 
@@ -52,10 +52,10 @@ function noQuorumFinding(facts: Facts): Draft {
   return {
     severity: "problem",
     code: "no_quorum",
-    title: "there is no majority",
-    text: `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
-      "If they run and only this node is cut off, they may take writes: open their pages. " +
-      `If they are lost for good, ${recoveryCommand(facts)} goes on without them, and can lose commits`,
+    title: "there is no quorum",
+    text: `Start ${missing || "the other nodes"}, or fix the network. No commits are lost by waiting. ` +
+      "If only this node is isolated, the others may still be accepting writes, so check their status. " +
+      `If they are permanently lost, ${recoveryCommand(facts)} recovers the cluster without them, but can lose commits`,
     command: missing ? commandsFor(...unreachable).start : EXPLAIN,
   };
 }
@@ -66,8 +66,8 @@ function notWritableFinding(facts: Facts): Draft {
   return {
     severity: "problem",
     code: "not_writable",
-    title: "clients can't write",
-    text: [facts.service?.text ?? "There is no database yet", facts.serviceHint].filter(Boolean).join(". "),
+    title: "clients cannot write",
+    text: [facts.service?.text ?? "The database is not initialized yet", facts.serviceHint].filter(Boolean).join(". "),
     command: EXPLAIN,
     causes,
   };
@@ -85,17 +85,17 @@ function* checkFaultTolerance(facts: Facts): Drafts {
     yield {
       severity: "problem",
       code: "degraded",
-      title: "commits wait for no standby",
+      title: "there is no synchronous standby",
       text:
-        "New commits are only on the primary's disk, because the tags nosync and cascade_from leave fewer than two members that count",
+        "New commits may exist only on the primary, because the nosync and cascade_from tags leave fewer than two nodes for synchronous replication",
       command: `pgraft ctl node tags ${nodeArgument(tagged.id, tagged.name)} nosync=false cascade_from=none`,
     };
   } else if (sync?.degraded) {
     yield {
       severity: "problem",
       code: "degraded",
-      title: "commits wait for no standby",
-      text: "New commits are only on the primary's disk until a standby is back",
+      title: "there is no synchronous standby",
+      text: "New commits exist only on the primary until a standby is available",
       command: EXPLAIN,
       causes: standbys.flatMap(outageOf),
     };
@@ -103,8 +103,9 @@ function* checkFaultTolerance(facts: Facts): Drafts {
     yield {
       severity: "warning",
       code: "no_candidate",
-      title: "no standby may become the primary",
-      text: "Each is down, in maintenance or tagged nofailover, so a primary that is lost is not replaced",
+      title: "no standby can be promoted",
+      text:
+        "Automatic failover is not possible, because every standby is down, in maintenance mode or tagged nofailover",
       command: EXPLAIN,
       causes: standbys.filter(({ maintenance, tags }) => !maintenance && !tags.nofailover).flatMap(outageOf),
     };
@@ -131,15 +132,15 @@ function* checkZones({ survive, zones }: LayoutJson): Drafts {
     yield {
       severity: "problem",
       code: "one_zone",
-      title: "commits are in one zone only",
-      text: `They would be lost with the primary's zone. ${zones.text}`,
+      title: "commits are stored in only one zone",
+      text: `New commits would be lost if the primary's zone were lost. ${zones.text}`,
       command: EXPLAIN,
     };
   } else if (survive === "zone" && zones?.survives === false) {
     yield {
       severity: "warning",
       code: "zones",
-      title: "writes may stop if a zone is lost",
+      title: "writes may stop if a zone fails",
       text: zones.text,
       command: EXPLAIN,
     };
@@ -156,8 +157,9 @@ function* checkRemoteSites({ sites }: LayoutJson, members: readonly MemberFacts[
       yield {
         severity: "warning",
         code: "site_votes",
-        title: `site ${name} still votes`,
-        text: "A cut of the link may stop writes. The votes move once all members of the primary's site are up",
+        title: `site ${name} still has voting nodes`,
+        text:
+          "A network failure between the sites may stop writes. Votes move to the primary's site once all of its nodes are up",
         command: "pgraft ctl status --wide",
       };
     }
@@ -166,8 +168,9 @@ function* checkRemoteSites({ sites }: LayoutJson, members: readonly MemberFacts[
     yield {
       severity: "warning",
       code: "site_behind",
-      title: `site ${name} is ${seconds === null ? "not known to be current" : `${seconds} s behind`}`,
-      text: "It would lack the latest commits after a disaster. Check its data members, and the link",
+      title: `site ${name} ${seconds === null ? "has unknown replication lag" : `is ${seconds} s behind`}`,
+      text:
+        "Recovering from this site would lose the latest commits. Check its database nodes and the network between the sites",
       command: "pgraft ctl status --wide",
       causes: siteMembers.flatMap(outageOf),
     };

@@ -30,7 +30,7 @@ function problemDraft({ severity, code, title, text }: BackupProblem, { primary,
       if (!primary) return draft;
       return {
         ...draft,
-        text: `${text}. ${nameOf(primary.id)} uploads it, and the members keep it on their disks meanwhile`,
+        text: `${text}. ${nameOf(primary.id)} uploads the WAL, and the nodes retain it on disk in the meantime`,
       };
     default:
       return draft;
@@ -42,8 +42,8 @@ function* checkBackupJob({ backupJob }: Facts): Drafts {
   yield {
     severity: "notice",
     code: "backup_job",
-    title: backupJob.kind === "test" ? "a test restore is under way" : "a backup is under way",
-    text: backupJob.text || "It waits for a member",
+    title: backupJob.kind === "test" ? "a test restore is in progress" : "a backup is in progress",
+    text: backupJob.text || "Waiting for a node to start the job",
     command: BACKUP_LIST,
   };
 }

@@ -37,8 +37,9 @@ function* checkRouter(member: MemberFacts): Drafts {
   yield {
     severity: "problem",
     code: "router_hung",
-    title: `a thread of the router on ${member.name} hangs`,
-    text: "Its sessions get no answer, and keep their locks. Restart pgraft there, which ends that router's sessions",
+    title: `a router thread on ${member.name} is not responding`,
+    text:
+      "The thread's sessions are stalled and still hold their locks. Restart pgraft on that node, which terminates all sessions of its router",
     command: commandsFor(member).restart,
   };
 }
@@ -63,14 +64,14 @@ function* checkLocks({ id, name, locks, nowMs = 0 }: MemberFacts): Drafts {
 }
 
 function describeWaiters({ sessions, database }: LockWaits): string {
-  const waiters = sessions === 1 ? "One session waits" : `${sessions} sessions wait`;
-  return database ? `${waiters} in the database ${database}` : waiters;
+  const waiters = sessions === 1 ? "One session is waiting" : `${sessions} sessions are waiting`;
+  return database ? `${waiters} in database ${database}` : waiters;
 }
 
 function describeHolder({ holder, holderState }: LockWaits): string {
-  if (!holder) return "A prepared transaction or the replay holds the lock";
+  if (!holder) return "A prepared transaction or WAL replay holds the lock";
   const activity = holderState ?? "running";
-  return `Session ${holder} holds the lock, and is ${activity}. Terminating it rolls its transaction back`;
+  return `Session ${holder} holds the lock, and is ${activity}. Terminating it rolls back its transaction`;
 }
 
 /** Reports a standby that is far behind, and says whether receiving or replaying the WAL is the bottleneck. */
@@ -95,13 +96,13 @@ function* checkReplicationLag(member: MemberFacts, facts: Facts): Drafts {
 
   const time = lagMs < 1000 ? "" : ` and ${Math.round(lagMs / 1000)} s`;
   const advice = isReplaySlow
-    ? "It has the WAL, but does not replay it fast enough: look for a long query, a paused replay or a slow disk there"
-    : "The WAL does not arrive fast enough: check its network and its disk";
+    ? "WAL replay is not keeping up. Check the standby for a long-running query, paused replay or a slow disk"
+    : "WAL is arriving too slowly. Check the standby's network and disk";
   yield {
     severity: "warning",
     code: isReplaySlow ? "replay_lag" : "lag",
-    title: `the standby ${name} lags`,
-    text: `It is ${formatRoundedBytes(bytes)}${time} behind, so reads there give old data. ${advice}`,
+    title: `the standby ${name} is lagging`,
+    text: `${name} is ${formatRoundedBytes(bytes)}${time} behind, so its queries return stale data. ${advice}`,
     command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
     causes,
   };

@@ -33,7 +33,7 @@ function* checkReadOnly({ name, server }: MemberFacts): Drafts {
     severity: "problem",
     code: "read_only",
     title: `the primary ${name} is read-only`,
-    text: `Writes fail, because ${server.readOnlyFile} turns default_transaction_read_only on`,
+    text: `Writes fail, because ${server.readOnlyFile} enables default_transaction_read_only`,
     command: "pgraft ctl config set default_transaction_read_only=off",
   };
 }
@@ -45,9 +45,9 @@ function* checkWraparound(member: MemberFacts): Drafts {
     severity: "problem",
     code: "wraparound",
     subject: "primary",
-    title: "transaction IDs run out",
-    text: `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; ` +
-      `near 2 billion PostgreSQL refuses writes. Run this ${asSuperuser(member)}`,
+    title: "transaction ID wraparound is approaching",
+    text: `Vacuum is not keeping up. The oldest transaction ID is ${server.oldestXidAge} transactions old. ` +
+      `PostgreSQL rejects writes at about 2 billion. Run this ${asSuperuser(member)}`,
     command: `vacuumdb ${clientOptions(member)} --all`,
   };
 }
@@ -58,8 +58,8 @@ function* checkArchiving(member: MemberFacts): Drafts {
     severity: "problem",
     code: "archive_command",
     subject: "primary",
-    title: "archive_command fails",
-    text: "Its archive lacks the newest commits. Archiving fails or hangs, so WAL piles up",
+    title: "archive_command is failing",
+    text: "The command fails or hangs, so WAL is accumulating and the latest commits are not archived",
     command: serverLog(member),
   };
 }
@@ -70,8 +70,9 @@ function* checkSubscriptions(member: MemberFacts): Drafts {
       severity: "problem",
       code: "subscription",
       subject: `${database}.${name}`,
-      title: `the subscription ${name} fails`,
-      text: `The database ${database} falls behind its publisher, where WAL piles up. The server's log says why`,
+      title: `the subscription ${name} is failing`,
+      text:
+        `Database ${database} is falling behind, and WAL is accumulating on the publisher. See the PostgreSQL log for details`,
       command: serverLog(member),
     };
   }
@@ -92,11 +93,11 @@ function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
     subject: scope,
     title: `client_min_messages hides warnings from ${scope}`,
     text:
-      `A commit whose wait for standbys is cancelled then looks like a safe one, and a failover may lose it. ${advice}`,
+      `If a wait for synchronous replication is canceled, the client is not warned that a failover may lose the commit. ${advice}`,
     command,
   });
   if (server.hidesWarnings) {
-    yield draftFor("all sessions", "Lower it", "pgraft ctl config set client_min_messages=warning");
+    yield draftFor("all sessions", "Lower the setting", "pgraft ctl config set client_min_messages=warning");
   }
 
   // Defaults that were set with ALTER ROLE or ALTER DATABASE override the server-wide value.

@@ -41,7 +41,7 @@ function* checkDiskSpace(member: MemberFacts, facts: Facts): Drafts {
     yield {
       severity: isFull || shortage === "critical" ? "problem" : "warning",
       code: "disk",
-      title: isFull ? `a disk of ${member.name} is full` : `a disk of ${member.name} runs out of space`,
+      title: isFull ? `a disk on ${member.name} is full` : `a disk on ${member.name} is low on space`,
       text: `A full disk stops the node. Never delete files in pg_wal. ${disk.path} has ${figures}${advice}`,
       command,
     };
@@ -80,7 +80,7 @@ interface Remedy {
 
 function recloneRemedy({ id, name }: MemberFacts): Remedy {
   return {
-    advice: ". Enlarge the disk. Or, if the primary's data fits on it, delete this copy and clone it anew",
+    advice: ". Enlarge the disk. Or, if the primary's data fits on it, delete this data directory and clone it again",
     command: `pgraft ctl node reinit ${nodeArgument(id, name)} --discard`,
   };
 }
@@ -90,15 +90,15 @@ function remedyFor(shortage: Shortage, { path }: Disk): Remedy {
   switch (shortage) {
     case "below_max_wal_size":
       return {
-        advice: ", which is less than max_wal_size. Enlarge the disk, or lower that",
+        advice: ", which is less than max_wal_size. Enlarge the disk, or lower max_wal_size",
         command: "pgraft ctl config set max_wal_size=SIZE",
       };
     case "quota":
       return {
-        advice: ". It refuses writes all the same: check its quota and its inodes, or see what fills it",
+        advice: ". Writes are failing despite the free space. Check the quota, free inodes and disk usage",
         command: showUsage,
       };
     default:
-      return { advice: ". Enlarge the disk, or see what fills it", command: showUsage };
+      return { advice: ". Enlarge the disk, or check what is using the space", command: showUsage };
   }
 }

@@ -53,8 +53,8 @@ function* checkSingleSurvivor(facts: Facts): Drafts {
   yield {
     severity: "warning",
     code: "no_redundancy",
-    title: "the data exists only once",
-    text: "Bring each lost node back: make a token, and run pgraft init --join TOKEN --replace NAME on its machine",
+    title: "only one database node remains",
+    text: "Replace each lost node: create a join token, then run pgraft init --join TOKEN --replace NAME on its host",
     command: "pgraft ctl token join",
   };
 }
@@ -86,7 +86,7 @@ function* checkRecentFailover(facts: Facts): Drafts {
 
 function losslessTitle({ from, to, kind }: HistoryRecord, nameOf: NameOf): string {
   if (from !== to) return `there was a failover from ${nameOf(from)} to ${nameOf(to)}`;
-  if (kind === "forced") return `the primary ${nameOf(to)} goes on alone`;
+  if (kind === "forced") return `the primary ${nameOf(to)} was forced to continue alone`;
   return `the primary ${nameOf(to)} was restarted after a failure`;
 }
 
@@ -99,7 +99,7 @@ function summarizeFailover({ from, detail, gapMs, kind }: HistoryRecord, facts: 
     const seconds = Math.ceil(gapMs / 100) / 10; // Rounded up to a tenth.
     parts.push(`Writes paused for about ${seconds} s.`);
   }
-  if (memberOf(facts, from)?.state === "streaming") parts.push(`By now ${facts.nameOf(from)} is back as a standby.`);
+  if (memberOf(facts, from)?.state === "streaming") parts.push(`${facts.nameOf(from)} has rejoined as a standby.`);
   return parts.join(" ");
 }
 
@@ -111,8 +111,8 @@ function* checkDamage({ history, nowMs, nameOf }: Facts): Drafts {
       severity: "warning",
       code: "damage",
       title: "a disk has lost writes",
-      text: `${describeDamage(damaged.damage, nameOf)}. That copy is replaced by a clone. ` +
-        "Check the disk before you trust it again",
+      text: `${describeDamage(damaged.damage, nameOf)}. The data directory is replaced with a new clone. ` +
+        "Check the disk before relying on it again",
       command: SHOW_HISTORY,
       since_ms: damaged.lostAtMs,
     };

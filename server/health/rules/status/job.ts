@@ -18,7 +18,7 @@ function* checkJobs({ jobs }: Facts): Drafts {
       const startTime = new Date(startAtMs).toISOString();
       yield { ...notice, title: `a ${kind} is scheduled`, text: `${author} scheduled "${action}" for ${startTime}` };
     } else {
-      yield { ...notice, title: `a ${kind} is under way`, text: progress || action };
+      yield { ...notice, title: `a ${kind} is in progress`, text: progress || action };
     }
   }
 }

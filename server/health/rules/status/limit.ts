@@ -27,8 +27,8 @@ function* checkConnections({ name, server }: MemberFacts): Drafts {
   yield {
     severity: connections >= connectionLimit ? "problem" : "warning",
     code: "connections",
-    title: `connections run out on ${name}`,
-    text: `At the limit, new clients are refused. ${connections} of ${connectionLimit} connections are in use`,
+    title: `${name} is running out of connections`,
+    text: `${connections} of ${connectionLimit} connections are in use. New connections are rejected at the limit`,
     command: doubleParameter("max_connections", maxConnections),
   };
 }
@@ -39,9 +39,10 @@ function* checkKeyQuota({ keys }: Facts): Drafts {
   yield {
     severity: "warning",
     code: "kv_quota",
-    title: "the keys have nearly reached their quota",
-    text: "At the quota, writes of keys are refused. " +
-      `They take ${formatRoundedBytes(bytes)} of ${formatRoundedBytes(quotaBytes)}. Delete some, or:`,
+    title: "the key-value store is close to its quota",
+    text: "Key-value writes are rejected once the quota is reached. " +
+      `The store uses ${formatRoundedBytes(bytes)} of ${formatRoundedBytes(quotaBytes)}. ` +
+      "Delete keys or increase the quota",
     command: "pgraft ctl config set kv_quota=SIZE",
   };
 }
@@ -58,15 +59,15 @@ function* checkCpu(member: MemberFacts): Drafts {
   yield {
     severity: "warning",
     code: "cpu",
-    title: `${name} is short of processor time`,
+    title: `${name} is short of CPU`,
     text:
-      `Its processes wait up to ${cpuWaitMs} ms for a processor. ${remedy}, or find the statements that keep it busy`,
+      `Processes are waiting up to ${cpuWaitMs} ms for a CPU. ${remedy}, or find the statements that cause the load`,
     command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
   };
 }
 
 function cpuRemedy({ throttledAtCores, runs }: MemberFacts): string {
-  if (throttledAtCores) return `It uses up its CPU limit of ${throttledAtCores} cores: raise the limit`;
-  if (runs === "kubernetes") return "Give it more processors with a higher CPU request";
-  return "Give it more processors";
+  if (throttledAtCores) return `Increase the CPU limit (throttled at ${throttledAtCores} cores)`;
+  if (runs === "kubernetes") return "Increase the pod's CPU request";
+  return "Add CPUs";
 }

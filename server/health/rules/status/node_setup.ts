@@ -27,9 +27,9 @@ function* checkInstallation(member: MemberFacts): Drafts {
     yield {
       severity: "problem",
       code: "extension",
-      title: `${name} lacks the files of ${lacking.map((extension) => extension.name).join(", ")}`,
+      title: `${name} is missing extension files for ${lacking.map((extension) => extension.name).join(", ")}`,
       text:
-        `In the database ${database}, statements that need them fail on ${name}, also as the primary. Install the same packages on every member`,
+        `In database ${database}, statements that require these files fail on ${name}, even if it is the primary. Install the same packages on every database node`,
       command: `pgraft ctl database extension list --database ${quoteShellWord(database)}`,
     };
   }
@@ -55,10 +55,10 @@ function* checkCollations(member: MemberFacts): Drafts {
     yield {
       severity: "problem",
       code: "collation",
-      title: `${name} may sort text in another order than the indexes have`,
+      title: `${name} has a collation version mismatch`,
       text: `The collation of ${databases} has version ${first.recorded}, ` +
-        `and ${name} has ${first.here}. Queries there can give wrong answers. Give all members the same release of ` +
-        "the operating system. If they have it, REINDEX each database, and ALTER DATABASE … REFRESH COLLATION VERSION",
+        `but ${name} provides ${first.here}. Queries on ${name} can return wrong results. Use the same OS release on ` +
+        "all nodes. If they already match, run REINDEX and ALTER DATABASE … REFRESH COLLATION VERSION in each database",
       command: `pgraft ctl node tags ${nodeArgument(id, name)} nofailover=true`,
     };
   }
@@ -71,9 +71,9 @@ function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
     yield {
       severity: "warning",
       code: "alter_system_disabled",
-      title: `PostgreSQL on ${name} could not use a value of ALTER SYSTEM`,
-      text: `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; ` +
-        `pgraft ctl logs ${nodeArgument(id, name)} says why. Set a right value with pgraft ctl config set. ` +
+      title: `PostgreSQL on ${name} could not use a value set by ALTER SYSTEM`,
+      text: `pgraft commented out ${parameter} in postgresql.auto.conf. See ` +
+        `pgraft ctl logs ${nodeArgument(id, name)} for the reason. Set a valid value with pgraft ctl config set. ` +
         `To remove the comment, run this ${asSuperuser(member)}`,
       command: `${queryOn(member)} "alter system reset ${parameter}"`,
     };
@@ -84,7 +84,7 @@ function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
     yield {
       severity: "problem",
       code: "config",
-      title: `the server of ${name} refuses the configuration`,
+      title: `PostgreSQL on ${name} rejected the configuration`,
       text: config.fault,
       command: "pgraft ctl config rollback VERSION",
       causes: affected.map((other) => ({ code: "config", memberId: other.id })),
@@ -100,7 +100,7 @@ function* checkRoleHook(member: MemberFacts): Drafts {
     yield {
       severity: "problem",
       code: "role_hook",
-      title: `the role hook of ${name} has failed`,
+      title: `the role change hook failed on ${name}`,
       text: `on_role_change for ${hook.role} ${hook.trouble}`,
       command: `pgraft ctl logs ${nodeArgument(id, name)}`,
     };
@@ -114,7 +114,8 @@ function* checkOperatorFlags({ id, name, leaving, maintenance, isKeptStopped }: 
       severity: "warning",
       code: "leaving",
       title: `${name} is being removed`,
-      text: "It leaves the sync rule, and then gets no more WAL. If the command was interrupted, run it again",
+      text:
+        "The node is removed from the synchronous standbys, and then stops receiving WAL. If the command was interrupted, run it again",
       command: `pgraft ctl node remove ${nodeArgument(id, name)}`,
     };
   }
@@ -122,8 +123,8 @@ function* checkOperatorFlags({ id, name, leaving, maintenance, isKeptStopped }: 
     yield {
       severity: "notice",
       code: "maintenance",
-      title: `maintenance is on for ${name}`,
-      text: "It gets no clients, and is never promoted",
+      title: `${name} is in maintenance mode`,
+      text: "No clients are routed to this node, and it will not be promoted",
       command: isKeptStopped
         ? `pgraft ctl node start ${nodeArgument(id, name)}`
         : `pgraft ctl node maintenance ${nodeArgument(id, name)} off`,

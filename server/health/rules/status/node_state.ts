@@ -23,7 +23,7 @@ import { type Cause, type Draft, type Drafts, type Rule, WRITES_STOP } from "../
 import { FINISH_UPGRADE, serverLog } from "../suggested_commands.ts";
 import { fullDiskOf, outageOf } from "./causes.ts";
 
-const NOT_STREAMING = "It is no copy to count on until it streams";
+const NOT_STREAMING = "A standby cannot be promoted until it is streaming";
 
 export const NODE_STATE_RULES: readonly Rule[] = [
   { check: "members", member: checkNodeState },
@@ -70,8 +70,8 @@ function unreachableDraft(member: MemberFacts): Draft {
   return {
     severity: "problem",
     code: "node_unreachable",
-    title: `pgraft on ${name} does not answer`,
-    text: failure ?? "Check its machine and its network, and start pgraft there",
+    title: `pgraft on ${name} is unreachable`,
+    text: failure ?? "Check the host and the network, and start pgraft if it is not running",
     command: commandsFor(member).start,
   };
 }
@@ -81,8 +81,8 @@ function keptForRollbackDraft({ name }: MemberFacts, upgrade: NonNullable<Facts[
     severity: "warning",
     code: "upgrade_kept",
     title: `${name} is kept on PostgreSQL ${upgrade.formerMajor}`,
-    text: "It confirms no commits, serves no reads and can't take over. pgraft ctl upgrade rollback returns to it, " +
-      "and discards all commits since the upgrade. Do that, or:",
+    text: "This node is reserved for rollback, and cannot acknowledge commits, serve reads or be promoted. " +
+      "pgraft ctl upgrade rollback discards all commits since the upgrade. To keep the new version, finish the upgrade",
     command: FINISH_UPGRADE,
   };
 }
@@ -91,8 +91,8 @@ function stoppedByOperatorDraft({ id, name }: MemberFacts): Draft {
   return {
     severity: "problem",
     code: "server",
-    title: `an operator has stopped the server of ${name}`,
-    text: "It counts as lost until you start it",
+    title: `PostgreSQL on ${name} was stopped by an operator`,
+    text: "The node is unavailable until you start it",
     command: `pgraft ctl node start ${nodeArgument(id, name)}`,
   };
 }
@@ -101,7 +101,7 @@ function outOfServiceDraft(member: MemberFacts, facts: Facts): Draft {
   return {
     severity: "problem",
     code: "server",
-    title: `the server of ${member.name} ${describeServerState(member)}`,
+    title: `PostgreSQL on ${member.name} ${describeServerState(member)}`,
     text: explainServerState(member),
     command: serverLog(member),
     causes: whyNotServing(member, facts),
@@ -109,13 +109,14 @@ function outOfServiceDraft(member: MemberFacts, facts: Facts): Draft {
 }
 
 function describeServerState(member: MemberFacts): string {
-  if (isServing(member)) return isStartingNormally(member) ? "is starting" : "is in trouble";
+  if (isServing(member)) return isStartingNormally(member) ? "is starting" : "is unhealthy";
+  if (member.state === "sealed") return "has stopped receiving WAL";
   return member.state === "failed" ? "has failed" : `is ${member.state}`;
 }
 
 function explainServerState(member: MemberFacts): string {
   if (!isStartingNormally(member)) return member.trouble ?? NOT_STREAMING;
-  const text = `That is normal for a while after a join, a start or a failover. ${NOT_STREAMING}`;
+  const text = `This is expected shortly after a join, restart or failover. ${NOT_STREAMING}`;
   return member.trouble ? `${member.trouble}. ${text}` : text;
 }
 
@@ -147,12 +148,12 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
   ];
   if (id === primary?.id) causes.push(...WRITES_STOP);
 
-  const reason = failure ?? "No whole measurement has arrived yet";
+  const reason = failure ?? "The first health check has not completed yet";
   const draft: Draft = {
     severity: "problem",
     code: "unmeasured",
     title: `the state of ${name} is unknown`,
-    text: `It can't be measured, so a full disk or a lock there may not be shown. ${reason}`,
+    text: `Health data is unavailable, so problems such as a full disk or lock waits may not be reported. ${reason}`,
     command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
     causes,
   };

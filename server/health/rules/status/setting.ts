@@ -29,8 +29,8 @@ function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts):
     yield {
       severity: "warning",
       code: "webhook",
-      title: "the webhook fails",
-      text: `Its messages wait, because ${webhookFailure}`,
+      title: "the webhook is failing",
+      text: `Notifications are queued because ${webhookFailure}`,
       command: "pgraft ctl config webhook test",
     };
   }
@@ -39,7 +39,7 @@ function* checkClusterSettings({ paused, sync, webhookFailure, doctor }: Facts):
       severity: "problem",
       code: "paused",
       title: "failover is paused",
-      text: "A primary that is lost is not replaced",
+      text: "No standby will be promoted if the primary fails",
       command: "pgraft ctl failover resume",
     };
   }
@@ -73,12 +73,21 @@ function describeAltered(parameters: ReadonlySet<string>): string {
   });
 
   const sentences: string[] = [];
-  if (owned) sentences.push(`It has no effect on ${owned.join(", ")}, which pgraft owns and this command only removes`);
-  if (fixed) sentences.push(`It has no effect on ${fixed.join(", ")} until that is taken over for the whole cluster`);
+  if (owned) {
+    sentences.push(
+      `ALTER SYSTEM has no effect on ${owned.join(", ")}, which pgraft manages`,
+      "The suggested command only removes such entries",
+    );
+  }
+  if (fixed) {
+    sentences.push(
+      `ALTER SYSTEM has no effect on ${fixed.join(", ")} until the value is adopted into the cluster configuration`,
+    );
+  }
   if (effective) {
     sentences.push(
-      `${effective.join(", ")} may change with the next primary, because ALTER SYSTEM is for one server`,
-      "Take that over for the whole cluster, or add --discard to undo it",
+      `${effective.join(", ")} may change after a failover, because ALTER SYSTEM affects only one node`,
+      "Adopt the changes into the cluster configuration, or add --discard to revert them",
     );
   }
   return sentences.join(". ");
@@ -91,7 +100,7 @@ function* checkPendingRestart({ members }: Facts): Drafts {
   yield {
     severity: "notice",
     code: "restart",
-    title: "settings wait for a restart",
+    title: "changed settings require a restart",
     text: [...pending].join(", "),
     command: "pgraft ctl restart --pending",
   };

@@ -36,19 +36,19 @@ function* checkSlot(slot: Slot, member: MemberFacts, { members }: Facts): Drafts
   const isPastHalfOfLimit = slot.safe_bytes !== null && slot.retained_bytes > slot.safe_bytes;
   const readers = members.filter(({ id }) => slotName(id) === name);
 
-  const title = `a replication slot on ${member.name} holds WAL back`;
-  const danger = "That WAL takes disk space. If you drop a slot, its reader must start over";
-  const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
+  const title = `a replication slot on ${member.name} is retaining WAL`;
+  const danger = "Retained WAL uses disk space. If you drop a slot, its consumer must be reinitialized";
+  const keeps = `retains ${megabytes(slot.retained_bytes)} of WAL`;
   // The name needs no escaping: PostgreSQL allows only letters, digits and underscores in it.
   const drop = `${queryOn(member)} "select pg_drop_replication_slot('${name}')"`;
 
   if (slot.wal_status === "lost") {
-    const loss = `The slot ${name} has lost WAL that its reader needs`;
+    const loss = `WAL required by slot ${name} has been removed`;
     yield {
       severity: "problem",
       code: "slot_lost",
       title: `a replication slot on ${member.name} is lost`,
-      text: managed ? loss : `${loss}. Drop it ${asSuperuser(member)}`,
+      text: managed ? loss : `${loss}. Drop the slot ${asSuperuser(member)}`,
       command: managed ? KEEP_SIZE : drop,
       causes: readers.flatMap(outageOf),
     };
@@ -57,8 +57,8 @@ function* checkSlot(slot: Slot, member: MemberFacts, { members }: Facts): Drafts
       severity: "warning",
       code: "slot",
       title,
-      text: `${danger}. Nobody reads the slot ${name}, which ${keeps}. ` +
-        `If its reader is gone for good, run this ${asSuperuser(member)}`,
+      text: `Slot ${name} is inactive and ${keeps}. ${danger}. ` +
+        `If the slot is no longer needed, run this ${asSuperuser(member)}`,
       command: drop,
     };
   } else if (isPastHalfOfLimit) {
@@ -66,7 +66,8 @@ function* checkSlot(slot: Slot, member: MemberFacts, { members }: Facts): Drafts
       severity: "warning",
       code: "slot",
       title,
-      text: `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or:`,
+      text:
+        `Slot ${name} ${keeps}, more than half of max_slot_wal_keep_size. ${danger}. Let the consumer catch up, or increase the limit`,
       command: KEEP_SIZE,
       causes: readers.flatMap(outageOrLagOf),
     };

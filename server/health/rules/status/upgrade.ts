@@ -21,7 +21,7 @@ function* checkPlannerStatistics({ upgrade }: Facts): Drafts {
   yield {
     severity: "warning",
     code: "upgrade_statistics",
-    title: "gathering the planner's statistics has failed",
+    title: "ANALYZE failed after the upgrade",
     text: ANALYSIS_ADVICE,
     command: UPGRADE_STATUS,
   };
@@ -35,7 +35,7 @@ function* checkUpgradeProgress({ upgrade, nameOf }: Facts): Drafts {
     yield {
       severity: "notice",
       code: "upgrade",
-      title: upgrade.isDryRun ? "a major upgrade is being rehearsed" : "a major upgrade is under way",
+      title: upgrade.isDryRun ? "a major upgrade dry run is in progress" : "a major upgrade is in progress",
       text: describeLastEvent(upgrade, nameOf),
       command: UPGRADE_STATUS,
     };
@@ -49,8 +49,8 @@ function* checkUpgradeProgress({ upgrade, nameOf }: Facts): Drafts {
   yield {
     severity: "notice",
     code: "upgrade_files",
-    title: `the files of PostgreSQL ${upgrade.formerMajor} are still on the disks`,
-    text: "They keep the space of tables that you drop or rewrite, until you finish the upgrade",
+    title: `the data files of PostgreSQL ${upgrade.formerMajor} are still on disk`,
+    text: "Dropping or rewriting a table does not free its disk space until you finish the upgrade",
     command: FINISH_UPGRADE,
   };
 }

@@ -29,7 +29,7 @@ const S3_TARGET = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/;
 
 /** The location of a backup repository, normalized to have no trailing slash. */
 export const REPOSITORY_TYPE: SettingType<string> = {
-  placeholder: "TARGET",
+  placeholder: "REPOSITORY",
   allowed: "an absolute path, s3://BUCKET/PREFIX or rclone:REMOTE:PATH",
   parse: (input) => {
     // The lookbehind preserves the root directory, `/`.
@@ -87,56 +87,58 @@ export const POLICY_SETTINGS = {
     isShared: true,
     type: PERIOD_TYPE,
     default: "1d",
-    help: "How often a base backup is made; 0 is only on request",
+    help: "Interval between base backups; 0 disables scheduled backups",
   }),
   startTimeMs: defineSetting({
     key: "start_time",
     isShared: true,
     type: TIME_OF_DAY_TYPE,
     default: "02:00",
-    help: "When scheduled backups and tests start, in UTC",
+    help: "Start time of scheduled backups and test restores, in UTC",
   }),
   fullIntervalMs: defineSetting({
     key: "full_interval",
     isShared: true,
     type: PERIOD_TYPE,
     default: "7d",
-    help: "How often a scheduled backup is full instead of incremental; 0 is never",
+    help:
+      "Interval between scheduled full backups, with incremental backups in between; 0 disables periodic full backups",
   }),
   testIntervalMs: defineSetting({
     key: "test_interval",
     isShared: true,
     type: PERIOD_TYPE,
     default: "7d",
-    help: "How often a test restore is made; 0 is only on request",
+    help: "Interval between test restores; 0 disables scheduled test restores",
   }),
   auditIntervalMs: defineSetting({
     key: "audit_interval",
     isShared: true,
     type: PERIOD_TYPE,
     default: "1h",
-    help: "How often the repository is listed and compared with the catalog; 0 is only before backups and tests",
+    help:
+      "Interval between checks of the repository contents against the catalog; 0 checks only before backups and test restores",
   }),
   keepForMs: defineSetting({
     key: "keep_for",
     isShared: true,
     type: PERIOD_TYPE,
     default: "14d",
-    help: "How far back every second stays restorable",
+    help: "Recovery window: how far back point-in-time recovery is possible",
   }),
   keepFull: defineSetting({
     key: "keep_full",
     isShared: true,
     type: integerType({ min: 1, max: 1000 }),
     default: "2",
-    help: "How many full backups stay, whatever their age",
+    help: "Minimum number of full backups to keep, regardless of age",
   }),
   keepMonthly: defineSetting({
     key: "keep_monthly",
     isShared: true,
     type: integerType({ min: 0, max: 1000 }),
     default: "0",
-    help: "For how many months the first full backup of each month stays",
+    help: "Number of months to keep the first full backup of each month",
   }),
 };
 
@@ -147,7 +149,7 @@ export const BACKUP_SETTINGS = {
     isShared: true,
     type: optionalType(REPOSITORY_TYPE, "no backups"),
     default: "",
-    help: "Where backups go",
+    help: "Location of the backup repository",
     aliases: ["backup.target"],
   }),
   encrypt: defineSetting({
@@ -155,14 +157,14 @@ export const BACKUP_SETTINGS = {
     isShared: true,
     type: BOOLEAN_TYPE,
     default: "false",
-    help: "Whether backups are encrypted; without a copy of the key they then can't be restored",
+    help: "Whether backups are encrypted; encrypted backups cannot be restored without a copy of the key",
   }),
   keyFile: defineSetting({
     key: "key_file",
-    type: optionalType(PATH_TYPE, "the key that pgraft makes"),
+    type: optionalType(PATH_TYPE, "a generated key"),
     default: "",
     isSecretPath: true,
-    help: "A file with backup keys: for a restore, or to encrypt with a key of your own",
+    help: "File containing backup keys, for a restore or to encrypt with your own key",
   }),
   compress: defineSetting({
     key: "compress",
@@ -177,26 +179,26 @@ export const BACKUP_SETTINGS = {
     isShared: true,
     type: byteSizeType({ min: 0, max: TB }),
     default: "0",
-    help: "How much a base backup may read per second; 0 is no limit",
+    help: "Maximum amount of data that a base backup reads per second; 0 means no limit",
   }),
   workers: defineSetting({
     key: "workers",
     type: integerType({ min: 1, max: 64 }),
     default: "2",
-    help: "How many cores a backup or a restore may use",
+    help: "Maximum number of CPU cores used by a backup or restore",
   }),
   maxBacklogBytes: defineSetting({
     key: "max_backlog",
     isShared: true,
-    type: optionalType(byteSizeType({ min: 64 * MB, max: TB }), "half of the available space"),
+    type: optionalType(byteSizeType({ min: 64 * MB, max: TB }), "half of the available disk space"),
     default: "",
-    help: "How much unarchived WAL a member keeps before the oldest is given up",
+    help: "Maximum amount of unarchived WAL that a node keeps before discarding the oldest",
   }),
   scratchDir: defineSetting({
     key: "scratch_dir",
-    type: optionalType(PATH_TYPE, "beside PostgreSQL's data directory"),
+    type: optionalType(PATH_TYPE, "a directory next to PostgreSQL's data directory"),
     default: "",
-    help: "Where this node keeps the copy of a test restore or a rescue",
+    help: "Directory for test restores and the temporary instances of pgraft ctl backup restore",
   }),
   s3Endpoint: defineSetting({
     key: "s3_endpoint",
@@ -214,24 +216,24 @@ export const BACKUP_SETTINGS = {
   }),
   s3CredentialsFile: defineSetting({
     key: "s3_credentials_file",
-    type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else a role"),
+    type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or an IAM role"),
     default: "",
     isSecretPath: true,
-    help: "A file with the lines aws_access_key_id and aws_secret_access_key",
+    help: "File containing aws_access_key_id and aws_secret_access_key",
   }),
   s3Encryption: defineSetting({
     key: "s3_encryption",
     isShared: true,
     type: optionalType(enumSettingType(["AES256", "aws:kms"]), "the bucket's default"),
     default: "",
-    help: "How the S3 service encrypts what it stores",
+    help: "S3 server-side encryption method",
   }),
   s3KmsKey: defineSetting({
     key: "s3_kms_key",
     isShared: true,
-    type: optionalType(KMS_KEY_TYPE, "the key that AWS manages"),
+    type: optionalType(KMS_KEY_TYPE, "the AWS managed key"),
     default: "",
-    help: "The key for s3_encryption = aws:kms",
+    help: "KMS key used with s3_encryption = aws:kms",
   }),
   s3StorageClass: defineSetting({
     key: "s3_storage_class",
@@ -239,15 +241,15 @@ export const BACKUP_SETTINGS = {
     type: optionalType({
       ...STORAGE_CLASS_TYPE,
       placeholder: "CLASS",
-      allowed: `a class that can be read at once (${STORAGE_CLASS_TYPE.allowed})`,
-    }, "the usual one"),
+      allowed: `a storage class with immediate retrieval (${STORAGE_CLASS_TYPE.allowed})`,
+    }, "the default class"),
     default: "",
     help: "The storage class of objects of 128 kB or more",
   }),
   s3CaFile: defineSetting({
     key: "s3_ca_file",
-    type: optionalType(PATH_TYPE, "the usual ones"),
+    type: optionalType(PATH_TYPE, "the default CAs"),
     default: "",
-    help: "Further certificate authorities of the S3 service, PEM",
+    help: "Additional CA certificates for the S3 service (PEM)",
   }),
 };

@@ -24,7 +24,7 @@ export function hbaAsSettings<T>(
 
 /** Returns why a text is not exactly one pg_hba rule, or null. PostgreSQL checks the rest. */
 export function whyInvalidHbaRule(rule: string): string | null {
-  if (/[\0\r\n]|\\$/.test(rule)) return "must be one line, without a backslash at its end";
+  if (/[\0\r\n]|\\$/.test(rule)) return "must be one line without a trailing backslash";
   // No more than the first word is shown: a rule may hold a password further on.
   const firstWord = rule.split(/\s+/, 1)[0] ?? "";
   if (HBA_KINDS.includes(firstWord)) return null;

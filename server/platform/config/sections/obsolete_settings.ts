@@ -11,8 +11,8 @@
  * dot matches in any section, and may contain one `*` as a wildcard.
  */
 export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
-  "pgraft uses no shared memory of PostgreSQL": ["postgresql_shmem_key", "postgresql_shmem_size"],
-  "the members are those of cluster.members, later those of the Raft log": [
+  "pgraft does not use PostgreSQL's shared memory": ["postgresql_shmem_key", "postgresql_shmem_size"],
+  "membership is initialized from cluster.members and then stored in the Raft log": [
     "cluster_size",
     "cluster.max_nodes",
     "replica_ports",
@@ -24,12 +24,12 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "pgraft.initial_cluster_state",
     "pgraft.is_primary",
   ],
-  "pgraft is no library in PostgreSQL and has no worker there": [
+  "pgraft does not run as a PostgreSQL library or background worker": [
     "pgraft.worker_enabled",
     "pgraft.worker_interval",
     "pgraft.go_library_path",
   ],
-  "batches and queues of the replicated log have bounds of their own": [
+  "batches and queues of the replicated log have built-in limits": [
     "pgraft.max_batch_delay",
     "pgraft.network_buffer_size",
     "pgraft.max_connections_per_node",
@@ -38,7 +38,7 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "connection_timeout",
     "query_timeout",
   ],
-  "the log is cut by raft.snapshot_distance": [
+  "log compaction is controlled by raft.snapshot_distance": [
     "pgraft.max_log_entries",
     "pgraft.compaction_interval",
     "pgraft.compaction_threshold",
@@ -50,27 +50,27 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "auto_compaction_mode",
     "compaction_batch_limit",
   ],
-  "failure detection follows cluster.failover_timeout": [
+  "failure detection is controlled by cluster.failover_timeout": [
     "monitor_interval_ms",
     "health_check_timeout_ms",
     "health_check_interval",
     "health_check_retries",
     "recovery_timeout_ms",
   ],
-  "failover is on; pgraft ctl failover pause suspends it": [
+  "automatic failover is enabled; use pgraft ctl failover pause to suspend it": [
     "auto_failover_enabled",
     "maintenance_mode_enabled",
     "maintenance_drain_timeout_ms",
     "maintenance_backup_before",
   ],
-  "the synchronous standbys follow from the members and cluster.synchronous_mode": [
+  "the synchronous standbys are determined by the cluster membership and cluster.synchronous_mode": [
     "sync_standby_names",
     "num_sync_standbys",
     "sync_timeout_ms",
     "sync_replication_timeout_ms",
     "enforce_sync_standbys",
   ],
-  "metrics are served at /metrics of api.listen": [
+  "metrics are served at /metrics on api.listen": [
     "pgraft.metrics_port",
     "prometheus_enabled",
     "prometheus_port",
@@ -80,7 +80,7 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "metrics_path",
     "listen_metrics_urls",
   ],
-  "the HTTP interface is always on, and api.token_file protects it": [
+  "the HTTP API is always enabled and is protected by api.token_file": [
     "http_api_enabled",
     "http_auth_enabled",
     "http_auth_token",
@@ -92,7 +92,7 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "cors",
     "host_whitelist",
   ],
-  "requests have bounds of their own": [
+  "requests have built-in limits": [
     "http_max_request_size",
     "http_request_timeout",
     "rate_limiting_enabled",
@@ -101,14 +101,14 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "rate_limit_requests",
     "rate_limit_window",
   ],
-  "api.tls_cert, api.tls_key and api.tls_ca are all that TLS needs": [
+  "TLS is configured with api.tls_cert, api.tls_key and api.tls_ca": [
     "ssl_enabled",
     "tls_enabled",
     "tls_min_version",
     "cipher_suites",
     "pgraft.tls_enabled",
   ],
-  "peers know each other by cluster.secret_file, and with raft.tls_cert by their certificates": [
+  "nodes authenticate with cluster.secret_file, and with certificates if raft.tls_cert is set": [
     "client_cert_file",
     "client_key_file",
     "peer_client_cert_auth",
@@ -132,7 +132,7 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "ldap_bindpasswd",
     "pam_service",
   ],
-  "pgraft uses the database postgres, and passwords do not belong into this file": [
+  "pgraft uses the database postgres, and passwords do not belong in this file": [
     "database_name",
     "database_password",
     "postgresql_password",
@@ -167,13 +167,13 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "memory_limit_mb",
     "cpu_limit_percent",
   ],
-  "backups are not part of a node's configuration": [
+  "use pgraft ctl backup setup to configure backups": [
     "backup_tool",
     "backup_repository",
     "backup_retention_days",
     "backup_compression",
   ],
-  "members are written in one line, cluster.members = 1@host:port, 2@host:port": [
+  "list all nodes in one setting: cluster.members = 1@host:port, 2@host:port": [
     "node_*_hostname",
     "node_*_port",
     "node_*_role",

@@ -86,7 +86,7 @@ interface InitialMember {
 export function integerType(range: ValueRange): SettingType<number> {
   return {
     placeholder: "N",
-    allowed: `a whole number from ${range.min} to ${range.max}`,
+    allowed: `an integer from ${range.min} to ${range.max}`,
     parse: (text) => parsedInRange(/^-?\d{1,15}$/.test(text) ? Number(text) : null, range),
     format: String,
   };
@@ -97,7 +97,7 @@ export function byteSizeType(range: ValueRange): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
     placeholder: "SIZE",
-    allowed: `a size from ${min} to ${max} (B, kB, MB, GB, TB; a plain number counts bytes)`,
+    allowed: `a size from ${min} to ${max} (B, kB, MB, GB, TB; default unit: bytes)`,
     parse: (text) => parsedInRange(parseByteSize(text), range),
     format: formatByteSize,
   };
@@ -108,7 +108,7 @@ export function durationType(range: ValueRange, unit: DurationUnit): SettingType
   const [min, max] = [range.min, range.max].map(formatDuration);
   return {
     placeholder: "DURATION",
-    allowed: `a duration from ${min} to ${max} (ms, s, min, h, d; a plain number counts ${unit})`,
+    allowed: `a duration from ${min} to ${max} (ms, s, min, h, d; default unit: ${unit})`,
     parse: (text) => parsedInRange(parseDurationMs(text, { unit }), range),
     format: formatDuration,
   };
@@ -156,7 +156,7 @@ function textSettingType(
 /** A name that fits into file names, slot names and log lines. */
 export const NAME_TYPE: SettingType<string> = textSettingType(
   "NAME",
-  "1 to 63 letters, digits, _ . - of ASCII, the first a letter or digit",
+  "1 to 63 ASCII letters, digits or _ . -, starting with a letter or digit",
   (text) => /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/.test(text) ? text : null,
 );
 
@@ -170,7 +170,7 @@ export const USER_TYPE: SettingType<string> = textSettingType(
 /** The public URL of the web UI, without credentials, query or fragment. */
 export const WEB_UI_URL_TYPE: SettingType<string> = textSettingType(
   "URL",
-  "an address such as https://db.example.com/pgraft/",
+  "a URL such as https://db.example.com/pgraft/",
   (text) => /^https?:\/\/[^\s#?@]+$/.test(text) ? URL.parse(text)?.href ?? null : null,
 );
 
@@ -213,7 +213,9 @@ function listType<T>({ placeholder, example, parseItem, formatItem, noun }: List
 
       for (const written of splitCommaList(text)) {
         const item = parseItem(written);
-        if (!item) return noun ? { ok: false, reason: `${JSON.stringify(written)} is no ${noun}` } : { ok: false };
+        if (!item) {
+          return noun ? { ok: false, reason: `${JSON.stringify(written)} is not a valid ${noun}` } : { ok: false };
+        }
         items.push(item);
       }
       return parsedValue(items);
@@ -224,7 +226,7 @@ function listType<T>({ placeholder, example, parseItem, formatItem, noun }: List
 
 const MEMBER_LIST = listType<InitialMember>({
   placeholder: "MEMBERS",
-  example: "1@10.0.0.1:7400, 2@10.0.0.2:7400 with ids from 1 to 1000",
+  example: "1@10.0.0.1:7400, 2@10.0.0.2:7400 with IDs from 1 to 1000",
   parseItem: parseMember,
   formatItem: ({ id, address }) => `${id}@${formatHostPort(address)}`,
   noun: "member",

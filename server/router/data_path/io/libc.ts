@@ -79,7 +79,7 @@ export class Libc {
   /** Creates a counter through which one thread wakes another. Throws if that fails, as at the open file limit. */
   openEventFd(): number {
     const fd = this.call.eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
-    if (fd < 0) throw new Error(`an eventfd can't be created (error ${this.errno()})`);
+    if (fd < 0) throw new Error(`could not create an eventfd (errno ${this.errno()})`);
     return fd;
   }
 

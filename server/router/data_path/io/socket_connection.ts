@@ -31,14 +31,14 @@ export class SocketConnection implements ScriptConnection {
   *receive(): RouterScript<RawMessage> {
     for (;;) {
       const message = this.#reader.take((length) => {
-        if (length < LENGTH_BYTES) throw new Error("a message has a wrong length");
+        if (length < LENGTH_BYTES) throw new Error("invalid message length");
       });
       if (message) return message;
       // The thread's other sessions get their turn between two reads.
       yield* this.socket.until("readable");
       const bytes = yield* this.socket.receiveSome();
       this.remainingBytes -= bytes.length;
-      if (this.remainingBytes < 0) throw new Error("too much data has come");
+      if (this.remainingBytes < 0) throw new Error("received too much data");
       this.#reader.push(bytes);
     }
   }

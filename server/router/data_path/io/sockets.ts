@@ -64,7 +64,7 @@ export class Poller {
   constructor(readonly libc: Libc) {
     this.tcp = new Tcp(libc);
     this.#epoll = libc.call.epoll_create1(EPOLL_CLOEXEC);
-    if (this.#epoll < 0) throw new Error(`an epoll instance cannot be created (error ${libc.errno()})`);
+    if (this.#epoll < 0) throw new Error(`could not create an epoll instance (errno ${libc.errno()})`);
   }
 
   /** Watches a descriptor. `interest` and `events` are masks of {@linkcode POLL_EVENT}. */
@@ -230,7 +230,7 @@ export class Socket {
   *requestTls(): RouterScript<void> {
     yield* this.sendAll(encodeSslRequest());
     const [answer] = yield* this.receiveSome(new Uint8Array(1));
-    if (answer !== ENCRYPTION_RESPONSE.tls) throw new Error("the server declines TLS");
+    if (answer !== ENCRYPTION_RESPONSE.tls) throw new Error("the server does not support TLS");
   }
 
   /** Performs the TLS handshake with the server of this name. */

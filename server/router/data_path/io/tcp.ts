@@ -142,6 +142,6 @@ export class Tcp {
 }
 
 function listenError(where: string, errno: number): Error {
-  if (errno === ERRNO.eaddrinuse) return new Error(`${where} is taken by another process`);
-  return new Error(`${where} can't be listened at (error ${errno})`);
+  if (errno === ERRNO.eaddrinuse) return new Error(`${where} is already in use`);
+  return new Error(`could not listen on ${where} (errno ${errno})`);
 }

@@ -52,7 +52,7 @@ export class TlsConnection {
     const code = this.ssl.SSL_get_error(this.#pointer, result);
     if (code === OPENSSL.wantRead) return "readable";
     if (code === OPENSSL.wantWrite) return "writable";
-    throw new Error(`TLS has failed: ${takeError(this.ssl)}`);
+    throw new Error(`TLS error: ${takeError(this.ssl)}`);
   }
 
   /** The hash of the TLS server's certificate; empty if its algorithm has none (RFC 5929). */

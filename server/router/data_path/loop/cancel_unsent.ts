@@ -42,8 +42,8 @@ export function cancelUnsentRequest(session: Session): void {
   if (!isAlone || mayBeginTransaction(session, request)) {
     return session.terminate("not_moved", {
       code: QUERY_CANCELED,
-      message: `pgraft: ${CANCELLED}, while a transaction or a pipeline was held for a planned stop`,
-      hint: "None of it has run. Connect again.",
+      message: `pgraft: ${CANCELLED}, while a transaction or pipeline was waiting for a switchover or restart`,
+      hint: "None of its statements were executed. Reconnect and try again.",
     });
   }
   const answer = errorResponse({ severity: "ERROR", sqlState: QUERY_CANCELED, message: CANCELLED }) + READY_FOR_QUERY;

@@ -96,7 +96,7 @@ function consumeProxyHeader(session: Session): void {
     return refuseClient(
       session,
       "bad_startup",
-      "the PROXY protocol's header is missing, which proxy_protocol asks for",
+      "missing PROXY protocol header, which proxy_protocol requires",
     );
   }
   const { size, from } = header;
@@ -105,7 +105,7 @@ function consumeProxyHeader(session: Session): void {
     return refuseClient(
       session,
       "bad_startup",
-      "the PROXY protocol's header names this machine, and came from another",
+      "PROXY protocol header from a remote host specifies a local address",
     );
   }
   session.awaitsProxyHeader = false;
@@ -126,10 +126,10 @@ function handleFirstPacket(session: Session): void {
   if (packet.kind === "bad") return refuseClient(session, "bad_startup", packet.why);
 
   const asksForEncryption = packet.kind === "encryption" || packet.kind === "tls";
-  if (session.hasTls && asksForEncryption) return refuseClient(session, "bad_startup", "it asks for TLS twice");
+  if (session.hasTls && asksForEncryption) return refuseClient(session, "bad_startup", "duplicate encryption request");
   // Data after the request would reach the server before the router has checked the login.
   if (packet.kind === "encryption" && session.buffered.length > ENCRYPTION_REQUEST_BYTES) {
-    return refuseClient(session, "bad_startup", "data follows its request for encryption");
+    return refuseClient(session, "bad_startup", "received unencrypted data after encryption request");
   }
   // Once the router has agreed to TLS, only a handshake may follow.
   if (session.clientTls === "agreed" && packet.kind !== "tls") return session.close();

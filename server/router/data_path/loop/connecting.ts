@@ -141,7 +141,7 @@ export function failConnect(session: Session, cause?: string): void {
 }
 
 function noteFailure(session: Session, target: RoutingTarget, cause?: string): void {
-  const message = `node ${target.member} can't be reached at ${target.host} port ${target.port}`;
+  const message = `node ${target.member} is unreachable at ${target.host} port ${target.port}`;
   session.attempts.recordFailure(target);
   session.connectError = cause ? `${message}: ${cause}` : message;
 }

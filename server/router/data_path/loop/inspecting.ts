@@ -35,7 +35,9 @@ export function knownBlocker({ readable }: Session): MoveBlocker | null {
   if (readable === null) return new MoveBlocker("encrypted");
   const { login, credential, frontend, backend, inspected } = readable;
   if (frontend.framing.isInvalid) return new MoveBlocker("unreadable");
-  if (frontend.hasSentDuringLogin) return new MoveBlocker("unreadable", "it has sent a statement during its login");
+  if (frontend.hasSentDuringLogin) {
+    return new MoveBlocker("unreadable", "the client sent a statement during authentication");
+  }
   if (login.isReplication) return new MoveBlocker("replication");
   if (credential?.kind === "other") return new MoveBlocker("login");
   // The last message was a notification. More may follow than an inspection could buffer for the client.

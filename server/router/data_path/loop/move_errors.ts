@@ -16,15 +16,14 @@ const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
 /** Ends a moved session that asks for a sequence's value. */
 const LOST_SEQUENCE_VALUE = {
   code: "57P01",
-  message: "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
-  hint: "Connect again. Earlier statements have had their effect.",
+  message: "pgraft: currval() and lastval() are not available because this session has moved to another server",
+  hint: "Reconnect to continue. Earlier statements were executed.",
 } as const;
 
 /** Ends a moved session whose client uses a stale statement a second time, or asks for its description. */
 const LOST_STATEMENT: ClientRefusal = {
   code: "57P01",
-  message:
-    "pgraft: this session has moved to another server, where one of its statements could not be prepared as it was",
+  message: "pgraft: this session has moved to another server, where a prepared statement could not be restored",
   hint: LOST_SEQUENCE_VALUE.hint,
 };
 
@@ -35,7 +34,7 @@ const MAX_STALE_ERRORS = 1000;
 const STALE_PLAN = encodeRawMessage(
   "E",
   "SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0" +
-    "DThe statement no longer fitted the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
+    "DThe statement no longer matched the schema when the session moved to another server.\0RRevalidateCachedQuery\0\0",
 );
 
 /**

@@ -47,7 +47,7 @@ export function* moveSession(
   const verdict = checkClientHba(session);
   if (verdict.kind === "refused") throw new MoveRefusedError(verdict.why);
   if (credential?.kind === "none" && !verdict.allowsMethod(AUTHENTICATION_CODE.ok)) {
-    throw new MoveRefusedError("pg_hba.conf now asks for a password");
+    throw new MoveRefusedError("pg_hba.conf now requires a password");
   }
 
   const server = serverConnectionOf(socket);
@@ -82,7 +82,7 @@ function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socke
   const server = openServer(session, target);
   session.setDeadline(loop.nowMs + loop.settings.connectTimeoutMs);
   if (server) yield* server.until("writable");
-  if (!server || !loop.poller.tcp.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
+  if (!server || !loop.poller.tcp.isConnected(server.fd)) throw new Error(`node ${target.member} is unreachable`);
   // There is no other primary to try, and a busy one would only have to begin its handshakes again.
   if (isPrimaryTarget(target)) session.setDeadline(deadlineMs);
   if (session.hasTls) {

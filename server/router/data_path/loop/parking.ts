@@ -36,9 +36,11 @@ export function parkSession(session: Session): void {
 /** Terminates a session that must leave its server and cannot move, with the reason. */
 export function terminateUnmovedSession(session: Session, why: MoveBlocker | Error): void {
   const message = why instanceof Error
-    ? `this session could not go on with another: ${why.message}`
-    : `a session that ${why.text} can't move to another`;
-  const cause = session.portKind === "read_only" ? "no longer accepts read-only sessions" : "was stopped as planned";
+    ? `this session could not be moved to another server: ${why.message}`
+    : `a session that ${why.text} cannot be moved to another server`;
+  const cause = session.portKind === "read_only"
+    ? "no longer accepts read-only sessions"
+    : "was shut down for a planned operation";
   session.terminate("not_moved", {
     code: "57P01",
     message: `pgraft: the server ${cause}, and ${message}`,

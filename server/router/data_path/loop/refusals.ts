@@ -66,26 +66,27 @@ function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScrip
 
 function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, detail: string): ClientRefusal {
   const { settings, table } = loop;
-  const retryHint = "Try again; pgraft ctl status shows the cluster.";
+  const retryHint = "Try again, or check the cluster with pgraft ctl status.";
   switch (reason) {
     case "wait_timeout":
       return { code: CANNOT_CONNECT_NOW, message: `pgraft: ${describeWait(loop, portKind)}`, hint: retryHint };
     case "waiting_full":
       return {
         code: TOO_MANY_CONNECTIONS,
-        message: `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
+        message: `pgraft: too many waiting connections (limit ${settings.maxWaiting}, or half ` +
+          "of that per client address)",
         hint: `${retryHint} The limit is max_waiting in [router].`,
       };
     case "logins_full":
       return {
         code: TOO_MANY_CONNECTIONS,
-        message: `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
+        message: `pgraft: too many concurrent logins (limit ${table.maxLogins}, or half of that per client address)`,
         hint: `${retryHint} The limit is max_logins in [router].`,
       };
     case "too_many":
       return {
         code: TOO_MANY_CONNECTIONS,
-        message: `pgraft: there are ${settings.maxConnections} sessions already`,
+        message: `pgraft: too many connections (limit ${settings.maxConnections})`,
         hint: "The limit is max_connections in [router].",
       };
     case "unreachable":
@@ -103,7 +104,7 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
         hint: "Check tls_cert in [postgresql] and that OpenSSL 3 is installed, then restart the router.",
       };
     case "bad_startup":
-      return { code: PROTOCOL_VIOLATION, message: `pgraft: not a PostgreSQL client: ${detail}` };
+      return { code: PROTOCOL_VIOLATION, message: `pgraft: protocol violation: ${detail}` };
     case "removed_option":
       return {
         code: INVALID_PARAMETER_VALUE,
@@ -111,16 +112,18 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
         hint: "Remove it from the connection options. To read your own writes, connect to the read-write port.",
       };
     case "startup_timeout":
-      return { code: PROTOCOL_VIOLATION, message: "pgraft: no startup packet came in time" };
+      return { code: PROTOCOL_VIOLATION, message: "pgraft: timed out waiting for the startup packet" };
   }
 }
 
 /** Says what a client has waited for, and the cause if it is known. */
 function describeWait({ routes, table }: Loop, portKind: PortKind): string {
-  const symptom = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
+  const symptom = portKind === "read_write"
+    ? "no primary is accepting connections"
+    : "no node is accepting read-only connections";
   // The lease says how long the routing table may be trusted. Without one, its explanation may be outdated.
   if (!routes.hasLease && !table.isRejected) {
-    return `${symptom}: this node has no contact with a majority of the cluster`;
+    return `${symptom}: this node cannot reach a quorum`;
   }
   return table.why === "" ? symptom : `${symptom}: ${table.why}`;
 }

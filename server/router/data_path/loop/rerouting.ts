@@ -46,14 +46,14 @@ function reroute(session: Session): void {
   // The stop was planned, but this session could not be paused. Tell the client why.
   if (isHolding && !session.isLoggingIn) return terminateUnmovedSession(session, whyNotHeld(session));
 
-  const why = table.servers.length === 0 && table.why !== "" ? table.why : "the primary is changing";
+  const why = table.servers.length === 0 && table.why !== "" ? table.why : "a primary change is in progress";
   // No statement has run, so a pool may simply try again, and libpq continues with the next host.
   if (session.isLoggingIn) {
-    return session.terminate("epoch_over", { code: "57P03", message: `pgraft: ${why}; connect again` });
+    return session.terminate("epoch_over", { code: "57P03", message: `pgraft: ${why}; reconnect to continue` });
   }
   session.terminate("epoch_over", {
     code: "08006",
-    message: `pgraft: the connection to the server is lost: ${why}`,
+    message: `pgraft: the connection to the server was lost: ${why}`,
     hint: session.outcomeHint,
   });
 }

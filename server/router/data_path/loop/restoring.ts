@@ -98,7 +98,7 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
     const wasOnPrimary = move.epoch > 0;
     const mayHaveLostCommits = forkLsn === undefined || snapshot.lsn > forkLsn;
     if (wasOnPrimary && mayHaveLostCommits) {
-      throw new MoveRefusedError("the new primary may lack some of its commits");
+      throw new MoveRefusedError("the new primary may be missing some of this session's commits");
     }
     const blocker = knownBlocker(session) ??
       unloggedBlocker(snapshot.facts, lostUnloggedFiles(session), session.user);

@@ -32,7 +32,7 @@ export function serverConnectionOf(server: Socket): SocketConnection {
 export function* fetchVerifier(session: Session, proof: PasswordProof): RouterScript<string | null> {
   const member = session.target?.member ?? 0;
   const answer = yield* askMainThread(session, { kind: "verifier", member, user: session.user, proof });
-  if (answer === null) throw new NoResponseError(`the agent of node ${member} does not answer; try again`);
+  if (answer === null) throw new NoResponseError(`pgraft on node ${member} did not respond; try again`);
   return answer === PROOF_REJECTED ? null : answer;
 }
 

@@ -54,7 +54,7 @@ export function checkClientHba(
 ): HbaVerdict {
   const { host, member } = present(target, "a target");
   const routerAddress = loop.poller.tcp.localAddress(present(server, "a server").fd);
-  if (!routerAddress) return { kind: "refused", why: "the router can't determine its own address" };
+  if (!routerAddress) return { kind: "refused", why: "the router could not determine its own address" };
   return loop.access.judge({
     client: from.host,
     seen: routerAddress.host,
@@ -81,7 +81,7 @@ export function forwardStartup(session: Session, server: Socket): void {
   const needsPassword = !verdict.allowsMethod(AUTHENTICATION_CODE.ok);
   const startupBytes = session.readable?.startup.length ?? 0;
   if (needsPassword && session.buffered.length > startupBytes) {
-    return refuseByHba(session, "the client has sent a message before it was asked for a password");
+    return refuseByHba(session, "the client sent a message before the password request");
   }
 
   if (!trySendBuffered(session, server)) return session.close();
@@ -155,7 +155,8 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
     const body = type === ERROR_RESPONSE ? withCertificateHint(first.body) : first.body;
     if (type === AUTHENTICATION && !allowsMethod(rawIntegerAt(body))) {
       throw new Error(
-        `pg_hba.conf asks host "${from.host}" for a proof, but not the address from which the server sees the router`,
+        `pg_hba.conf requires authentication for host "${from.host}", but not for the router's ` +
+          "address as seen by the server",
       );
     }
 
@@ -183,7 +184,8 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
 /** Adds a hint to the body of PostgreSQL's error about a client certificate, which only its text identifies. */
 function withCertificateHint(body: RawText): RawText {
   if (!body.includes("client certificate")) return body;
-  const hint = "Only PostgreSQL can check a certificate: set router.passthrough_name, and begin the host name with it.";
+  const hint = "Certificate authentication requires TLS passthrough. Set router.passthrough_name, and use it as the " +
+    "first label of the host name.";
   return `${body.slice(0, -1)}H${hint}\0\0`;
 }
 

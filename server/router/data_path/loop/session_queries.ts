@@ -63,7 +63,7 @@ function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
 }
 
 function whyClientsWait({ routes, table }: Loop): string | null {
-  if (!routes.hasLease) return "This node has no contact with a majority of the cluster";
+  if (!routes.hasLease) return "This node cannot reach a quorum";
   return table.why === "" ? null : table.why;
 }
 

@@ -22,7 +22,7 @@ export function advanceSurvey(loop: Loop, round: InspectionRound<Session>, affec
 
   const onPrimary = affected.filter(({ isLoggingIn, target }) => !isLoggingIn && isPrimaryTarget(target));
   const counts = onPrimary.map((session) => {
-    const verdict = verdictOf(session, round) ?? new MoveBlocker("unreadable", "no time was left");
+    const verdict = verdictOf(session, round) ?? new MoveBlocker("unreadable", "the check timed out");
     if (verdict === "movable") return { reason: verdict, text: "", count: 1 };
     return { reason: verdict.reason, text: verdict.text, count: 1 };
   });

@@ -40,7 +40,7 @@ function sweepSession(session: Session, elapsedMs: number): void {
     if (awaitsClient(session)) session.clientDelayMs += Math.min(elapsedMs, MAX_STEP_MS);
     if (mustYieldLoginSlot(session)) {
       loop.counters.refused.startup_timeout += 1;
-      return session.abandon("its login did not go on while others waited");
+      return session.abandon("authentication stalled while other clients were waiting");
     }
   }
   if (stage === "open") return sweepOpen(session);
@@ -96,12 +96,14 @@ function sweepOpen(session: Session): void {
 function expire(session: Session): void {
   const { loop, script, stage, connectError, readable } = session;
   // This throws inside the script, which decides whether to retry or give up.
-  if (script) return session.resume("it took too long");
+  if (script) return session.resume("timed out");
   switch (stage) {
     case "parked":
       return terminateUnmovedSession(
         session,
-        new Error(loop.table.why || readable?.move?.lastError || "no server took sessions in time"),
+        new Error(
+          loop.table.why || readable?.move?.lastError || "timed out waiting for a server to accept connections",
+        ),
       );
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.

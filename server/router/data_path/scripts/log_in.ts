@@ -71,6 +71,6 @@ function* answerChallenge(
     const login = yield* beginScramLogin(server, request);
     yield* finishScramLogin(server, login, credential, findVerifier);
   } else {
-    throw new MoveRefusedError("the server now asks for another method of authentication");
+    throw new MoveRefusedError("the server now requires a different authentication method");
   }
 }

@@ -69,7 +69,7 @@ export function* relayScram(
     yield* client.send(challenge);
     const { type, body } = yield* client.receive();
     if (type === "p") return body;
-    throw new Error("the client does not follow the SCRAM exchange");
+    throw new Error("unexpected message from the client during SCRAM authentication");
   }
 
   const routerHash = client.certificateHash();
@@ -113,7 +113,9 @@ export function* beginScramLogin(server: ScriptConnection, offer: RawText): Rout
   const usesTls = hash !== null;
   const canBind = hash !== "" && offer.includes(SCRAM.plus);
   if (usesTls && !canBind) {
-    throw new Error("the server offers no channel binding; somebody may be between it and the router");
+    throw new Error(
+      "the server did not offer channel binding; the connection from the router may have been intercepted",
+    );
   }
   const mechanism = hash ? SCRAM.plus : SCRAM.plain;
   const header = hash ? BINDING_HEADER : NO_BINDING_HEADER;
@@ -139,7 +141,7 @@ export function* finishScramLogin(
   const final = clientFinalOf(bare, serverFirst, binding, clientKey);
   const serverFinal = yield* askServer(server, final, AUTHENTICATION_CODE.saslFinal);
   if (clientKey && serverFinal === serverFinalOf(scramProofOf(bare, serverFirst, final), keys)) return keys;
-  throw new Error("the server does not know the role's password");
+  throw new Error("incorrect SCRAM server signature");
 }
 
 function* askServer(server: ScriptConnection, response: RawText, expectedCode: number): RouterScript<RawText> {
@@ -147,7 +149,7 @@ function* askServer(server: ScriptConnection, response: RawText, expectedCode: n
   const { type, body } = yield* server.receive();
   if (type === "E") throw new ServerError(body);
   if (type === "R" && rawIntegerAt(body) === expectedCode) return body.slice(CODE_BYTES);
-  throw new Error("the server does not follow the SCRAM exchange");
+  throw new Error("unexpected message from the server during SCRAM authentication");
 }
 
 /** Sends the response to an authentication request. */

@@ -77,7 +77,7 @@ export class SearchCache {
 
 /** A node answers with JSON: the facts, or a string that says why the search failed. */
 function parseSearchResult(answer: string | null): Search["result"] {
-  if (answer === null) return { kind: "failed", reason: "no node answers" };
+  if (answer === null) return { kind: "failed", reason: "no node responded" };
   const parsed: DatabaseMoveFacts | string = JSON.parse(answer);
   return typeof parsed === "string" ? { kind: "failed", reason: parsed } : { kind: "done", facts: parsed };
 }

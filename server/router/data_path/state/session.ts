@@ -209,8 +209,8 @@ export class Session {
   /** Tells the client what has become of its statement. */
   get outcomeHint(): string {
     return this.hasUnansweredRequest
-      ? "The outcome of the running statement is unknown. Connect again."
-      : "No statement was running. Connect again.";
+      ? "The outcome of the running statement is unknown. Reconnect to continue."
+      : "No statement was running. Reconnect to continue.";
   }
 
   /** Changes the stage, and sets its deadline. */
@@ -374,6 +374,6 @@ export class Session {
     if (socket.interest !== 0) return this.resume();
     if ((events & CONNECTION_LOST) === 0) return;
     if (socket === this.client) this.close();
-    else this.resume("the server has closed the connection");
+    else this.resume("the server closed the connection");
   }
 }

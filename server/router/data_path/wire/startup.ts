@@ -84,7 +84,7 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   }
 
   const major = code >>> 16;
-  if (major < 2 || major > 3) return bad(`protocol ${major}.${code & 0xffff} is not known`);
+  if (major < 2 || major > 3) return bad(`unsupported frontend protocol ${major}.${code & 0xffff}`);
   return bytes.length < size ? { kind: "partial" } : { kind: "session" };
 }
 

@@ -63,7 +63,7 @@ export async function send({ token, last }, url, init) {
 
   // The error page of a proxy is not JSON.
   const problem = await response.json().catch(logAndIgnore);
-  throw new ApiError(problem?.detail ?? `The node answered with ${response.status}`, response.status);
+  throw new ApiError(problem?.detail ?? `The node returned HTTP status ${response.status}`, response.status);
 }
 
 /**
@@ -136,8 +136,8 @@ export async function perform({ method, path, body }) {
     if (error instanceof ApiError) throw error;
     throw new Error(
       isRead
-        ? "The node does not answer"
-        : "The node did not answer, so the outcome is unknown. Look at the cluster before you try again",
+        ? "The node is not responding"
+        : "The node did not respond, so the outcome is unknown. Check the cluster status before retrying",
       { cause: error },
     );
   }

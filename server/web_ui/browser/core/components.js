@@ -129,9 +129,9 @@ export function commandBox(line) {
 export function withResponse(name, show) {
   const { value = null, error = null } = state.responses[name] ?? {};
   // The notice and the content keep their positions in all three cases, so that the DOM nodes are reused.
-  if (error === null) return tag("div.stack", null, value === null ? quiet("Reading…") : show(value));
+  if (error === null) return tag("div.stack", null, value === null ? quiet("Loading…") : show(value));
   if (value === null) return tag("div.stack", warningText(asSentence(error)), null);
-  return tag("div.stack", warningText(asSentence(error), " This is its last answer:"), show(value));
+  return tag("div.stack", warningText(asSentence(error), " Showing the last data received:"), show(value));
 }
 
 /** @param {readonly { reason: string }[]} missing The members that did not respond. */

@@ -191,7 +191,7 @@ async function reconnect(connection, failure) {
       refusals += 1;
       if (!connection.isSession || refusals === MAX_REFUSALS) return "refused";
     } else {
-      update({ connectionError: responses[0]?.message ?? "No node answers" });
+      update({ connectionError: responses[0]?.message ?? "All nodes are unreachable" });
     }
     await sleep(connection, RETRY_MS);
     origins = candidatesOf(connection);

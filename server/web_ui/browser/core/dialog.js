@@ -64,7 +64,9 @@ export function actionButton(label, action) {
   return h("button", {
     type: "button",
     disabled: !isPermitted,
-    title: isPermitted ? action.title : `This needs the right to ${action.permission}: run pgraft ctl ui`,
+    title: isPermitted
+      ? action.title
+      : `Requires the ${action.permission} permission. Run pgraft ctl ui for a sign-in link`,
     onclick: () => dryRun(action, values),
   }, label);
 }
@@ -112,15 +114,15 @@ function fieldControl({ action, values, stage }, { name, options, type, isRequir
 function stageContent(stage) {
   switch (stage.kind) {
     case "editing":
-      return quiet("Check it to see what would happen. That changes nothing.");
+      return quiet("Select Preview to see the effects without making changes.");
     case "outdated":
-      return warningText("The primary has changed meanwhile. Check it again.");
+      return warningText("The primary has changed. Select Preview again.");
     case "planning":
-      return quiet("Asking the cluster what would happen…");
+      return quiet("Running preflight checks…");
     case "running":
-      return quiet("Under way. It goes on if you close this.");
+      return quiet("In progress. Closing this dialog does not cancel the operation.");
     case "planned":
-      return [tag("h3", "What would happen"), tag("ul.effects", stage.plan.effects.map((effect) => tag("li", effect)))];
+      return [tag("h3", "Expected effects"), tag("ul.effects", stage.plan.effects.map((effect) => tag("li", effect)))];
     case "done": {
       const { outcome } = stage;
       return typeof outcome === "string"
@@ -128,7 +130,7 @@ function stageContent(stage) {
         : [tag("p.done", outcome.text), commandBox(outcome.command)];
     }
     case "refused":
-      return warningText(`This would be refused. ${asSentence(stage.why)}`);
+      return warningText(`Preflight check failed. ${asSentence(stage.why)}`);
     case "failed":
       return warningText(asSentence(stage.why));
   }
@@ -152,7 +154,7 @@ function dialogButtons(dialog) {
   return tag(
     "footer.row",
     h("button", { type: "button", onclick: close }, isStarted ? "Close" : "Cancel"),
-    h("button", { type: "submit", disabled: isStarted }, "Check"),
+    h("button", { type: "submit", disabled: isStarted }, "Preview"),
     h("button.primary", { type: "button", disabled: !run, onclick: confirm }, action.verb),
   );
 }
@@ -191,7 +193,7 @@ export function actionDialog(opened) {
       h("h2", { id: "dialog-title" }, action.title),
       (action.fields ?? []).map((field) => tag("label", field.label, fieldControl(dialog, field))),
       h("div.stack.plan", { role: "status", "data-stage": stage.kind }, stageContent(stage)),
-      tag("h3", "The same in a terminal"),
+      tag("h3", "Equivalent command"),
       commandBox(action.command(values)),
       dialogButtons(dialog),
     ),

@@ -16,7 +16,11 @@ const BEGUN: UpgradeJson = {
   analyzed: false,
   analyzing: false,
   notes: [],
-  steps: [{ stage: "preparing", text: "The members check the new programs, and the primary rehearses", at_ms: AT_MS }],
+  steps: [{
+    stage: "preparing",
+    text: "Checking the new binaries on each node and running a trial upgrade on the primary",
+    at_ms: AT_MS,
+  }],
 };
 
 function endedBy(stage: UpgradeJson["stage"], text: string): UpgradeJson {
@@ -37,11 +41,11 @@ export const UPGRADE_EXAMPLES: readonly ApiExample[] = [
   example("/v1/upgrade", { to: "18", keep_old: true }, { upgrade: BEGUN }),
   example("/v1/upgrade", null, { upgrade: BEGUN }),
   example("/v1/upgrade/level", { dry_run: true }, { from: 1, to: 2 }),
-  example("/v1/upgrade/cancel", {}, { upgrade: endedBy("failed", "An operator has cancelled it") }),
+  example("/v1/upgrade/cancel", {}, { upgrade: endedBy("failed", "An operator canceled the upgrade") }),
   example("/v1/upgrade/rollback", { dry_run: true }, { since_ms: AT_MS + 30_000, commits: 12 }),
   example("/v1/upgrade/finish", {}, {
     upgrade: {
-      ...endedBy("finished", "The members remove the old files"),
+      ...endedBy("finished", "Removing the old version's files from all nodes"),
       rehearsal_ms: 5000,
       expected_pause_ms: 7500,
       pause_ms: 7000,

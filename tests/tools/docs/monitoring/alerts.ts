@@ -43,25 +43,25 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "critical",
     expr: "max by (job) (pgraft_cluster_writable) == 0",
     after: "30s",
-    summary: "No node knows a primary that takes new clients and commits",
+    summary: "No node reports a primary that accepts connections and writes",
     advice:
-      "The first line of `pgraft ctl status` gives the reason. `pgraft ctl failover status` names what a failover waits for.",
+      "Run `pgraft ctl status` for the reason, and `pgraft ctl failover status` to see what is blocking a failover.",
   },
   {
     name: "PgraftNoLeader",
     severity: "critical",
     expr: "count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1",
     after: "30s",
-    summary: "No node knows a Raft leader, so routers take no writers and nothing fails over",
+    summary: "There is no Raft leader, so routers reject read-write connections and failover is not possible",
     advice:
-      "Start the missing nodes, or repair the network between them. Only if a majority is lost for good, use the `pgraft recover` command that `pgraft ctl status` names.",
+      "Start the missing nodes, or repair the network between them. Only if the quorum is permanently lost, use the `pgraft recover` command that `pgraft ctl status` reports.",
   },
   {
     name: "PgraftClusterDown",
     severity: "critical",
     expr: 'max by (job) (up{job=~"pgraft.*"}) == 0',
     after: "30s",
-    summary: "Prometheus reaches no node",
+    summary: "Prometheus cannot scrape any node",
     advice:
       "Run `pgraft ctl status` on a node. If the cluster works, check `listen` in `[api]`, the firewall, the token and the certificates.",
   },
@@ -70,7 +70,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "warning",
     expr: 'absent(up{job=~"pgraft.*"})',
     after: "5m",
-    summary: "No scrape job has a name that begins with pgraft, so a dead cluster would raise no alert",
+    summary: "No scrape job name starts with pgraft, so a cluster outage would not trigger an alert",
     advice: "Rename the job, or repair its service discovery.",
   },
   {
@@ -80,23 +80,24 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "30s",
     summary: "Prometheus cannot scrape the node",
     advice:
-      "Read its log, and start it. It rejoins by itself. If the machine is lost, replace it or run `pgraft ctl node remove NODE`.",
+      "Check the node's log and start the node. It rejoins automatically. If the host is lost, replace it or run `pgraft ctl node remove NODE`.",
   },
   {
     name: "PgraftNodeIsolated",
     severity: "warning",
     expr: "(pgraft_node_info unless on (job, instance) pgraft_has_leader == 1) and on (job) pgraft_is_leader == 1",
     after: "1m",
-    summary: "The node runs, but has no contact with the leader",
-    advice: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed.",
+    summary: "The node is running but cannot reach the Raft leader",
+    advice:
+      "Check connectivity on the Raft port in both directions. The node's log shows whether it was rejected, is still joining, or was removed.",
   },
   {
     name: "PgraftNodeUnreachable",
     severity: "warning",
     expr: `${ofCause("node_unreachable")} unless on (job) (up == 0 or pgraft_has_leader == 0)`,
     after: "2m",
-    summary: "A member does not answer the others, though no node that Prometheus knows is down or isolated",
-    advice: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it.",
+    summary: "A node is unreachable from its peers, although no scraped node is down or isolated",
+    advice: "Run the command that `pgraft ctl health` suggests. If the job does not scrape that node, add it.",
   },
   {
     name: "PgraftNoSpareNode",
@@ -104,16 +105,16 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr:
       'max by (job) (pgraft_cluster_service{code=~"unprotected|protection_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1',
     after: "2m",
-    summary: "One more failure may stop writes, or the evidence against that is missing",
+    summary: "One more failure may stop writes, or fault tolerance is unknown",
     advice:
-      "Bring back the nodes that `pgraft ctl status` shows as missing, and restart no other. A cluster of two needs a witness.",
+      "Bring back the nodes that `pgraft ctl status` shows as missing, and do not restart any others. A two-node cluster needs a witness.",
   },
   {
     name: "PgraftNoFailoverCandidate",
     severity: "critical",
     expr: ofCluster("no_candidate"),
     after: "5m",
-    summary: "No streaming standby may replace the primary",
+    summary: "No streaming standby can be promoted",
     advice:
       "`pgraft ctl failover status` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag.",
   },
@@ -124,7 +125,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "5m",
     summary: "New commits exist only on the primary",
     advice:
-      "Bring the standby back. The protection returns when it has caught up. `pgraft ctl replication mode strict` makes commits wait in future.",
+      "Bring the standby back online. Synchronous replication resumes when it has caught up. `pgraft ctl replication mode strict` blocks commits in this situation instead.",
   },
   {
     name: "PgraftFailoverPaused",
@@ -132,7 +133,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofCluster("paused"),
     after: "30m",
     summary: "Automatic failover is paused",
-    advice: "Run `pgraft ctl failover resume` when the work is done.",
+    advice: "Run `pgraft ctl failover resume` when maintenance is complete.",
   },
   {
     name: "PgraftPrimaryChanged",
@@ -140,8 +141,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: "max by (job) (pgraft_postgresql_epoch) > (max by (job) (pgraft_postgresql_epoch offset 10m) > 0)",
     after: "0s",
     summary: "The primary changed or restarted in the last ten minutes",
-    advice:
-      "`pgraft ctl history` shows the reason and how long writes stopped. Check that the old primary streams again.",
+    advice: "`pgraft ctl history` shows the reason and the downtime. Check that the old primary is streaming again.",
   },
   {
     name: "PgraftFrequentElections",
@@ -149,14 +149,14 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: "max by (job) (increase(pgraft_leader_changes_total[15m])) > 5",
     after: "0s",
     summary: "The Raft leader changed more than five times in 15 minutes",
-    advice: "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`.",
+    advice: "Look for packet loss, slow disks and overloaded hosts. On a slow network, raise `election_timeout`.",
   },
   {
     name: "PgraftPostgresNotServing",
     severity: "warning",
     expr: ofCause("server"),
     after: "5m",
-    summary: "PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault",
+    summary: "PostgreSQL is not serving as a primary or streaming standby, or pgraft reports an error for it",
     advice:
       "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory.",
   },
@@ -165,43 +165,44 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "warning",
     expr: ofCause("lag"),
     after: "5m",
-    summary: "The standby is 16 MB or 10 s behind, because WAL does not arrive",
+    summary: "Replication lag is at least 16 MB or 10 s because WAL is arriving too slowly",
     advice:
-      "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone.",
+      "Check the standby's network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone.",
   },
   {
     name: "PgraftReplayLag",
     severity: "warning",
     expr: ofCause("replay_lag"),
     after: "5m",
-    summary: "The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly",
-    advice: "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`.",
+    summary: "Replay lag is at least 16 MB or 10 s, so reads are stale and promotion would be slow",
+    advice: "Check the standby for long-running queries, a slow disk, and `pg_is_wal_replay_paused()`.",
   },
   {
     name: "PgraftSlotRetainsWal",
     severity: "warning",
     expr: ofMember("slot"),
     after: "5m",
-    summary: "A slot is not read, or keeps more than half of the WAL that it may",
+    summary: "A replication slot is inactive, or retains more than half of max_slot_wal_keep_size",
     advice:
-      "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs.",
+      "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop your own slots if they are no longer needed.",
   },
   {
     name: "PgraftSlotLost",
     severity: "warning",
     expr: ofMember("slot_lost"),
     after: "5m",
-    summary: "A replication slot has lost WAL that it needs",
+    summary: "WAL required by a replication slot has been removed",
     advice:
-      "pgraft recreates its own slots. Drop any other, and set its consumer up again. Consider a higher `max_slot_wal_keep_size`.",
+      "pgraft recreates its own slots. Drop any other lost slot and reinitialize its consumer. Consider a higher `max_slot_wal_keep_size`.",
   },
   {
     name: "PgraftArchiveBehind",
     severity: "critical",
     expr: ofCluster("backup_upload", "backup_behind"),
     after: "2m",
-    summary: "WAL is not archived, or the archive is over a minute later than upload_interval allows",
-    advice: "`pgraft ctl backup list` says why. Fix the repository before the unarchived WAL exceeds `max_backlog`.",
+    summary: "WAL archiving is failing, or its delay exceeds upload_interval by more than a minute",
+    advice:
+      "`pgraft ctl backup list` shows the reason. Fix the repository before the unarchived WAL exceeds `max_backlog`.",
   },
   {
     name: "PgraftBackupProblem",
@@ -225,8 +226,8 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     ),
     after: "10m",
     summary:
-      "A backup or test restore is missing or has failed, or the archive has a gap, is damaged or was claimed by another cluster",
-    advice: "`pgraft ctl backup list` names the problem and its remedy.",
+      "A backup or test restore is missing or has failed, or the archive is missing WAL, is corrupted or was claimed by another cluster",
+    advice: "`pgraft ctl backup list` reports the problem and how to fix it.",
   },
   {
     name: "PgraftDiskLow",
@@ -235,7 +236,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "5m",
     summary: "A disk has less than 15% free, or less than max_wal_size",
     advice:
-      "Enlarge it, or free space. Look for unused slots, a failing `archive_command`, and data that was moved aside. A clone needs room for a second copy.",
+      "Enlarge the disk, or free space. Look for unused slots, a failing `archive_command`, and data that was moved aside. A clone needs disk space for a second data directory.",
   },
   {
     name: "PgraftDiskFull",
@@ -243,7 +244,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr:
       'max by (job, node) (pgraft_findings{code="disk",severity="problem"}) or max by (job, instance) (pgraft_disk_full) == 1',
     after: "30s",
-    summary: "A disk has less than 5% free, or refuses writes",
+    summary: "A disk has less than 5% free, or is rejecting writes",
     advice:
       "Free space now, and check the other nodes: they hold the same data. Never delete files in `pg_wal` or `raft`.",
   },
@@ -253,8 +254,9 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr:
       '1 - rate(pgraft_persist_duration_seconds_bucket{le="0.256"}[5m]) / ignoring (le) rate(pgraft_persist_duration_seconds_count[5m]) > 0.1',
     after: "10m",
-    summary: "One in ten writes to the Raft log takes over 256 ms",
-    advice: "Each step of a failover waits for such a write. Check the disk, or give the node's directory its own.",
+    summary: "More than 10% of Raft log writes take over 256 ms",
+    advice:
+      "Each step of a failover waits for such a write. Check the disk, or move the node's directory to a dedicated disk.",
   },
   {
     name: "PgraftNodeOverloaded",
@@ -262,17 +264,17 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr:
       '1 - rate(pgraft_event_loop_delay_seconds_bucket{le="0.1"}[5m]) / ignoring (le) rate(pgraft_event_loop_delay_seconds_count[5m]) > 0.1',
     after: "10m",
-    summary: "One in ten of the node's timers runs over 100 ms late",
+    summary: "Event loop delay exceeds 100 ms in more than 10% of samples",
     advice:
-      "A late node may be taken for dead. Check CPU limits and swapping, and let pgraft raise its priority (`nice` in `[node]`).",
+      "An overloaded node may be considered down. Check CPU limits and swapping, and let pgraft raise its priority (`nice` in `[node]`).",
   },
   {
     name: "PgraftConnectionsHigh",
     severity: "warning",
     expr: ofMember("connections"),
     after: "5m",
-    summary: "80% of PostgreSQL's connections are in use",
-    advice: "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`.",
+    summary: "At least 80% of PostgreSQL's connections are in use",
+    advice: "Reduce client pool sizes, or raise `max_connections` with `pgraft ctl config set`.",
   },
   {
     name: "PgraftCertificateExpiresSoon",
@@ -280,7 +282,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofMember("certificate", "certificate_expiry"),
     after: "10m",
     summary: "A certificate expires within 14 days",
-    advice: "Replace the files that `pgraft ctl health` names. The node loads them without a restart.",
+    advice: "Replace the files that `pgraft ctl health` reports. The node loads them without a restart.",
   },
   {
     name: "PgraftCertificateExpiring",
@@ -289,7 +291,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "1m",
     summary: "A certificate expires within a day, or has expired",
     advice:
-      "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one.",
+      "Replace the certificate before restarting anything: only established connections keep working after it expires. If it is already replaced, check the node's log for why the new one was rejected.",
   },
   {
     name: "PgraftTokenExpiresSoon",
@@ -298,22 +300,23 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "10m",
     summary: "A named token expires within 14 days",
     advice:
-      "Replace and then revoke the tokens that `pgraft ctl health` names. A standalone router terminates its sessions when its token expires.",
+      "Replace and then revoke the tokens that `pgraft ctl health` reports. A standalone router terminates its sessions when its token expires.",
   },
   {
     name: "PgraftKeysNearQuota",
     severity: "warning",
     expr: ofCluster("kv_quota"),
     after: "5m",
-    summary: "Keys take more than 80 % of their quota",
-    advice: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused.",
+    summary: "The key-value store uses more than 80% of its quota",
+    advice:
+      "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, key-value writes are rejected.",
   },
   {
     name: "PgraftRestartPending",
     severity: "info",
     expr: ofCluster("restart"),
     after: "1h",
-    summary: "Changed parameters wait for a restart",
+    summary: "Changed parameters require a restart",
     advice: "`pgraft ctl restart --pending` restarts one node at a time, the primary last.",
   },
   {
@@ -321,7 +324,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "warning",
     expr: ofMember("config"),
     after: "1m",
-    summary: "PostgreSQL refuses the cluster's parameters or pg_hba rules",
+    summary: "PostgreSQL rejected the cluster's parameters or pg_hba rules",
     advice:
       "`pgraft ctl config show` gives the reason. Correct the value, or run `pgraft ctl config rollback VERSION`.",
   },
@@ -332,7 +335,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "30s",
     summary: "The on_role_change program failed",
     advice:
-      "The node's log has its error. pgraft does not retry: repair the program and restart pgraft, which runs it again.",
+      "See the node's log for the error. pgraft does not retry: repair the program and restart pgraft, which runs it again.",
   },
   {
     name: "PgraftLongMaintenance",
@@ -340,14 +343,14 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofMember("maintenance"),
     after: "1h",
     summary: "The node is still in maintenance",
-    advice: "Run `pgraft ctl node maintenance NODE off` when the work is done.",
+    advice: "Run `pgraft ctl node maintenance NODE off` when maintenance is complete.",
   },
   {
     name: "PgraftRouterDrained",
     severity: "info",
     expr: "pgraft_router_drained == 1",
     after: "1h",
-    summary: "The router takes no new sessions",
+    summary: "The router is drained and is not accepting new sessions",
     advice: "Run `pgraft ctl node router resume` on that node.",
   },
   {
@@ -355,9 +358,9 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "warning",
     expr: 'rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0',
     after: "5m",
-    summary: "The router keeps refusing clients",
+    summary: "The router is repeatedly rejecting connections",
     advice:
-      "Run `pgraft ctl node router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`.",
+      "Run `pgraft ctl node router status` on that node, and look up the alert's `reason` in `docs/reference/messages.md`.",
   },
   {
     name: "PgraftMixedVersions",
@@ -382,8 +385,8 @@ export const ALERT_RULES: readonly AlertRule[] = [...NAMED_ALERTS, {
   severity: "warning",
   expr: `max by (job, node, code) (pgraft_findings{code!~"${[...NAMED_CODES].join("|")}",severity="problem",cause=""})`,
   after: "5m",
-  summary: "The cluster has a problem that no other alert names",
-  advice: "`pgraft ctl health` gives its cause and its remedy.",
+  summary: "The cluster has a problem that no other alert covers",
+  advice: "`pgraft ctl health` shows the cause and how to fix it.",
 }];
 
 /** Lists the selectors of pgraft's metrics in a query, with their label matchers. */

@@ -38,7 +38,7 @@ groups:
 
 function referenceTables(): string {
   const alerts = ALERT_RULES.map(({ name, severity, after, summary, advice }) =>
-    `### ${name}\n\n${summary} (${severity}, ${after === "0s" ? "at once" : `after ${after}`}).\n\n${advice}\n`
+    `### ${name}\n\n${summary} (${severity}, ${after === "0s" ? "immediately" : `after ${after}`}).\n\n${advice}\n`
   );
   const metrics = definedMetrics().map(({ name, type, help }) => {
     const links = ALERT_RULES.filter(({ expr }) => metricsOf(expr).includes(name)).map((rule) =>
@@ -51,7 +51,7 @@ function referenceTables(): string {
     ...alerts,
     "## Metrics\n",
     "<!-- deno-fmt-ignore -->",
-    "| metric | type | meaning | alerts, and what to do |",
+    "| metric | type | meaning | alerts |",
     "| --- | --- | --- | --- |",
     ...metrics,
   ].join("\n");

@@ -36,7 +36,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
     },
     { title: "Nodes up", expr: 'sum(up{job="$job"})', kind: "number", unit: "none", colors: ["red", "text"] },
     {
-      title: "Nodes that may fail",
+      title: "Node failures tolerated",
       expr: 'max(pgraft_cluster_spare_nodes{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
       kind: "number",
       unit: "none",
@@ -50,7 +50,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       colors: ["green", "orange"],
     },
     {
-      title: "Last write gap",
+      title: "Last downtime",
       expr:
         'max(pgraft_postgresql_last_downtime_seconds{job="$job"} and on (job, instance) topk(1, pgraft_postgresql_epoch{job="$job"}))',
       kind: "number",
@@ -66,7 +66,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       states: [["down", "red"], ["not serving", "orange"], ["standby", "blue"], ["primary", "green"]],
     },
     {
-      title: "Nodes by their view of the service",
+      title: "Cluster status reported by nodes",
       expr: 'sum by (code) (pgraft_cluster_service{job="$job"}) > 0',
       kind: "graph",
       unit: "none",
@@ -96,14 +96,14 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       legend: "{{instance}}",
     },
     {
-      title: "Commits that wait for standbys",
+      title: "Commits waiting for standbys",
       expr: 'pgraft_postgresql_sync_waiters{job="$job"}',
       kind: "graph",
       unit: "none",
       legend: "{{instance}}",
     },
     {
-      title: "WAL kept by slots",
+      title: "WAL retained by slots",
       expr: 'pgraft_postgresql_slot_retained_bytes{job="$job"}',
       kind: "graph",
       unit: "bytes",
@@ -118,7 +118,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       legend: "standbys",
     },
     {
-      title: "Parameters that wait for a restart",
+      title: "Parameters pending restart",
       expr: 'pgraft_postgresql_pending_restart{job="$job"}',
       kind: "graph",
       unit: "none",
@@ -127,14 +127,14 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
   ],
   "Zones and sites": [
     {
-      title: "Survives the loss of any one zone",
+      title: "Tolerates a zone failure",
       expr: 'max(pgraft_cluster_survives_zone{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
       kind: "states",
       legend: "zones",
       states: [["no", "orange"], ["yes", "green"]],
     },
     {
-      title: "Commits are in one zone only",
+      title: "Commits stored in only one zone",
       expr:
         'max(pgraft_cluster_commits_in_one_zone{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
       kind: "states",
@@ -142,7 +142,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       states: [["no", "green"], ["yes", "red"]],
     },
     {
-      title: "How far a second site is behind",
+      title: "Replication lag by site",
       expr:
         'max by (site) (pgraft_cluster_site_lag_seconds{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
       kind: "graph",
@@ -180,7 +180,7 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       legend: "{{instance}}",
     },
     {
-      title: "Refused clients",
+      title: "Rejected connections",
       expr: 'sum by (reason) (rate(pgraft_router_refused_total{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "cps",
@@ -203,14 +203,14 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       states: [["no leader", "red"], ["follower", "blue"], ["leader", "green"]],
     },
     {
-      title: "Round trip to peers",
+      title: "Round-trip time to peers",
       expr: 'pgraft_peer_round_trip_seconds{job="$job"}',
       kind: "graph",
       unit: "s",
       legend: "{{instance}} to node {{peer}}",
     },
     {
-      title: "Log write, 99th percentile",
+      title: "Raft log write latency, 99th percentile",
       expr: 'histogram_quantile(0.99, rate(pgraft_persist_duration_seconds_bucket{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "s",
@@ -233,21 +233,21 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       legend: "{{instance}} {{server}}",
     },
     {
-      title: "Timer delay, 99th percentile",
+      title: "Event loop delay, 99th percentile",
       expr: 'histogram_quantile(0.99, rate(pgraft_event_loop_delay_seconds_bucket{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "s",
       legend: "{{instance}}",
     },
     {
-      title: "pgraft's CPU",
+      title: "pgraft CPU usage",
       expr: 'rate(process_cpu_seconds_total{job="$job"}[$__rate_interval])',
       kind: "graph",
       unit: "percentunit",
       legend: "{{instance}}",
     },
     {
-      title: "pgraft's memory",
+      title: "pgraft memory usage",
       expr: 'process_resident_memory_bytes{job="$job"}',
       kind: "graph",
       unit: "bytes",
