@@ -47,6 +47,9 @@ async function untilChanged(machine: TestContainer, name: string, from: string):
 }
 
 async function install(machine: TestContainer): Promise<void> {
+  // Only simulated, because the package must work without the build tools.
+  const buildTools = docBlock("docs/start/quick-start.md#build-tools", { "-y": "--simulate" });
+  assertMatch(await sh(machine, buildTools), /^Inst npm /m);
   await sh(machine, docBlock("docs/start/quick-start.md#install"));
   // Only this machine reaches Debian's packages. Its copies boot afterwards.
   await sh(machine, docBlock("docs/operate/maintenance.md#patch", { "sudo reboot": "" }));

@@ -2,6 +2,7 @@ import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { listPids, present, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
@@ -18,6 +19,7 @@ import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/s
 import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
 const DISK_MB = 200;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -174,6 +176,11 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
       // A server may also survive, and only lose its WAL receiver.
       if (standbys[0].postmaster()) standbys[0].killPostmaster();
       await untilState(cluster, standbys[0], /failed/);
+      await untilBlockShows(
+        primary,
+        docBlock("docs/runbooks/disk-failures.md#full-diagnose"),
+        /node reinit \S+ --discard/,
+      );
       for (const { id } of standbys) {
         const command = await until(
           async () => new RegExp(`node reinit \\S*${id} --discard`).exec((await tryCtl(cluster, "status")).out),
@@ -183,6 +190,7 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
         await ledger.untilAcknowledged(ROWS);
       }
       await cluster.settled();
+      await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/disk-failures.md#full-verify"));
 
       // An agent has crashed before it had deleted anything of the copy that it gave up.
       const [crashed] = standbys;

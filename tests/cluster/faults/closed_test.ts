@@ -2,12 +2,14 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present, readTextFileIfExists } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
 /** Runs a statement over the local socket, as pgraft's OS user. Returns whether it succeeded. */
 async function runLocally({ agent, port }: PgNode, role: string, sql: string): Promise<boolean> {
@@ -62,6 +64,11 @@ for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[
     const { findings } = await cluster.explain();
     assertMatch(findings[0]?.text ?? "", HEALTH.cannotAcceptConnections);
     await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: held.winner.port, user: "app" } }));
+    await untilBlockShows(
+      held.winner,
+      docBlock("docs/runbooks/no-primary.md#login-diagnose"),
+      HEALTH.cannotAcceptConnections,
+    );
 
     if (size > 1) {
       await held.winner.kill();
@@ -74,5 +81,6 @@ for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[
     });
     const { primary: opened } = await cluster.settled();
     assertEquals(await runLocally(opened, "app", "select"), false);
+    await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/no-primary.md#login-verify"));
   });
 }

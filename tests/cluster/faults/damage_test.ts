@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { parseLsn, sendSignal } from "../../../base/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
@@ -17,6 +18,7 @@ import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { damageWal } from "../../stand/machine.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
+import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */
 async function positionBeforeRows({ ledger, before: { primary } }: FaultUnderLoad): Promise<number> {
@@ -61,6 +63,12 @@ testUnderLoad(
     );
     // Its tables may have changes that its WAL no longer describes.
     assertMatch(primary.agent.process().output(), AGENT.cloned);
+    await untilBlockShows(
+      primary,
+      docBlock("docs/runbooks/disk-failures.md#wal-diagnose"),
+      FAILOVER.walLost(primary.id),
+    );
+    await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/disk-failures.md#wal-verify"));
   },
 );
 
@@ -84,8 +92,14 @@ testUnderLoad(
     }, { what: "only the good copy is missing" });
     assertStringIncludes(text, FAILOVER.walPosition(primary.id));
     assertStringIncludes(text, "pgraft ctl failover --allow-data-loss");
+    await untilBlockShows(
+      behind,
+      docBlock("docs/runbooks/no-primary.md#diagnose"),
+      new RegExp(FAILOVER.startNode(good.id)),
+    );
     good.restart();
     assertEquals((await cluster.opened(epoch)).primary, good);
+    await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/no-primary.md#verify"));
   },
 );
 

@@ -287,7 +287,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     session: ["select nextval('s')"],
     ends: SESSION_MOVE.currvalInFunction,
   }],
-  "Moving turned off": [
+  "Migration disabled": [
     { session: ["set pgraft.move_sessions = off"], ends: SESSION_MOVE.disabled },
     { session: [], later: "alter role % set pgraft.move_sessions = off", ends: SESSION_MOVE.disabled },
   ],

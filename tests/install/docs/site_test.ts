@@ -24,6 +24,16 @@ const TYPES: Readonly<Record<string, string>> = {
 
 /** Search terms, and the page that each must find. */
 const SEARCHES: Readonly<Record<string, string>> = {
+  "PITR": "runbooks/point-in-time-recovery.md",
+  "RPO": "concepts/guarantees.md",
+  "RTO": "concepts/guarantees.md",
+  "split brain": "concepts/guarantees.md",
+  "high availability": "concepts/architecture.md",
+  "disaster recovery": "runbooks/lost-quorum.md",
+  "replication lag": "operate/monitoring.md",
+  "read replica": "operate/connect.md",
+  "connection pooling": "operate/router.md",
+  "rolling upgrade": "operate/upgrades.md",
   "dropped table": "runbooks/point-in-time-recovery.md",
   "certificate expired": "runbooks/rotate-credentials.md",
   "upgrade failed": "operate/upgrades.md",
@@ -102,7 +112,7 @@ Deno.test({
       await keepPicture(tab, "phone-runbook");
     });
 
-    await t.step("so does one search", async () => {
+    await t.step("each search term finds its page among the first results", async () => {
       assertEquals(runbooks.filter((path) => !Object.values(SEARCHES).includes(path)), []);
       for (const [words, path] of Object.entries(SEARCHES)) {
         await open(tab, "README.md");

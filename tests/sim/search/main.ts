@@ -1,6 +1,6 @@
 /**
  * `deno task sim --search [NAME…]` tries every order of events within bounds, on the real reducer and the leader's real
- * choice of a winner. docs/concepts/guarantees.md says what is left out.
+ * choice of a winner. docs/internals/simulator.md says what is left out.
  *
  * @module
  */

@@ -1,4 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 async function runExample(...args: string[]): Promise<string> {
@@ -35,4 +37,22 @@ Deno.test("docs/examples/distributed.ts does so over files, and again on what it
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
+});
+
+Deno.test("the README's Raft example increments the counter", async () => {
+  const command = ["env", "NO_COLOR=1", Deno.execPath(), "eval", docBlock("README.md#raft")];
+  assertEquals(await runTool(command, { cwd: REPOSITORY_ROOT }), "5");
+});
+
+Deno.test("the README and the quick start repeat the commands that the installation tests run", () => {
+  const originals = {
+    "README.md#install": "docs/start/quick-start.md#install",
+    "README.md#first": "docs/start/quick-start.md#first",
+    "README.md#join": "docs/start/quick-start.md#join",
+    "README.md#status": "docs/start/quick-start.md#status",
+    "README.md#deb": "docs/releasing.md#deb",
+    "docs/start/quick-start.md#deb": "docs/releasing.md#deb",
+    "docs/start/quick-start.md#demo": "README.md#demo",
+  };
+  for (const [copy, original] of Object.entries(originals)) assertEquals(docBlock(copy), docBlock(original), copy);
 });

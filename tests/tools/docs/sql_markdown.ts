@@ -32,11 +32,11 @@ export function referenceMarkdown(): string {
     const rows = SQL_FUNCTIONS.filter((row) => row.topic === topic).map((
       row,
     ) => [`\`${row.name}(${row.arguments.map(fieldText).join(", ")})\``, returnsText(row), row.access, row.doc]);
-    const head = ["function", "returns", "who", "what it does"];
+    const head = ["Function", "Returns", "Access", "Description"];
     return `## ${topic}\n\n${table(head, rows)}`;
   });
   const views = table(
-    ["view", "columns", "what it shows"],
+    ["View", "Columns", "Description"],
     SQL_VIEWS.map((
       { schema, name, columns, doc },
     ) => [`\`${schema}.${name}\``, `\`${columns.map(fieldText).join(", ")}\``, doc]),

@@ -41,9 +41,10 @@ function sqlPage(): string {
 export const TABLE_PAGES: Readonly<Record<string, string>> = {
   "docs/reference/settings.md": page(
     "Settings",
-    "A node reads these settings from `/etc/pgraft/pgraft.conf`. Each is also a flag and a variable: `listen` in\n" +
-      "`[api]` is `--api-listen` and `PGRAFT_API_LISTEN`. `pgraft serve --check` shows the values of your node and where\n" +
-      "each comes from. [`pgraft ctl config set`](../operate/configuration.md) changes a shared setting on all nodes.",
+    "This page lists the settings in `/etc/pgraft/pgraft.conf`. Each setting can also be given as a command-line\n" +
+      "option or an environment variable. For example, `listen` in `[api]` corresponds to `--api-listen` and\n" +
+      "`PGRAFT_API_LISTEN`. Run `pgraft serve --check` to see a node's effective values and their sources.\n\n" +
+      "To change a setting marked as shared on all nodes, use [`pgraft ctl config set`](../operate/configuration.md).",
     settings(),
   ),
   [SQL_PAGE]: sqlPage(),

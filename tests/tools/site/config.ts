@@ -16,7 +16,7 @@ function boostDocument(id: string): number {
 
 export default {
   title: "pgraft",
-  description: "High availability for PostgreSQL",
+  description: "High availability for PostgreSQL in one program: automatic failover, connection routing and backups",
   base,
   srcDir: "pages",
   head: [["link", { rel: "icon", href: "data:," }]],

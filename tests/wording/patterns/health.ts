@@ -52,6 +52,7 @@ export const HEALTH = {
   unreadable: /cannot be read/,
   walDiskNotMounted: /No separate file system is mounted/,
   writesAtRiskFromBlockedPort: /Writes may stop if a node is lost[^]*cannot connect to PostgreSQL on node/,
+  writableOn: (nodeId: number): RegExp => new RegExp(`Writable on node${nodeId}`),
   writesRefused: /rejects writes/,
   zoneLossNotTolerated: /Does not survive.*survive=zone/,
   zoneLossTolerated: /Survives the loss of any one zone/,

@@ -73,7 +73,7 @@ function section({ method, path, body, response }: ApiExample, seen: Described):
   const shown = schema ? `json\n${JSON.stringify(JSON.parse(response), null, 2)}` : `text\n${response}`;
   return [
     `### ${name}`,
-    `${route.summary}. Right: **${route.access}**${route.isForKeys ? " or **keys**" : ""}.`,
+    `${route.summary}. Permission: **${route.access}**${route.isForKeys ? " or **keys**" : ""}.`,
     ...list("Parameters:", parameters),
     ...list("Body:", fieldLines(jsonSchemaOf(route.body ?? {}), `the body of ${name}`, seen)),
     `Response ${Object.keys(answers).join(" or ")}: ${summary}.`,

@@ -38,7 +38,7 @@ Deno.test("each response in docs/reference/http-api.md fits its schema and has n
   assertEquals(violations, []);
 });
 
-Deno.test("docs/reference/http-api.md shows the current rights and fields", () => {
+Deno.test("docs/reference/http-api.md shows the current permissions and fields", () => {
   const sections = (text: string): string[] => text.replaceAll(/\s+/g, " ").trim().split("### ");
   assertEquals(sections(REFERENCE), sections(formatApiReference(EXAMPLES)), "run deno task docs api");
 });

@@ -47,7 +47,7 @@ Deno.test("log codes and field names are in snake_case", () => {
 // Otherwise, an assertion that an event is absent would still pass after its code was renamed.
 Deno.test("every log code that a test matches exists", () => {
   const codes = new Set(files.flatMap(({ logCodes }) => logCodes));
-  const matched = listSources(["tests"]).flatMap((path) => read(path).match(/(?<=\bcode=)[a-z]+_\w+/g) ?? []);
+  const matched = listSources(["tests"]).flatMap((path) => read(path).match(/(?<=(?<![\w-])code=)[a-z]+_\w+/g) ?? []);
   assertEquals(matched.filter((code) => !codes.has(code)), []);
 });
 

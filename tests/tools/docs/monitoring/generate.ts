@@ -51,7 +51,7 @@ function referenceTables(): string {
     ...alerts,
     "## Metrics\n",
     "<!-- deno-fmt-ignore -->",
-    "| metric | type | meaning | alerts |",
+    "| Metric | Type | Description | Alerts |",
     "| --- | --- | --- | --- |",
     ...metrics,
   ].join("\n");
