@@ -154,7 +154,7 @@ async function runOnce(
   }
 
   const { request } = event;
-  const status = request === "suspend" ? "Stopping until a local command has finished" : "Stopping";
+  const status = request === "suspend" ? "Stopping until pgraft recover or pgraft rejoin has finished" : "Stopping";
   LOG.info("node_stopping", "Stopping the node", { request });
   service?.show(status);
 

@@ -56,7 +56,7 @@ export async function startDemo(
   const { webUiUrl } = await cluster.start();
 
   await printLine("The demo sets failover_timeout to 1 s; the default is 10 s");
-  await printLine("Waiting for the nodes to elect a Raft leader and create the database");
+  await printLine("Waiting for the nodes to elect a Raft leader and run initdb");
   await using _progress = printProgress(cluster, printLine);
   const password = randomHex(PASSWORD_BYTES);
   await createRoleAndTable(cluster, password, printLine, limits);

@@ -219,7 +219,7 @@ export class Agent {
         try {
           await this.#components.membership.register();
         } catch (error) {
-          ctx.log("info", "registration_pending", "Could not register this node, will retry", {
+          ctx.log("info", "registration_pending", "Could not register this node with the cluster, will retry", {
             reason: messageOf(error),
           });
         }

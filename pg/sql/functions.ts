@@ -413,7 +413,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
           "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
       },
       doc: "Lists the last 100 primary changes, newest first. Each timestamp comes from the " +
-        "node that proposed the step.",
+        "clock of the node that recorded it.",
     },
   ]),
   removedFunction("pgraft_execute", "sql text, kind text = 'custom'"),

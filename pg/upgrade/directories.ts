@@ -208,7 +208,7 @@ export class UpgradeDirectories {
     if (await pathExists(control)) {
       await this.#requireUnchanged(control);
       await destroy(
-        `Disabling the old version in "${path}"`,
+        `Renaming pg_control in "${path}" so that the old version cannot start`,
         { kind: "upgraded" },
         () => renameDurably(control, `${control}.old`),
       );

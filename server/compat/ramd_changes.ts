@@ -119,7 +119,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
       path: "/api/v1/bootstrap/primary",
       access: "administer",
       summary: "ramd: bootstrap the primary (always rejected, because bootstrap is automatic)",
-      answers: { 409: { summary: "An error that states whether the database exists", schema: {} } },
+      answers: { 409: { summary: "An error that states whether the cluster is already bootstrapped", schema: {} } },
       handle: () => {
         throw new Problem(
           "conflict",

@@ -54,7 +54,7 @@ const GAUGES = metricsOfRows<Scrape>("ramd", "gauge", [
     read: (scrape) => scrape.cluster.primary_node_id,
   },
   { name: "node_healthy", help: "Whether this node is healthy in its role", read: localHealth },
-  { name: "node_health_score", help: "The same as ramd_node_healthy", read: localHealth },
+  { name: "node_health_score", help: "1 if this node is healthy in its role, otherwise 0", read: localHealth },
   {
     name: "node_wal_lsn",
     help: "WAL position of this node, in bytes",
@@ -152,7 +152,7 @@ function requestCounter(status: string): MetricRow<Scrape> {
 function alias(name: string, original: string): MetricRow<Scrape> {
   return {
     name,
-    help: `The same as ${original}`,
+    help: `Alias for the metric ${original}`,
     read: (scrape) => scrape.samples.find((sample) => sample.name === original)?.value,
   };
 }

@@ -184,14 +184,14 @@ function checkNewNode(
 function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | undefined {
   const shortfall = machine && findResourceConflict(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
   if (!shortfall) return undefined;
-  const text = `This host has fewer resources than the cluster is configured for: ${shortfall.text}`;
+  const text = `This host does not meet the requirements of the cluster configuration: ${shortfall.text}`;
   if (!shortfall.isFatal) {
     return `${text}. After starting the node, run pgraft ctl config tune to adjust the ` +
       "parameters";
   }
   throw new Problem(
     "conflict",
-    `${text}. Add resources, or first run pgraft ctl config set ${shortfall.setting} on a node in the cluster. ` +
+    `${text}. Fix this, or first run pgraft ctl config set ${shortfall.setting} on a node in the cluster. ` +
       "The join token remains valid",
   );
 }

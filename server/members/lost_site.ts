@@ -99,7 +99,7 @@ export class ForkNotice {
   async #notifyLostMembers(fork: Fork): Promise<void> {
     const limits = { timeoutMs: REACH_TIMEOUT_MS, signal: this.#ha.node.signal };
     // Even a delivered call fails, because the response of a former member cannot be authenticated.
-    const ignoreFailure = logAtDebug("Sent the point of WAL divergence to a removed node, without confirmation");
+    const ignoreFailure = logAtDebug("Could not confirm that a removed node was told where its WAL diverged");
     await Promise.all(this.#lostMembers().map((member) => this.#sendNotice(member, fork, limits).catch(ignoreFailure)));
   }
 

@@ -68,7 +68,7 @@ export function whyNotRecoverSite(view: SurvivorView, site: SiteFacts): string |
   const unreachable = survivorIds.filter((memberId) => !reports.has(memberId));
   if (unreachable.length > 0) {
     return `No response from ${unreachable.map(nameOf).join(", ")} in site ${name}, which may have the most recent ` +
-      "data. Start pgraft there, or add permanently lost nodes to --lost";
+      "data. Start pgraft there. If a node is permanently powered off, add it to --lost";
   }
   // Two disjoint minorities of the site could otherwise both recover it.
   if (survivorIds.length <= siteMembers.length / 2) {

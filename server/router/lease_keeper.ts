@@ -70,7 +70,7 @@ export class LeaseKeeper {
       await options.confirmRoutes();
     } catch (error) {
       // Whatever the cause, the safe outcome is the same: the old lease expires.
-      return LOG.debug("The router could not renew its lease", { reason: messageOf(error) });
+      return LOG.debug("The router could not confirm the current primary with a quorum", { reason: messageOf(error) });
     }
 
     this.#isRequested = false;

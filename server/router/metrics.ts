@@ -24,7 +24,7 @@ function byReason(counts: Readonly<Record<string, number>>): MetricSample[] {
 const METRICS: readonly CollectedMetric<RouterJson>[] = [
   gaugeOf(
     "pgraft_router_sessions",
-    "Sessions by port, node and epoch; epoch 0 is a standby",
+    "Router sessions by port, node and epoch (the sequence number of the primary change; 0 for standby sessions)",
     ({ sessions }) =>
       sessions.map(({ port, node, epoch, count }) => ({
         labels: { port, node: `${node}`, epoch: `${epoch}` },

@@ -79,7 +79,7 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
   threads: described(v.array(UINT), "Number of clients per thread"),
   drained: v.boolean(),
   in_contact: described(v.boolean(), "Whether a quorum confirmed this node's state within the election timeout"),
-  epoch: described(UINT, "The epoch of the read-write sessions; 0 for none"),
+  epoch: described(UINT, "Sequence number of the primary change that read-write routing follows; 0 for none"),
   waiting_reason: described(v.nullable(v.string()), "Why read-write clients are waiting"),
   sessions: v.array(v.object({
     port: v.picklist(["read_write", "read_only"]),
@@ -145,7 +145,7 @@ export const ROUTER_API = {
       ending: v.array(
         v.object({
           reason: v.string(),
-          text: described(v.string(), 'Description that completes the phrase "a session that"'),
+          text: described(v.string(), "Why the sessions cannot be moved to another server"),
           count: UINT,
         }),
       ),

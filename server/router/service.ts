@@ -165,7 +165,7 @@ export class Routing {
     const answers = members.map(async (id) => {
       // A cancel request is best effort, so a node that fails counts as having no sessions.
       const answer = await this.#sessionsCall.ask(id, query).catch(
-        logAtDebug("Could not look up a cancel request on a node"),
+        logAtDebug("Could not query a node for the session to cancel"),
       );
       if (answer && answer.isTaken) taken.resolve(answer);
       return answer ?? NO_SESSIONS;

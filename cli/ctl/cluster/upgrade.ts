@@ -106,9 +106,8 @@ async function finishUpgrade(session: CtlSession, options: ConfirmFlags): Outcom
   const isDone = response.upgrade?.stage === "finished";
   await session.printSuccess(
     response,
-    isDone
-      ? "The upgrade is finished"
-      : "No node is kept on the old version anymore. Run this command again when the primary accepts connections",
+    isDone ? "The upgrade is finished" : "Rollback is no longer possible. " +
+      "To finish the upgrade, run this command again when the primary accepts connections",
   );
 }
 

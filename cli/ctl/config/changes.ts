@@ -63,7 +63,7 @@ function outcomeHeadline(
 ): string {
   if (!outcome.hasChanges) return "No changes to apply";
   if (outcome.needsRestart) return `Version ${version} is stored`;
-  if (outcome.hasExceptions) return `Version ${version} is applied on some nodes only`;
+  if (outcome.hasExceptions) return `Version ${version} is stored, but not applied on all nodes`;
   return `Version ${version} is applied`;
 }
 

@@ -21,7 +21,7 @@ import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
  */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["unformed", "waiting for bootstrap"],
-  ["bootstrapping", "creating the database"],
+  ["bootstrapping", "initializing the database"],
   ["sealing", "stopping replication to select a new primary"],
   ["granted", "promoting the new primary"],
   ["open", "primary established"],
@@ -29,7 +29,7 @@ const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
 
 /** The commands that the Raft leader proposes, by type. */
 const ACTION_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
-  ["appoint", "Select a node to create the database"],
+  ["appoint", "Select the bootstrap node"],
   ["attempt", "Start a primary change"],
   ["cancel_switchover", "Cancel the switchover"],
   ["catch_up", "Copy missing WAL to the preferred standby"],

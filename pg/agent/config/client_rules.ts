@@ -128,7 +128,7 @@ export class ClientRules {
     this.#mustReload = true;
     log("error", "hba_rule_invalid", "Could not apply a pg_hba rule", {
       reason: fault.why,
-      blocks_all_clients: fault.blocksAllClients,
+      detail: fault.blocksAllClients ? "No client can log in." : "The previous rules remain in effect.",
       hint: "Correct the rule with pgraft ctl config set.",
     });
   }

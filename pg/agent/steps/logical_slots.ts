@@ -78,6 +78,7 @@ export class LogicalSlotSync {
       if (fault !== this.#lastError) {
         log("warning", "logical_slot_sync_failed", "Could not prepare logical replication slots for failover", {
           reason: fault,
+          detail: "The slots may not survive a failover.",
         });
       }
       this.#lastError = fault;

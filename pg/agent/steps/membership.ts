@@ -79,7 +79,9 @@ export class Membership {
   #awaitBestEffort(announcement: Promise<unknown>, timeoutMs: number): Promise<unknown> {
     const { log, clock } = this.ctx;
     const settled = announcement.catch((error) =>
-      log("info", "shutdown_announcement_failed", "Could not announce the shutdown", { reason: messageOf(error) })
+      log("info", "shutdown_announcement_failed", "Could not notify the cluster of the shutdown", {
+        reason: messageOf(error),
+      })
     );
     return withTimeout(settled, { clock, timeoutMs });
   }

@@ -17,6 +17,10 @@ export async function setReplicationRoles({ ctx, files }: ServerParts, members: 
   await files.reconcileLogin();
   const impostors = await pg.logins.setReplicationRoles(members, { timeoutMs: LOGINS_TIMEOUT_MS });
   for (const role of impostors) {
-    log("error", "standby_impersonated", "Revoked REPLICATION from a role that impersonated a standby", { role });
+    log("error", "standby_impersonated", "Revoked REPLICATION from a role that impersonated a standby", {
+      role,
+      detail: "The replication connection was terminated.",
+      hint: "See docs/operate/security.md.",
+    });
   }
 }

@@ -121,7 +121,7 @@ export class Promotion {
     const { epoch } = this.#ctx.saved;
     const lowers = toLower.length > 0;
     if (lowers) {
-      log("info", "promotion_restart", "Restarting PostgreSQL during promotion to lower parameters", {
+      log("info", "promotion_restart", "Restarting PostgreSQL during promotion to apply lower parameter values", {
         parameters: toLower,
       });
     } else log("info", "promotion_restart", "Restarting PostgreSQL during promotion without hot standby");

@@ -14,7 +14,7 @@ export function applyConfigure(
   { after, parameters, cluster, hba, author, comment, tuned = [], atMs }: ConfigureCommand,
 ): Transition {
   const newest = newestConfig(state);
-  if (!newest) return "There is no database yet";
+  if (!newest) return "The database is not initialized yet";
   if (newest.version !== after) return `The configuration is now at version ${newest.version}, expected ${after}`;
   return addConfig(state, { parameters, cluster, hba, author, comment, tuned, atMs });
 }

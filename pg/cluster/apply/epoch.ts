@@ -41,7 +41,7 @@ import {
 export function applyAttempt(state: ClusterState, command: AttemptCommand): Transition {
   const { phase } = state;
   const { epoch, expected } = command;
-  if (phase.kind === "unformed" || phase.kind === "bootstrapping") return "There is no database yet";
+  if (phase.kind === "unformed" || phase.kind === "bootstrapping") return "The database is not initialized yet";
   if (phase.kind !== expected.kind || phase.epoch !== expected.epoch) {
     return `The cluster state changed concurrently (now at primary change ${phase.epoch})`;
   }
@@ -93,7 +93,7 @@ function recordKindOf({ attempt, reason }: AttemptCommand): HistoryRecord["kind"
 export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
-    return "The primary change is no longer selecting a node";
+    return "The selection of a new primary has already ended";
   }
   return { ...state, phase: { ...phase, catchUp: command.catchUp } };
 }
@@ -102,7 +102,7 @@ export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Tran
 export function forceAttempt(state: ClusterState, command: ForceCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
-    return "The primary change is no longer selecting a node";
+    return "The selection of a new primary has already ended";
   }
   const { target, archive } = command;
   const attempt: AttemptKind = archive ? { kind: "forced", target, archive } : { kind: "forced", target };

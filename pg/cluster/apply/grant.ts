@@ -24,7 +24,7 @@ import { amendRecord, type ClusterState, grantOf, patchMember, recordOf, type Tr
 export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn } = command;
-  if (phase.kind !== "sealing" || phase.epoch !== epoch) return "The primary change is no longer selecting a node";
+  if (phase.kind !== "sealing" || phase.epoch !== epoch) return "The selection of a new primary has already ended";
   if (phase.attempt.kind === "upgrade") return "No node can be promoted while sessions are paused for an upgrade";
   const registered = withWinner(state, command);
   if (typeof registered === "string") return registered;

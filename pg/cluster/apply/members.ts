@@ -78,7 +78,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       if (activeEpoch(state) !== command.epoch) return "The primary has changed since the request was made";
       return isPrimary ? "The node is the primary" : change({ incarnation: command.incarnation });
     case "count":
-      return member.counted ? "The node is already in the quorum" : change({ counted: true });
+      return member.counted ? "The node is already eligible as a synchronous standby" : change({ counted: true });
     case "leave":
       if (isPrimary) return "The node is the primary; switch over first";
       return change(command.leftGroup ? { leaving: true, leftGroup: true } : { leaving: true });
@@ -86,7 +86,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       // The member gets its role and slots back, and returns to the sync rule when it has caught up (R18).
       return member.leftGroup ? "The node is not a member" : change({ leaving: false, excluded: false });
     case "exclude":
-      if (member.excluded) return "The node is already excluded";
+      if (member.excluded) return "Replication to the node has already been disabled";
       if (!hasLeftRules(state, member)) {
         return "The node is not being removed, or is still in the synchronous replication configuration";
       }

@@ -167,7 +167,7 @@ function recordPrepared(
   upgrade: Upgrade,
   { id, major, rehearsalMs, hasChecksums = false, notes, atMs }: Step<"prepared">,
 ): Transition {
-  if (upgrade.prepared.includes(id)) return "The node is already prepared";
+  if (upgrade.prepared.includes(id)) return "The node is already prepared for the upgrade";
   // All members must agree on the major version and on data checksums. The first to report sets what is still unknown.
   const expected = upgrade.to.major ?? major;
   if (major !== expected) return fail(state, upgrade, { kind: "other_major", member: id, major, expected }, atMs);

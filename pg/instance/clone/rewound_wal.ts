@@ -33,7 +33,7 @@ export async function eraseDivergedWal(
   for (const name of await listWalFiles(dataDir, ofTimeline)) {
     if (name < forkFile) continue;
     const path = join(dataDir, "pg_wal", name);
-    await destroy(`Erasing the rewound records in "${path}"`, { kind: "given_up" }, async () => {
+    await destroy(`Erasing the diverged WAL records in "${path}"`, { kind: "given_up" }, async () => {
       // Shrinking the file and extending it again fills the remainder with zeros.
       const keptBytes = name === forkFile ? fork.lsn % segmentBytes : 0;
       await Deno.truncate(path, keptBytes);

@@ -201,7 +201,7 @@ function planBootstrap(
       // pgraft did not create this database and was not asked to adopt it, so it must not touch it.
       if (saved.bootstrapAttempt === 0) return idle("unmanaged_data");
       return saved.incarnation === null
-        ? { kind: "move_aside", why: "The creation of the database was interrupted" }
+        ? { kind: "move_aside", why: "Database initialization was interrupted" }
         : { kind: "announce_bootstrap", attempt };
     case "unusable":
       return idle({ kind: "error", text: data.why });
@@ -213,6 +213,6 @@ function planForeignData(state: ClusterState, view: LocalView): AgentStep | null
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;
   if (saved.bootstrapAttempt === 0) return idle({ kind: "foreign_data", systemId: data.systemId });
-  const why = "Another node created the database";
+  const why = "Another node initialized the cluster's database";
   return server.kind === "stopped" ? { kind: "move_aside", why } : { kind: "stop", mode: "fast", why };
 }

@@ -122,7 +122,7 @@ export class Attempt {
     } catch (error) {
       // If the cleanup fails too, report the original error. --undo retries the cleanup, and reports its own.
       const [cleanup] = await Promise.allSettled([this.#removeFiles()]);
-      const untouched = "The source server was not modified";
+      const untouched = "This command did not modify the source server";
       if (cleanup.status === "fulfilled") throw withAdvice(error, untouched);
       throw withAdvice(
         error,

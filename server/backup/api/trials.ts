@@ -111,7 +111,7 @@ export class RepositoryTrials {
     };
     const all = archivingMembers(this.#ha.state());
     if (all.length === 0) {
-      throw setupRefused(["No node has a database yet. Run pgraft ctl status for details"]);
+      throw setupRefused(["No node has an initialized data directory yet. Run pgraft ctl status for details"]);
     }
 
     // A new repository must be checked from every node. For the current one, which is recognized by the random ID in

@@ -182,8 +182,9 @@ export class ArchiveCommandFeeder {
         file.markQueued(stats);
       } else if (file.markMissing(clock.nowMs()) === "give_up") {
         this.#inherited.delete(file.name);
-        LOG.error("archive_command_wal_missing", "WAL file for archive_command is missing on all nodes", {
+        LOG.error("archive_command_wal_missing", "Skipped archive_command for a WAL file that was not found", {
           file: file.name,
+          hint: "The archive is missing WAL. Take a new base backup with your backup tool.",
         });
       }
     }

@@ -146,6 +146,7 @@ export class WorkerPool {
     this.#disabledUntilMs = this.#clock.nowMs() + RESTART_AFTER_MS;
     LOG.warning("backup_worker_start_failed", "Could not start a backup worker, using the main process", {
       reason: why,
+      hint: "Make the pgraft binary readable by its OS user, or restart pgraft after an upgrade.",
     });
   }
 }

@@ -70,9 +70,9 @@ export async function readRestoredCluster(
     restored.cluster.parameters,
   );
   if (conflict === null) return restored;
-  const text = `This host has fewer resources than the restored configuration requires: ${conflict.text}`;
+  const text = `This host does not meet the requirements of the restored configuration: ${conflict.text}`;
   if (conflict.isFatal) {
-    throw new Error(`${text}. Provide more resources, or add --set postgresql.parameters.${conflict.setting}`);
+    throw new Error(`${text}. Fix this on the host, or add --set postgresql.parameters.${conflict.setting}`);
   }
   return {
     ...restored,

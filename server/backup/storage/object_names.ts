@@ -88,6 +88,7 @@ export function withOwnObjects(store: ObjectStore, repository: string): ObjectSt
       if (performance.now() - reportedMs > REPORT_INTERVAL_MS) {
         reportedMs = performance.now();
         LOG.warning("repository_object_unknown", "Ignoring an unknown object in the backup repository", {
+          hint: "Check who has write access to the repository.",
           repository,
           folder,
           name: printable(foreign),

@@ -67,7 +67,8 @@ export function describeOutage(
     case "no_database":
       return {
         code: "no_database",
-        text: `There is no database yet${claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} is creating it` : ""}`,
+        text: "The database is not initialized yet" +
+          (claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} is initializing it` : ""),
       };
     case "upgrading":
       return { code: "no_primary", text: "Not writable: a major upgrade is in progress" };

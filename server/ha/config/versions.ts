@@ -23,7 +23,7 @@ export interface ParameterDifference {
 /** Returns the newest version. Throws before the bootstrap. */
 export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
-  if (!newest) throw new Problem("conflict", "There is no database yet");
+  if (!newest) throw new Problem("conflict", "The database is not initialized yet");
 
   // A change of mode that races with the bootstrap creates no version, so `state.mode` is authoritative.
   const cluster = { ...newest.cluster, synchronousMode: state.mode };

@@ -70,7 +70,7 @@ export function describeEpochEnd(detail: EpochEndDetail, nameOf: NameOf): string
   const time = "ms" in detail ? `${Math.round(detail.ms)} ms` : "";
   switch (detail.kind) {
     case "no_database":
-      return "The cluster has no database yet";
+      return "Initial bootstrap of the cluster";
     case "failover_requested":
       return "An operator requested a failover";
     case "wal_mismatch":

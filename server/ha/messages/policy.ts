@@ -62,19 +62,19 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
       );
     // The creation or adoption of the first database.
     case "no_bootstrap_node":
-      return aboutCluster("No database node with an empty data directory has registered yet", "bootstrap");
+      return aboutCluster("Waiting for a database node with an empty data directory to run initdb", "bootstrap");
     case "gathering":
       return aboutCluster("Waiting for the nodes to report their status", "bootstrap");
     case "awaits_adoption":
-      return aboutCluster("Waiting for the node with the database to adopt", "bootstrap");
+      return aboutCluster("Waiting for the node whose existing database will be adopted", "bootstrap");
     case "initializing":
-      return aboutCluster(`${name} is creating the database`, "bootstrap");
+      return aboutCluster(`${name} is initializing the database`, "bootstrap");
     case "adopting":
       return aboutCluster(`Adopting the database on ${name}`, "bootstrap");
     case "awaits_bootstrap_node":
       return aboutCluster(`Waiting for ${name}`, "bootstrap");
     case "bootstrap_node_lost":
-      return aboutCluster(`${name} became unreachable before creating the database`, "bootstrap");
+      return aboutCluster(`${name} became unreachable before initializing the database`, "bootstrap");
     case "several_databases":
       return aboutCluster(
         `${list(finding.members)} each have a database, but only one can be adopted: ` +
@@ -94,7 +94,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
       );
     // The choice of the next primary.
     case "no_data":
-      return aboutCluster("No node that is ready for the primary change has valid data");
+      return aboutCluster("No promotion candidate has reported a valid data directory");
     case "awaits_seals":
       return aboutCluster(
         "Waiting for the reachable nodes to stop receiving WAL",

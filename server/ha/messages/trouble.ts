@@ -54,7 +54,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "no_leader":
       return "Waiting for a Raft leader";
     case "no_database":
-      return "Waiting for a node to create the database";
+      return "Waiting for the bootstrap node to initialize the database";
     case "pledged_ahead":
       return "Waiting to receive the latest primary change from the Raft leader";
     case "no_grant":
@@ -74,7 +74,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "disk_full":
       return "No disk space is left for WAL";
     case "unregistered":
-      return "Waiting to be registered";
+      return "Waiting for the cluster to register this node";
     case "awaits_promotion":
       return "Waiting for the new primary to be promoted";
     case "primary_failed":
@@ -110,7 +110,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "job":
       return `In progress: ${trouble.job}`;
     case "bootstrap":
-      return `${other} is creating the database`;
+      return `${other} is initializing the database`;
     case "unreached": {
       const upstream = state.members.get(trouble.member);
       return `Could not connect to PostgreSQL on ${other}${upstream ? ` (${formatHostPort(upstream)})` : ""}`;
@@ -139,8 +139,8 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
       // The primary that wrote this WAL. The placeholder ID 0 stands in if its grant is no longer retained.
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
       const argument = argumentFor(state, id);
-      return `This node has WAL up to ${formatPosition(trouble.position)}, more than remained on ${writer}, ` +
-        `which wrote it. The disk of ${writer} has lost writes, and acknowledged commits may exist only here, ` +
+      return `This node has WAL up to ${formatPosition(trouble.position)}, which is ahead of the former primary. ` +
+        `The disk of ${writer} has lost writes, and acknowledged commits may exist only here, ` +
         "so this data directory is left unchanged. Export the data you need through the local socket, " +
         `then run pgraft ctl node reinit ${argument}. ` +
         "To promote this node instead and discard all commits since the failover, " +

@@ -105,11 +105,13 @@ export class RoleHook implements AsyncDisposable {
     const fields = { role, duration_ms: tookMs, stderr: said || undefined };
     if (state === "done" && exitCode === 0) {
       this.log("info", "role_hook_completed", "on_role_change command completed", fields);
-    } else {this.log("warning", "role_hook_failed", "on_role_change command failed", {
+    } else {
+      this.log("warning", "role_hook_failed", "on_role_change command failed", {
         ...fields,
         command,
         reason: describeHookFailure(change),
-      });}
+      });
+    }
   }
 
   /**

@@ -93,7 +93,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: Fail
   const state = ha.state();
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
-    throw new Problem("conflict", "There is no database yet");
+    throw new Problem("conflict", "The database is not initialized yet");
   }
 
   // A target that cannot be promoted is refused now, before the primary is stopped in vain.

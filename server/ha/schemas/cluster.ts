@@ -33,7 +33,7 @@ export const BACKUP_HEALTH_SCHEMA = described(
   v.nullable(
     v.object({
       text: v.string(),
-      claim: described(v.string(), "The summary without the last test restore"),
+      claim: described(v.string(), "The backup summary in `text`, without the part about the last test restore"),
       problems: v.array(v.string()),
     }),
   ),

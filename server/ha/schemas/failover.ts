@@ -41,7 +41,7 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
     "A WAL position that the required standbys had flushed a few seconds ago. " +
       "Only a forced failover promotes a node that is behind it",
   ),
-  next: described(v.nullable(v.string()), "The command that this node would propose as the Raft leader"),
+  next: described(v.nullable(v.string()), "The next action that this node would take if it were the Raft leader"),
   findings: v.array(EXPLANATION),
   members: v.array(EXPLANATION),
 });
@@ -72,7 +72,7 @@ export const HISTORY_RECORD_SCHEMA = v.object({
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
     "The final WAL position of each node",
   ),
-  lost_at_ms: described(v.number(), "Each timestamp uses the clock of the node that proposed the step"),
+  lost_at_ms: described(v.number(), "When writes stopped. Each timestamp uses the clock of the node that recorded it"),
   detected_at_ms: v.number(),
   granted_at_ms: STEP_MS,
   promoted_at_ms: STEP_MS,

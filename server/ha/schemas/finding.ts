@@ -29,7 +29,9 @@ const SYMPTOM_SCHEMA = v.object({
   check: described(v.string(), "The check under which pgraft ctl health doctor lists the finding"),
   member_id: described(v.nullable(UINT), "Null for the whole cluster"),
   member: v.nullable(v.string()),
-  subject: v.optional(described(v.string(), "The affected object, if it can move to another node")),
+  subject: v.optional(
+    described(v.string(), "The affected object if it is not tied to one node, such as a subscription"),
+  ),
   since_ms: described(v.number(), "When the condition began or, if unknown, when this node first detected it"),
   title: described(v.string(), 'A short summary that can follow the words "Writable, but"'),
   text: described(v.string(), "The cause and its impact"),

@@ -50,7 +50,7 @@ const MEMBER_POSTGRES = v.object({
   trouble: described(v.nullable(v.string()), "The node's current error, activity or reason for waiting"),
   trouble_code: described(
     v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "unreachable", "fault"])),
-    "The category of trouble: normal activity (work), stopped by an operator (kept_stopped), " +
+    "The category of the `trouble` message: normal activity (work), stopped by an operator (kept_stopped), " +
       "PostgreSQL not responding (unanswered), pgraft not responding (unreachable), or any other (fault)",
   ),
   copy: described(

@@ -4,7 +4,6 @@
  *
  * @module
  */
-import { formatLsn } from "../../../base/mod.ts";
 import {
   argumentFor,
   type ClusterState,

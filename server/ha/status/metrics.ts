@@ -30,7 +30,7 @@ interface PostgresSource {
 export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_epoch",
-    "Sequence number of the latest primary change that selected a primary",
+    "Sequence number that increases each time a primary is selected, as in a failover or switchover",
     ({ state }) => newestGrant(state)?.epoch ?? 0,
   ),
   gaugeOf(

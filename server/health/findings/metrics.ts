@@ -10,8 +10,9 @@ import { symptomsOf } from "./symptoms.ts";
 export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   name: "pgraft_findings",
   type: "gauge",
-  help:
-    "Health findings seen by this node, by code, severity (work during planned operations) and node; absent if there are none. The cause label is the code of the underlying finding, if any",
+  help: "Health findings seen by this node, by code, severity and node; absent if there are none. " +
+    "Findings expected during planned operations have severity=work. " +
+    "The cause label is the code of the underlying finding, if any",
   read: (findings) => {
     // A rule may yield the same code several times for a node. Such symptoms share a series, which counts them.
     const samples = new Map<string, MetricSample>();

@@ -104,7 +104,7 @@ export async function signalSession(
   };
   // The signal has been sent, so no error from here on may fail the request.
   const ended = await pollUntil(hasEnded, { clock, ...END_WAIT }).catch(
-    logAtDebug("Could not confirm the effect of the signal"),
+    logAtDebug("Could not confirm that the statement or session has ended"),
   );
   return { pid, ended: ended === true, waited_for_standbys: attempt.waits_for_standbys === true };
 }

@@ -54,13 +54,13 @@ export const PROBLEM_RESPONSE = v.object({
   ),
   missing: described(
     v.optional(v.array(UINT)),
-    "For a rejected failover, the nodes that cannot be stopped from receiving WAL",
+    "If a failover was rejected to prevent data loss: the IDs of the nodes whose WAL position is unknown",
   ),
   rules: described(
     v.optional(v.array(v.string())),
-    "For a rejected failover, the synchronous standby requirements that it would abandon",
+    "If a failover was rejected to prevent data loss: the synchronous standby sets with too few available nodes",
   ),
-  current: described(v.optional(v.unknown()), "The current value after a failed condition"),
+  current: described(v.optional(v.unknown()), "The current value, if a conditional write was rejected"),
 });
 
 export const STATUS_RESPONSE = responseSchema("This node", {

@@ -21,7 +21,7 @@ export const MOVE_RISKS_RESPONSE = responseSchema(
     blockers: v.array(v.object({
       database: v.string(),
       reason: v.string(),
-      text: described(v.string(), 'Description that completes the phrase "a session that"'),
+      text: described(v.string(), "Why the sessions cannot be moved to another server"),
     })),
     unexamined: v.array(v.object({ database: v.string(), reason: v.string() })),
     next: described(

@@ -38,7 +38,7 @@ export const ADOPT = {
   severalDatabases: /node1, node2 each have a database.*move the other data directories away/,
   sourceRestored: "as before",
   sourceShutdownUnconfirmed: /Could not confirm a clean shutdown[^]*The new cluster has not started/,
-  sourceUntouched: "The source server was not modified",
+  sourceUntouched: "This command did not modify the source server",
   sourceWalRemoved: /has already removed WAL/,
   standbyCheckpointDiffers: "last checkpoint is at",
   standbyInUse: "in use by process",

@@ -9,5 +9,5 @@ export const TUNING = {
   retuned: /~ shared_buffers = 256MB \(was 512MB\): 25%[^]*work_mem = 32MB was set manually/,
   sharedBuffers: /code=parameter_tuned parameter=shared_buffers value=512MB reason="25%/,
   sharedMachinePlan: /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +25%/,
-  smallerMachine: /Warning: This host has fewer resources.*ctl config tune --all/,
+  smallerMachine: /Warning: This host does not meet the requirements.*ctl config tune --all/,
 };

@@ -118,7 +118,7 @@ function* checkSessionObstacles(risks: MoveRisks): Drafts {
       severity: "warning",
       code: "sessions_not_movable",
       title: `a switchover terminates all sessions in database ${database}`,
-      text: `Each session ${text}. If the sessions are safe to move, declare that in the configuration`,
+      text: `Each session ${text}. If the sessions can safely move to a new primary, run the suggested command`,
       command: reason === "computed_setting"
         ? "pgraft ctl config set pgraft.session_settings=NAMES pgraft.session_settings_complete=on"
         : "pgraft ctl config set pgraft.stateless=NAMES",

@@ -76,7 +76,7 @@ function describeAltered(parameters: ReadonlySet<string>): string {
   if (owned) {
     sentences.push(
       `ALTER SYSTEM has no effect on ${owned.join(", ")}, which pgraft manages`,
-      "The suggested command only removes such entries",
+      "The suggested command removes these entries without applying them",
     );
   }
   if (fixed) {
@@ -86,7 +86,7 @@ function describeAltered(parameters: ReadonlySet<string>): string {
   }
   if (effective) {
     sentences.push(
-      `${effective.join(", ")} may change after a failover, because ALTER SYSTEM affects only one node`,
+      `${effective.join(", ")} may change when the primary changes, because ALTER SYSTEM affects only one node`,
       "Adopt the changes into the cluster configuration, or add --discard to revert them",
     );
   }
