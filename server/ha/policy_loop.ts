@@ -174,7 +174,8 @@ function logDecision(
       if (cause === "switchover" || cause === "upgrade") {
         return LOG.info("primary_change_started", "Starting a planned change of primary", fields);
       }
-      LOG.warning("failover_started", "Starting failover", fields);
+      const message = cause === "restart" ? "Selecting a primary after a restart" : "Starting failover";
+      LOG.warning("failover_started", message, fields);
       details = explanations.filter(({ code }) => code !== cause);
       break;
     }

@@ -118,9 +118,9 @@ function detailLines(cluster: ClusterJson, node: StatusJson): string[] {
 
   const problems: string[] = [];
   if (node.disk_full) problems.push("disk full");
-  if (node.server_log) problems.push(`PostgreSQL's log ${node.server_log}`);
   if (node.waiting_for) problems.push(`waiting for ${node.waiting_for}`);
-  if (problems.length > 0) lines.push(`This node, ${node.name}: ${problems.join(", ")}`);
+  if (problems.length > 0) lines.push(`This node (${node.name}): ${problems.join(", ")}`);
+  if (node.server_log) lines.push(`PostgreSQL log on ${node.name}: ${node.server_log}`);
 
   for (const member of members) {
     const notes = formatMemberNotes(member);

@@ -131,12 +131,15 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
     case "named": {
       const { kind, winner, others, archive } = why;
       const reason = kind === "highest" ? "has the most recent WAL" : "was selected by an operator";
+      // LSNs of one epoch are directly comparable, so the epoch is shown only if they differ in it.
+      const isOneEpoch = others.every(({ position }) => position.epoch === winner.position.epoch);
+      const format = isOneEpoch ? ({ lsn }: Position) => `LSN ${formatLsn(lsn)}` : formatPosition;
       const losers = others.map(({ id, position, lacks }) =>
-        `${nameOf(id)}, at ${formatPosition(position)}, ${SHORTCOMINGS[lacks]}`
+        `${nameOf(id)}, at ${format(position)}, ${SHORTCOMINGS[lacks]}`
       );
       const rest = losers.join("; ") || "no other node reported its final WAL position";
       const comparison = archive ? `. ${describeArchive(archive, nameOf)}` : "";
-      return `${nameOf(winner.id)} ${reason}, at ${formatPosition(winner.position)}; ${rest}${comparison}`;
+      return `${nameOf(winner.id)} ${reason}, at ${format(winner.position)}; ${rest}${comparison}`;
     }
   }
 }
