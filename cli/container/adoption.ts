@@ -93,7 +93,7 @@ async function refuseFilledUnlogged(layout: VolumeLayout): Promise<void> {
   }
   if ((await listNonEmptyUnlogged(directory, Number(layout.major))).length === 0) return;
   refuseContainer(
-    "Adoption would reset unlogged tables or sequences. " +
+    "Adopting the existing database would reset unlogged tables or sequences. " +
       "To keep their data, run ALTER TABLE … SET LOGGED using the previous image. Otherwise, allow the reset",
     'PGRAFT_EMPTY_UNLOGGED: "true"',
   );

@@ -72,5 +72,7 @@ export async function followOperation<T>(session: CtlSession, { name, hint, poll
   if (signal.aborted) {
     throw new CommandFailure(`Interrupted. ${name} continues in the background`, EXIT.interrupted, [hint]);
   }
-  throw new CommandFailure(`Timed out waiting. ${name} continues in the background`, EXIT.unknown, [hint]);
+  throw new CommandFailure(`Timed out waiting for completion. ${name} continues in the background`, EXIT.unknown, [
+    hint,
+  ]);
 }

@@ -27,7 +27,7 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
   ],
   examples: {
     "pgraft demo": "Run the interactive demo",
-    "pgraft demo --check": "Kill the primary and verify that nothing is lost, unattended; exits 0 or 1",
+    "pgraft demo --check": "Kill the primary unattended; exits 0 only if failover loses no commit",
     "pgraft demo --check --json --postgres 17": "Run the check with PostgreSQL 17 and print the results as JSON",
   },
   options: {

@@ -19,7 +19,7 @@ export const LIFECYCLE_COMMANDS: readonly CliCommand[] = [
     summary: "Stop the node on this host",
     about: ["Waits until the node has stopped. With --postgres, a primary performs a switchover first."],
     examples: { "pgraft stop --postgres": "Stop the node and its PostgreSQL" },
-    options: { postgres: flagOption("Stop PostgreSQL regardless of on_stop, even if pgraft is not running") },
+    options: { postgres: flagOption("Stop PostgreSQL despite the on_stop setting, even if pgraft is not running") },
     ...NODE_ARGUMENTS,
     run: async ({ options, args }, context) => {
       const config = await loadLocalConfig(context, args.settings);

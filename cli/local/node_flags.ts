@@ -61,5 +61,5 @@ export function withDataDirectory(directory: string, settings: SettingTexts): Re
 
 /** Shared by `pgraft init --replace` and `pgraft rejoin`, which both bring a former member back. */
 export const REWIND_OPTION = flagOption(
-  "After recover --site: rewind the data directory instead of cloning it; only a copy of the old WAL is kept",
+  "Rewind a node removed by pgraft recover --site instead of cloning; saves its old WAL, not its old data",
 );

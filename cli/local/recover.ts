@@ -118,7 +118,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     "Run it on the surviving node with the most recent data; pgraft may be running there. It reports the possible " +
     "data loss and asks for confirmation. It fails if the WAL archive is ahead of this node or is still growing. " +
     "The result is a single-node cluster. Add the other nodes back with pgraft init --replace.",
-    "With --site, all nodes of that site remain in the cluster and must be running. " +
+    "With --site, all nodes of that site remain in the cluster and must be running; all other nodes are removed. " +
     "The node with the most recent data becomes the primary.",
   ],
   examples: {
@@ -131,7 +131,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     lost: listOption(textType("NODE"), "Names or IDs of all permanently lost nodes", {
       fallback: "prompted for if omitted",
     }),
-    site: valueOption(textType("SITE"), "Recover with all nodes of this site, which must include this node"),
+    site: valueOption(textType("SITE"), "Keep only the nodes of this site, which must include this node"),
     skipArchive: flagOption("Accept the loss of commits that exist only in the WAL archive"),
     dryRun: flagOption("Show what would be done without changing anything"),
   },

@@ -149,7 +149,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_cluster_status_v1",
       returns: { rows: "node_count integer, is_leader boolean, leader_id integer, has_quorum boolean" },
-      doc: "Returns the Raft status in the version 1 format.",
+      doc: "Returns the node count, the Raft leader, and whether there is a quorum.",
     },
     {
       name: "pgraft_get_worker_state",
@@ -187,7 +187,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "data text",
       returns: "boolean",
       access: "admin",
-      doc: "Appends a log entry. Returns true once it is committed.",
+      doc: "Appends `data` to a log that Raft replicates to all nodes. Returns true once the entry is committed.",
     },
     {
       name: "pgraft_read_log",
@@ -204,7 +204,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_log",
       returns: "text",
-      doc: "Returns this node's copy of the application log as JSON: `last_log_index`, `last_log_term`, " +
+      doc: "Returns this node's `pgraft_append_log` entries as JSON: `last_log_index`, `last_log_term`, " +
         "`commit_index`, `entries`. `entries` contains the latest 100 entries (at most 1 MB), oldest first: " +
         "`index`, `term`, `data` (null unless it is text).",
     },
@@ -222,7 +222,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "term bigint, data text",
       returns: "boolean",
       access: "admin",
-      doc: "Appends a log entry. Raises an error if `term` is not the current term.",
+      doc: "Like `pgraft_append_log`, but raises an error if `term` is not the current Raft term.",
     },
     {
       name: "pgraft_log_commit",
@@ -242,13 +242,13 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_log_get_entry",
       takes: "index bigint",
       returns: "text",
-      doc: "Returns an entry as text: index, term, timestamp (not recorded), data, committed, applied.",
+      doc: "Returns an entry as text: index, term, timestamp (always `none`), data, committed, applied.",
     },
     {
       name: "pgraft_log_get_stats",
       returns: { rows: LOG_STATS_COLUMNS },
-      doc: "Returns this node's application log statistics. `replicated`, `committed` and `applied` count entries; " +
-        "`errors` counts failed SQL appends on this node.",
+      doc: "Returns this node's statistics for the log that `pgraft_append_log` writes. " +
+        "`replicated`, `committed` and `applied` count entries; `errors` counts failed SQL appends on this node.",
     },
     {
       name: "pgraft_log_get_replication_status",

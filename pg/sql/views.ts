@@ -95,7 +95,7 @@ const VIEWS: readonly ViewShorthand[] = [
     name: "log_index_mapping",
     access: "admin",
     columns: "raft_index bigint, operation_type text, target_table text, operation_data jsonb, applied_at timestamptz",
-    doc: "Always empty, as in the earlier extension: SQL is replicated through WAL.",
+    doc: "Exists for compatibility. Always empty, because SQL changes are replicated through WAL, not Raft.",
   },
   {
     name: "applied_entries",
@@ -204,8 +204,8 @@ const VIEWS: readonly ViewShorthand[] = [
     name: "pgraft_log_status",
     columns: "node_id integer, log_size integer, last_index integer, commit_index integer, last_applied integer, " +
       "replicated boolean, committed boolean, applied boolean, errors integer",
-    doc: "Application log status. `replicated` and `committed` are true if this node's entire Raft log is committed, " +
-      "and `applied` if it is applied.",
+    doc: "Status of the log that `pgraft_append_log` writes. `replicated` and `committed` are true if this node's " +
+      "entire Raft log is committed, and `applied` if it is applied.",
   },
   {
     schema: "public",

@@ -129,7 +129,7 @@ export async function tryHbaRules({ data, directories, newBinaries }: UpgradeCon
   throw new Error(
     `PostgreSQL ${newBinaries.major} rejects ${rule} of pgraft_hba.conf (${fault.why}). ` +
       "Change the rule with pgraft ctl config edit, or install a build that supports the authentication method. " +
-      "An @file in the data directory is migrated only if its name ends in .conf",
+      "If the rule uses @ to include a file from the data directory, the upgrade copies it only if it is named *.conf",
   );
 }
 

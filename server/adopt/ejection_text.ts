@@ -68,7 +68,7 @@ async function describeMissingCommits(
       `Could not read the Raft log of ${node.name}: ${cluster.why}`,
       "Cannot determine which commits are missing on this node. " +
       "The last applied parameters and pg_hba rules will be kept",
-      "Only pgraft on the nodes in the configuration file was checked. " +
+      "This command checked only whether pgraft is running, and only on the nodes in the configuration file. " +
       "Verify manually that pgraft and PostgreSQL are stopped on all other nodes",
     ];
   }

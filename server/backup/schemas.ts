@@ -42,7 +42,7 @@ const BACKUP_JOB_RESPONSE = responseSchema("A backup or test restore job", {
   kind: v.picklist(["full", "incremental", "test"]),
   state: v.picklist(["waiting", "assigned", "running", "done", "failed"]),
   node_id: described(UINT, "ID of the node that runs the job; 0 until the job is assigned"),
-  text: described(v.string(), "Current progress or final result"),
+  text: described(v.string(), "The job's current progress or final result"),
 });
 /** A backup or a test restore. */
 export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;
@@ -50,7 +50,7 @@ export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;
 const BACKUP_KEY_RESPONSE = responseSchema("The key that authenticates new objects in the archive", {
   id: described(v.string(), "Key ID, which is not secret"),
   encrypts: v.boolean(),
-  is_kept: described(v.boolean(), "Whether an operator has confirmed a copy of all keys"),
+  is_kept: described(v.boolean(), "Whether an operator has confirmed that a copy of all backup keys is kept elsewhere"),
 });
 /** The backup key in use. */
 export type BackupKeyJson = JsonOf<typeof BACKUP_KEY_RESPONSE>;
@@ -71,7 +71,10 @@ export const BACKUPS_RESPONSE = responseSchema("The WAL archive and base backups
     ),
     tested_at_ms: described(v.nullable(v.number()), "Time of the last successful test restore"),
     test_took_ms: v.nullable(v.number()),
-    audited_at_ms: described(v.nullable(v.number()), "When the repository was last compared with the catalog"),
+    audited_at_ms: described(
+      v.nullable(v.number()),
+      "When the repository was last checked against the cluster's list of backups and WAL",
+    ),
     abandoned_timelines: described(
       v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), until_ms: v.number() })),
       "Timelines with archived WAL that was superseded by a failover",

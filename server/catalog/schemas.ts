@@ -22,7 +22,7 @@ const USERS_RESPONSE = responseSchema("The login roles, excluding pgraft's own",
 export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
 
 const FLAG = v.optional(v.boolean(), false);
-const ALTER = described(FLAG, "Alter the existing object instead of creating one");
+const ALTER = described(FLAG, "Alter the existing user or database instead of creating one");
 
 const DATABASES_RESPONSE = responseSchema("The databases, excluding templates", {
   databases: v.array(
@@ -85,9 +85,9 @@ export const CATALOG_API = {
       extensions: v.array(v.object({
         name: v.string(),
         version: v.string(),
-        installed: described(v.nullable(v.string()), "The version installed in the database"),
+        installed: described(v.nullable(v.string()), "The installed version of the extension; null if not installed"),
         comment: v.nullable(v.string()),
-        missing_on: described(v.array(UINT), "The nodes that are missing the files of that version"),
+        missing_on: described(v.array(UINT), "The nodes missing the files of the extension's default version"),
       })),
       missing: MISSING,
     }),

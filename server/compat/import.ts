@@ -62,7 +62,7 @@ function whyNotImportable(name: string): string | null {
   // In a node's file these names would set the node's own settings.
   if (name.startsWith("pgraft.")) return "replaced by pgraft's node settings";
   if (name === "wal_keep_segments") return "replaced by wal_keep_size";
-  if (name === "stats_temp_directory") return "Patroni's service removes that directory";
+  if (name === "stats_temp_directory") return "Patroni's service removes the directory that this parameter names";
   return ownedReason(name);
 }
 

@@ -120,12 +120,12 @@ const GAUGES = metricsOfRows<Scrape>("ramd", "gauge", [
 const COUNTERS = metricsOfRows<Scrape>("ramd", "counter", [
   {
     name: "health_checks_total",
-    help: "PostgreSQL status reports from all nodes",
+    help: "Number of PostgreSQL status reports from all nodes",
     read: (scrape) => scrape.ha.reports.counts.all,
   },
   {
     name: "health_checks_failed",
-    help: "Status reports in which PostgreSQL was not running",
+    help: "Number of node status reports in which PostgreSQL was not running",
     read: (scrape) => scrape.ha.reports.counts.down,
   },
   { name: "promotions_total", help: "Primary changes", read: (scrape) => scrape.changes.all },

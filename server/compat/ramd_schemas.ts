@@ -31,7 +31,7 @@ export const RAMD_NODE_RESPONSE = responseSchema("The node", { status: SUCCESS, 
 
 const CONDITION = described(
   v.picklist(["operational", "degraded"]),
-  "Operational if there is a primary and no health finding has the severity problem",
+  "Operational if there is a primary and no health finding of severity `problem`; otherwise degraded",
 );
 
 export const RAMD_HEALTH_RESPONSE = responseSchema("The result of `/health`", {

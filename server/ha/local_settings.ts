@@ -148,7 +148,7 @@ export class LocalSettings {
     if (error === currentError) return null;
 
     // A failure to find a suggestion must not replace the actual error.
-    const suggestion = await this.#suggestName(error).catch(logAtDebug("Could not look up similar names"));
+    const suggestion = await this.#suggestName(error).catch(logAtDebug("Could not look up similar parameter names"));
     return error + didYouMean(suggestion ?? null);
   }
 

@@ -196,7 +196,7 @@ function logDecision(
       return LOG.debug(`Proposing ${command.type}`, { reasons: explanations.map(({ text }) => text) });
   }
   for (const { code, member, text } of details) {
-    LOG.info("primary_change_finding", "Reason for the decision", {
+    LOG.info("primary_change_finding", "Reason for the failover or the choice of primary", {
       finding: code,
       affected_node: nameIfAny(member),
       detail: text,

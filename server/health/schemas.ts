@@ -64,15 +64,18 @@ const SESSION = v.object({
   waits_for_standbys: v.boolean(),
   blocked_by: described(v.array(UINT), "PIDs of the blocking sessions; 0 means a prepared transaction"),
   blocking: described(v.boolean(), "Whether this session blocks another"),
-  session_start: described(v.string(), "Unix time in seconds"),
+  session_start: described(v.string(), "When the session started, as Unix time in seconds"),
   statement_start: v.nullable(v.string()),
-  statement: described(v.nullable(v.string()), "The first 1024 characters. Requires the administer permission"),
+  statement: described(
+    v.nullable(v.string()),
+    "The first 1024 characters of the statement. Requires the administer permission",
+  ),
 });
 /** A session of PostgreSQL. */
 export type SessionJson = JsonOf<typeof SESSION>;
 
 export const SESSIONS_RESPONSE = responseSchema("Client and autovacuum sessions", {
-  sessions: described(v.array(SESSION), "At most 500 per node: blocking ones first, idle ones last"),
+  sessions: described(v.array(SESSION), "At most 500 sessions per node: blocking ones first, idle ones last"),
   totals: v.array(v.object({ ...OF_NODE, sessions: UINT })),
   missing: MISSING,
 });
@@ -175,7 +178,10 @@ const OVERVIEW_RESPONSE = responseSchema("The data for the web UI's overview", {
   at_ms: v.number(),
   permission: described(v.picklist(PERMISSIONS), "The caller's permission"),
   summary: v.object({
-    level: described(v.picklist(["ok", "warning", "down"]), "With a warning, clients can still write"),
+    level: described(
+      v.picklist(["ok", "warning", "down"]),
+      "Overall cluster health; with a warning, clients can still write",
+    ),
     text: v.string(),
     detail: v.string(),
   }),

@@ -195,7 +195,7 @@ export const KV_API = {
       key: stringParameter("A single key to watch"),
       from: optionalIntegerParameter(
         null,
-        "The first revision; the next one if omitted. The Last-Event-ID header specifies the last revision received and takes precedence",
+        "The first revision to send; if omitted, only new changes are sent. The Last-Event-ID header specifies the last revision received and takes precedence",
         { min: 1 },
       ),
       previous: booleanParameter("Include the previous value of each changed key"),

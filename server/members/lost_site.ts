@@ -82,7 +82,9 @@ export class ForkNotice {
     const { signal } = node;
     if (node.stage === "removed") {
       // The fork only adds to the status, so no failure to read it may stop the node.
-      const saved = await readFork(node.config).catch(logAtDebug("Could not read the saved point of WAL divergence"));
+      const saved = await readFork(node.config).catch(
+        logAtDebug("Could not read where this node's WAL diverged from the cluster"),
+      );
       if (saved) await this.#reportDivergence(saved);
     }
     while (!signal.aborted) {
@@ -119,7 +121,7 @@ export class ForkNotice {
     const { node, local } = this.#ha;
     const commits = local &&
       await countCommitsAfterFork(node.config, local.instance.wal, fork).catch(
-        logAtDebug("Could not count the diverged commits"),
+        logAtDebug("Could not count this node's commits that are missing from the cluster"),
       );
     const count = commits ?? "an unknown number of";
     const noun = commits === 1 ? "commit" : "commits";

@@ -26,7 +26,7 @@ export async function persistFeatureLevel(node: LocalNode): Promise<void> {
       await markDirectory(node.config.node.dataDir, level);
       marked = level;
     } catch (error) {
-      LOG.debug("Could not write the feature level yet", { reason: messageOf(error) });
+      LOG.debug("Could not save the cluster's feature level to disk, will retry", { reason: messageOf(error) });
       await pause(node.clock, MARK_RETRY_MS, node.signal);
     }
   }

@@ -88,7 +88,7 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
     epoch: UINT,
     count: UINT,
   })),
-  opening: described(UINT, "Clients that have not finished their startup"),
+  opening: described(UINT, "Clients that are still establishing their connection"),
   waiting: UINT,
   longest_wait_ms: UINT,
   accepted: UINT,
@@ -97,7 +97,7 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
   moved: described(UINT, "Sessions moved to another server after a switchover or restart"),
   cancels: described(UINT, "Cancel requests that are delayed or in progress"),
   held_cancels: described(UINT, "Cancel requests delayed because a commit was waiting for standbys"),
-  dropped_cancels: described(UINT, "Cancel requests with an unknown key, or over the limit"),
+  dropped_cancels: described(UINT, "Cancel requests dropped because of an unknown key or too many requests"),
   bytes_from_clients: UINT,
   bytes_from_servers: UINT,
 });

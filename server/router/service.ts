@@ -165,7 +165,7 @@ export class Routing {
     const answers = members.map(async (id) => {
       // A cancel request is best effort, so a node that fails counts as having no sessions.
       const answer = await this.#sessionsCall.ask(id, query).catch(
-        logAtDebug("Could not query a node for the session to cancel"),
+        logAtDebug("Could not ask a node which session a cancel request is for"),
       );
       if (answer && answer.isTaken) taken.resolve(answer);
       return answer ?? NO_SESSIONS;

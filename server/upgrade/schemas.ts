@@ -100,7 +100,7 @@ export const UPGRADE_API = {
     access: "administer",
     summary: "Raise the cluster's feature level after pgraft has been upgraded on all nodes",
     body: v.strictObject({ dry_run: v.optional(v.boolean(), false) }),
-    response: responseSchema("The feature level before and after", { from: UINT, to: UINT }),
+    response: responseSchema("The cluster's previous and new feature level", { from: UINT, to: UINT }),
   },
   "POST /v1/upgrade/cancel": {
     access: "administer",

@@ -130,7 +130,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     path: "ctl backup cancel",
     summary: "Cancel the backup or test restore in progress",
     about: ["A canceled job counts as failed, so a scheduled job is retried."],
-    examples: { "pgraft ctl backup cancel": "Cancel the job and remove its partial files" },
+    examples: { "pgraft ctl backup cancel": "Cancel the running backup and remove its partial files" },
     run: async (_call, session) => {
       const job = await session.client.call("DELETE /v1/backup-job", {}, BACKUP_LIST_LINE);
       await session.printSuccess(job, escapeLine(`Canceled job ${job.id}`));

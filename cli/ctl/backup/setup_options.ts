@@ -70,7 +70,7 @@ export async function readS3Credentials(
   if (sessionToken) {
     throw usageFailure(
       "Cannot use temporary credentials, because backups would stop when they expire; use long-term credentials, " +
-        "or --s3-credentials none for each node's own",
+        "or --s3-credentials none to use each node's own credentials",
     );
   }
   return { access_key_id: accessKeyId, secret_access_key: secretAccessKey };

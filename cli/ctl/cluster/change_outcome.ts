@@ -30,7 +30,7 @@ function describeChange(id: string, response: ChangeJson): string {
     case "over":
       return "The change has expired and can no longer be applied. Its outcome is unknown, so check the current state";
     default:
-      return "The change is unknown and may still be applied. " +
+      return "The cluster has no record of the change, but it may still be applied. " +
         `To prevent that, run pgraft ctl raft change ${id} --cancel`;
   }
 }

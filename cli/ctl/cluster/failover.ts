@@ -59,7 +59,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   options: {
     allowDataLoss: flagOption("Fail over even if acknowledged commits may be lost"),
     ignoreLag: flagOption("With --allow-data-loss and asynchronous replication: ignore maximum_lag_on_failover"),
-    skipArchive: flagOption("With --allow-data-loss: skip commits that exist only in the WAL archive"),
+    skipArchive: flagOption("With --allow-data-loss: discard commits that exist only in the WAL archive"),
     ...CONFIRM_OPTIONS,
     timeout: newPrimaryTimeoutOption("failover"),
   },

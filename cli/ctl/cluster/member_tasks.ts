@@ -136,7 +136,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       "The node generates the password and does not reveal it. Replication connections with the old password " +
       "are closed, and the node reconnects immediately. No write is lost; commits may wait briefly.",
     ],
-    examples: { "pgraft ctl replication password --all": "Rotate all passwords, one node at a time" },
+    examples: { "pgraft ctl replication password --all": "Rotate each node's replication password in turn" },
     options: { all: flagOption("Select all database nodes") },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options, args }, session) => {

@@ -105,7 +105,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl node list",
     aliases: ["ctl node ls", "ctl show nodes", "ctl list-nodes", "ctl node show", "ctl node status"],
-    summary: "List nodes with their Raft roles and addresses",
+    summary: "List nodes, their addresses and voting status",
     about: ["--json prints the response of /v1/nodes, plus each node's PostgreSQL state from /v1/cluster."],
     examples: {
       "pgraft ctl node list": "List all nodes",
@@ -157,7 +157,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl node rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove"],
     summary: "Remove a node from the cluster",
     about: [
-      "The node's key is revoked, and the cluster secret becomes invalid unless you supplied it.",
+      "The node's key is revoked, as is a cluster secret that pgraft generated. A secret you supplied stays valid.",
     ],
     examples: {
       "pgraft ctl node remove 4": "Remove node 4",

@@ -41,7 +41,7 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
     path: "ctl raft election",
     aliases: ["ctl cluster force-election"],
     summary: "Start a Raft election on the contacted node",
-    examples: { "pgraft ctl --api 10.0.0.2:8008 raft election": "Make the node at 10.0.0.2 a candidate" },
+    examples: { "pgraft ctl --api 10.0.0.2:8008 raft election": "Ask 10.0.0.2 to run for Raft leader" },
     run: (_call, session) => moveLeadership(session, "POST /v1/election", {}),
   }),
   ctlCommand({

@@ -54,7 +54,8 @@ async function restartOne(session: CtlSession, options: RestartOptions, node: nu
   if (dryRun) await session.checkAction({ kind: "task", node, task: "restart", ...body });
 
   const lines = [
-    `PostgreSQL will restart on ${session.nameOf(node)}. Sessions that cannot be moved will be terminated.`,
+    `PostgreSQL will restart on ${session.nameOf(node)}. ` +
+    "Sessions that a router cannot reconnect will be terminated.",
   ];
   if (isPrimary) lines.push(primaryLine(options));
   if (isPrimary && !inPlace) lines.push(...await moveRiskLines(session, options));
@@ -78,7 +79,7 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
   const nodes = await session.checkAction(job);
 
   const lines = [
-    `PostgreSQL will restart on one node at a time. Sessions that cannot be moved will be terminated.`,
+    `PostgreSQL will restart on one node at a time. Sessions that a router cannot reconnect will be terminated.`,
     `Nodes currently selected: ${session.nameNodes(nodes) || "none"}.`,
   ];
   const mayRestartPrimary = role !== "standby";

@@ -21,7 +21,8 @@ export async function switchToSite(
   const body = { kind: "site", site, at_ms: options.at?.(session.io.now()) ?? null } as const;
   await session.checkAction(body);
   const lines = [
-    `The primary and the Raft voters will move to site ${site}. Sessions that cannot be moved will be terminated.`,
+    `The primary and the Raft voters will move to site ${site}. ` +
+    "Sessions that a router cannot reconnect will be terminated.",
     ...startTimeLines(body.at_ms),
   ];
   if (await session.mayProceed(options, lines)) await submitJob(session, body, options);

@@ -35,7 +35,7 @@ const OPTIONS = {
   maxPause: optionWithDefault(
     secondsType("TIME", 1000, DAY_MS),
     "5min",
-    "Maximum time that clients wait before the upgrade is aborted",
+    "Abort the upgrade if clients are blocked for longer than this",
   ),
   set: {
     ...listOption(SETTING, "Set a parameter that exists only in the new version; can be repeated", {

@@ -54,7 +54,7 @@ export const CONFIG_ADOPT_COMMAND: CliCommand = ctlCommand({
   about: ["If nodes differ, the primary's value is used. The settings are then removed from postgresql.auto.conf."],
   examples: { "pgraft ctl config adopt": "Review the settings and apply them to all nodes" },
   options: {
-    discard: flagOption("Remove the settings instead of adopting them"),
+    discard: flagOption("Discard the ALTER SYSTEM settings instead of moving them"),
     ...CONFIRM_OPTIONS,
     timeout: waitTimeoutOption(1),
   },

@@ -35,7 +35,7 @@ const TEXT_TYPE = textType("TEXT");
 
 const CHANGE_OPTIONS = {
   comment: valueOption(TEXT_TYPE, "The reason for the change, recorded in the history"),
-  expect: valueOption(VERSION_TYPE, "Fail unless this is the current version"),
+  expect: valueOption(VERSION_TYPE, "Fail unless this is the current configuration version"),
   dryRun: CONFIRM_OPTIONS.dryRun,
   timeout: waitTimeoutOption(1),
 };
@@ -108,7 +108,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       "restart is required.",
     ],
     examples: {
-      "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s": "Set two parameters in one version",
+      "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s": "Set two parameters at once",
       "pgraft ctl config set synchronous_mode=strict": "Block commits while no standby is available",
       "pgraft ctl config set hba.office='host shop app 10.0.0.0/8 scram-sha-256'":
         "Add or change a pg_hba rule on all nodes",
@@ -142,7 +142,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     about: [
       "Each change is validated before it is stored. Check a node's configuration file with pgraft serve --check.",
     ],
-    examples: { "pgraft ctl config validate": "Exit with code 1 if a node has rejected or not yet applied it" },
+    examples: { "pgraft ctl config validate": "Exit with code 1 unless all nodes applied the configuration" },
     run: async (_call, session) => {
       const { version, members } = await fetchConfig(session, null);
       const problems: string[] = [];
@@ -155,7 +155,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       }
       await session.print(
         { version, problems },
-        problems.map(escapeLine).join("\n") || `All nodes have accepted version ${version}`,
+        problems.map(escapeLine).join("\n") || `All nodes have accepted configuration version ${version}`,
       );
       return problems.length === 0 ? EXIT.ok : EXIT.failure;
     },

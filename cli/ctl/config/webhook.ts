@@ -45,7 +45,7 @@ export const WEBHOOK_COMMANDS: readonly CliCommand[] = [
 
       const response = await session.client.call("PUT /v1/webhook", { body }, SHOW_LINE);
       const lines = [`The test message was delivered. Notifications will be sent to ${response.host}.`];
-      if (!secretFile) lines.push(`Secret for verifying their signatures: ${response.secret}`);
+      if (!secretFile) lines.push(`Secret for verifying webhook signatures: ${response.secret}`);
       await session.printSuccess(response, lines.map(escapeLine));
     },
   }),

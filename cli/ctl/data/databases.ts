@@ -14,7 +14,7 @@ import { confirmAndDrop, DROP_OPTIONS, OBJECT_NAME_ARGUMENT } from "./objects.ts
 const CREATE_DATABASE: CliCommand = ctlCommand({
   path: "ctl database create",
   summary: "Create a database",
-  examples: { "pgraft ctl database create shop --owner app": "Create shop for the user app" },
+  examples: { "pgraft ctl database create shop --owner app": "Create the database shop, owned by app" },
   options: {
     owner: valueOption(textType("USER"), "The database owner; by default the superuser"),
     timeout: waitTimeoutOption(1),

@@ -118,7 +118,7 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
     ],
     examples: {
       "pgraft ctl sql query 'select now()'": "Query the primary",
-      "pgraft ctl sql query -r standby -U app -d shop -f report.sql -o csv": "Export from a standby",
+      "pgraft ctl sql query -r standby -U app -d shop -f report.sql -o csv": "Export a standby's query result as CSV",
     },
     options: {
       command: valueOption(textType("SQL"), "The statements, as an alternative to the SQL argument", { short: "c" }),
@@ -131,7 +131,7 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
       const { command, file } = options;
       const [source, ...otherSources] = [sql, command, file].filter((value) => value !== null);
       if (source === undefined || otherSources.length > 0) {
-        throw usageFailure("Specify exactly one of SQL, --command or --file");
+        throw usageFailure("Specify exactly one of the SQL argument, --command or --file");
       }
       const text = file === null ? source : await readExactText(session.io, file);
       return await runOnce(session, await resolveSqlLogin(session, options), text);

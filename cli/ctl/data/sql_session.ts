@@ -89,7 +89,7 @@ export class SqlSession implements AsyncDisposable {
   async #send(text: string, timeoutMs: number): Promise<unknown> {
     const response = Promise.race([this.#sql.unsafe(text).raw(), untilInterrupted(this.#ctl.signal)]);
     const result = await withTimeout(response, { clock: systemClock(), timeoutMs });
-    if (result === null) throw new Error("Timed out waiting for PostgreSQL");
+    if (result === null) throw new Error("Timed out waiting for PostgreSQL to finish the query");
     return result.value;
   }
 

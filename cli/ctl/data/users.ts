@@ -86,7 +86,7 @@ const CREATE_USER: CliCommand = ctlCommand({
   aliases: ["ctl database user add"],
   summary: "Create a user with a password",
   about: ABOUT_PASSWORD,
-  examples: { "pgraft ctl database user create app": "Create app, and print its password" },
+  examples: { "pgraft ctl database user create app": "Create the user app, and print its password" },
   options: {
     superuser: flagOption("Make the user a superuser"),
     createdb: flagOption("Allow the user to create databases"),

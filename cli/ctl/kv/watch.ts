@@ -36,7 +36,7 @@ function compactedFailure(detail: string): CommandFailure {
 /** The options of {@linkcode watchKeys}, which `ctl watch` accepts too. */
 export const KEY_WATCH_OPTIONS = {
   exact: flagOption("Watch exactly this key instead of a prefix"),
-  from: valueOption(wholeNumberType("N", 1), "The first revision; by default the next one"),
+  from: valueOption(wholeNumberType("N", 1), "Start at this revision; by default show only new changes"),
   previous: flagOption("With --json: include the previous values"),
   base64: BASE64_OUTPUT_OPTION,
 };

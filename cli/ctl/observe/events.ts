@@ -60,7 +60,7 @@ export const EVENTS_COMMAND: CliCommand = ctlCommand({
   summary: "Follow node and cluster events",
   about: [
     "Each node reports events as it observes them. After a lost connection, the stream resumes from the last " +
-    "event; events that the next node does not have are reported as lost. --json prints one line per event.",
+    "event; events missing on the newly contacted node are reported as lost. --json prints one line per event.",
     `Kinds: ${EVENT_KINDS.join(", ")}.`,
   ],
   examples: {

@@ -52,7 +52,7 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
     summary: "Check health, run diagnostics, or write a bug report",
     about: [
       "Exits with code 0 only if there are no problems: the cluster is writable, every node is in service, " +
-      "failover is not paused, backups work if configured, and nothing is exhausted or expired. Warnings are " +
+      "failover is not paused, backups work if configured, and no resource has run out or expired. Warnings are " +
       "also printed.",
     ],
     examples: { "pgraft ctl health": "Check the health of the cluster" },
@@ -76,7 +76,7 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
     path: "ctl leader",
     instead: "ctl status",
     summary: "Show the primary and the Raft leader, which may be different nodes",
-    examples: { "pgraft ctl leader --json": "Print their IDs and names" },
+    examples: { "pgraft ctl leader --json": "Print the ID and name of the primary and the Raft leader" },
     run: async (_call, session) => {
       const cluster = await fetchCurrentCluster(session);
       const primary = identityOf(cluster.members.find((member) => servesAs(member, "primary")));

@@ -104,8 +104,8 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
     '"Possibly lost" means that acknowledged commits may be missing.',
   ],
   examples: {
-    "pgraft ctl history": "List the latest changes",
-    "pgraft ctl history --limit 1 --json": "Print all details of the latest change",
+    "pgraft ctl history": "List recent failovers and switchovers",
+    "pgraft ctl history --limit 1 --json": "Print details of the last failover or switchover",
   },
   options: {
     limit: optionWithDefault(wholeNumberType("N", 1, MAX_LIMIT), "20", "Maximum number of entries to list", {

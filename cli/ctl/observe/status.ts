@@ -179,6 +179,6 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Query the first node that responds",
     "pgraft ctl status --watch": "Refresh until Ctrl-C",
   },
-  options: { watch: WATCH_OPTION, wide: flagOption("Also show timelines, Raft roles and protocol details") },
+  options: { watch: WATCH_OPTION, wide: flagOption("Also show timelines, last contact and Raft election state") },
   run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options)),
 });

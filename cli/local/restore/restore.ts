@@ -120,7 +120,7 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
     to: WHEN_OPTION,
     repository: valueOption(textType("REPOSITORY"), "Backup repository; defaults to the setting backup.repository"),
     here: flagOption(
-      "Restore on this node even if it does not have the lowest ID; " +
+      "Restore on this node even if it is not the default (the lowest node ID); " +
         "never use on two nodes, which would create two clusters",
     ),
     address: valueOption(MACHINE_TYPE, "On a new host: the address that other nodes and clients connect to"),

@@ -30,8 +30,8 @@ export const ADOPT_OPTIONS = {
   from: valueOption(textType("URL"), "Clone this remote server and stream from it until --cut-over"),
   password: flagOption("Prompt for the superuser password instead of reading it from the URL or PGPASSWORD"),
   standbys: valueOption(STANDBYS_TYPE, "With --from: the other hosts of the new cluster"),
-  status: flagOption("After --from: show the replication progress of each node"),
-  cutOver: flagOption("After --from: wait for the source server to shut down, then start the new cluster"),
+  status: flagOption("Show each node's progress in replicating the remote source server"),
+  cutOver: flagOption("Wait for the remote source server to shut down, then start the new cluster"),
   at: valueOption(
     valueType<Lsn>("LSN", "an LSN such as 0/3000028", parseLsn),
     "With --cut-over or --finish: " +

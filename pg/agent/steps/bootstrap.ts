@@ -38,7 +38,7 @@ export class DatabaseBootstrap {
   async adopt(attempt: number): Promise<void> {
     const { pg, log, store } = this.ctx;
     const data = await pg.data.inspect();
-    if (data.kind !== "present") throw new Error("There is nothing to adopt");
+    if (data.kind !== "present") throw new Error("The data directory has no usable database for pgraft to manage");
 
     log("info", "adoption_started", "Adopting the existing database", { system_id: data.systemId, attempt });
     const resumes = store.saved.adopted === data.systemId;

@@ -127,7 +127,7 @@ export class BarrierWriter {
   async #terminate(pid: number): Promise<void> {
     await this.connections.run("work", "select pg_catalog.pg_terminate_backend($1::int)", [pid], TERMINATE_TIMEOUT_MS)
       .catch((error) =>
-        this.log("warning", "test_commit_termination_failed", "Could not terminate a waiting test commit", {
+        this.log("warning", "test_commit_termination_failed", "Could not terminate pgraft's test commit session", {
           pid,
           reason: messageOf(error),
         })

@@ -77,7 +77,7 @@ export class Launcher {
     if (postmaster) {
       throw new InstanceError(
         "already_running",
-        `PostgreSQL is already running in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
+        `PostgreSQL is already running in "${data.path}" as process ${postmaster.pid}: stop that server first`,
       );
     }
 

@@ -103,7 +103,7 @@ async function createOrRepairRole(
   if (isForeign) {
     const newName = `pgraft_left_${randomId()}`;
     await run(`ALTER ROLE ${quoted} WITH ${LOGIN_DISABLED}; ALTER ROLE ${quoted} RENAME TO ${newName}`);
-    options.log("info", "conflicting_role_renamed", "Disabled and renamed a role that pgraft did not create", {
+    options.log("info", "conflicting_role_renamed", "Disabled and renamed a role whose name pgraft needs", {
       role: name,
       new_name: newName,
     });

@@ -65,7 +65,7 @@ function requireSameProtection(checks: TrialReplies["answers"]): void {
   const values = checks.map(({ node, answer }) => `${node} has ${answer.found?.protection || "the defaults"}`);
   throw setupRefused([
     `The backup settings differ between the nodes' configuration files: ${values.join("; ")}`,
-    "Specify these settings for the whole cluster as well",
+    "Include the differing settings in this change, so that all nodes use the same values",
   ]);
 }
 

@@ -49,7 +49,7 @@ async function refuseDamagedDatabase(
   { startLsn, endLsn }: Pick<BaseBackup, "startLsn" | "endLsn">,
 ): Promise<void> {
   const { id, history, segmentBytes } = archive;
-  onProgress("Checking WAL, because a database was created, altered or dropped during the backup");
+  onProgress("Checking that the backup is usable, because a database was created, altered or dropped while it ran");
   const wal = await openArchivedWal(repository.archive(id), history, segmentBytes);
   const source = async (segment: number): Promise<Uint8Array | null> =>
     segment * segmentBytes < endLsn ? await wal.readSegment(segment, endLsn) : null;

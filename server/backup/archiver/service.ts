@@ -122,7 +122,9 @@ export class BackupService {
       });
       if (!finished) throw new Error("the repository did not respond in time");
     } catch (error) {
-      LOG.warning("final_wal_not_archived", "Could not archive the final WAL", { reason: messageOf(error) });
+      LOG.warning("final_wal_not_archived", "Could not archive the remaining WAL at shutdown", {
+        reason: messageOf(error),
+      });
     }
   }
 

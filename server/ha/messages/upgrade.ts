@@ -75,11 +75,11 @@ export function describeUpgradeFailure(why: UpgradeFailure, nameOf: NameOf): str
     case "cancelled":
       return "An operator canceled the upgrade";
     case "not_ready":
-      return "Timed out waiting for the primary's checkpoint or for a standby";
+      return "Timed out waiting for the primary to finish its checkpoint or for a standby to catch up";
     case "primary_changes":
       return "A primary change is in progress";
     case "too_few_standbys":
-      return "Too few standbys can be upgraded without being cloned";
+      return "Too few standbys can be upgraded in place to keep synchronous replication and any requested rollback";
     case "member_lost":
       return `${name} is unreachable: start the node and try again`;
     case "primary_lost":

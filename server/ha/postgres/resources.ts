@@ -74,7 +74,9 @@ async function fileSystemBytes(path: string): Promise<number> {
 }
 
 function logUnknown(error: unknown): null {
-  logger("postgresql").debug("Could not detect a host resource", { reason: messageOf(error) });
+  logger("postgresql").debug("Could not inspect this host's storage or PostgreSQL installation", {
+    reason: messageOf(error),
+  });
   return null;
 }
 

@@ -207,6 +207,6 @@ function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobSt
   // The second pass selects nodes by their reports, which must first reflect the restart of the primary.
   const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
   return isStale || awaitsLowerLimits(view)
-    ? { kind: "wait", why: "The primary has not applied the lower parameter values yet" }
+    ? { kind: "wait", why: "The primary has not applied reduced limits, such as max_connections, yet" }
     : advance({ queue: membersToRestart(action, view), hasSecondPass: false }, view);
 }

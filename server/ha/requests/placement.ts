@@ -60,7 +60,7 @@ export class Placement {
         await this.#switchToPreferredZone();
       } catch (error) {
         // Each round starts from the current state, so any error is safe to retry.
-        LOG.debug("Could not adjust Raft roles or switch over to the preferred zone; retrying", {
+        LOG.debug("Could not move Raft votes to the primary's site, or the primary to the preferred zone; retrying", {
           error: messageOf(error),
         });
       }
@@ -80,7 +80,10 @@ export class Placement {
     if (kind === "promote") await raft.promoteMember(id, "voter", MEMBERSHIP_CHANGE);
     else if (kind === "demote") await raft.demoteMember(id, MEMBERSHIP_CHANGE);
     else await raft.transferLeadership(id, MEMBERSHIP_CHANGE);
-    LOG.info("raft_roles_adjusted", "Adjusted Raft roles to match the primary's site", { step: kind, peer: id });
+    LOG.info("raft_roles_adjusted", "Changed the voting nodes or the Raft leader to match the primary's site", {
+      step: kind,
+      peer: id,
+    });
     return true;
   }
 

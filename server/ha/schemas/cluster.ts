@@ -49,7 +49,7 @@ const LAYOUT = v.object({
       degraded: described(v.boolean(), "Whether commits may be stored in only one zone despite survive=zone"),
       text: v.string(),
     })),
-    "Null if no zones are configured",
+    "Whether the cluster can tolerate a zone failure; null if no zones are configured",
   ),
   sites: v.array(v.object({
     name: v.string(),
@@ -73,7 +73,7 @@ export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it
   service: SERVICE_SCHEMA,
   primary: described(
     v.nullable(v.object({ id: UINT, epoch: UINT, timeline: UINT, lsn: v.string() })),
-    "Null while no primary is accepting connections",
+    "The current primary; null while no primary is accepting connections",
   ),
   sync: described(
     v.nullable(v.object({
@@ -84,7 +84,7 @@ export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it
     })),
     "The latest synchronous replication configuration",
   ),
-  layout: described(v.optional(LAYOUT), "Absent if the cluster has one site and no zones"),
+  layout: described(v.optional(LAYOUT), "Zone and site status; absent with one site and no zones"),
   backup: v.optional(BACKUP_HEALTH_SCHEMA),
   members: v.array(MEMBER),
   findings: described(v.array(FINDING_SCHEMA), "Health findings, most severe first"),

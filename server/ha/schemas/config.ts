@@ -17,8 +17,8 @@ export type ConfigHeadJson = JsonOf<typeof CONFIG_HEAD>;
 
 const CHANGED_VALUE = v.object({
   name: v.string(),
-  from: described(v.optional(v.nullable(v.string())), "Null if it was unset. Only for administrators"),
-  to: described(v.optional(v.nullable(v.string())), "Null if it is unset now. Only for administrators"),
+  from: described(v.optional(v.nullable(v.string())), "The old value; null if unset. Only administrators see it"),
+  to: described(v.optional(v.nullable(v.string())), "The new value; null if unset. Only administrators see it"),
 });
 /** One changed value. */
 export type ConfigChangeJson = JsonOf<typeof CHANGED_VALUE>;
@@ -52,7 +52,10 @@ export const CONFIG_CHANGED_RESPONSE = responseSchema("The new configuration, an
 export const CONFIG_VERSIONS_RESPONSE = responseSchema("The retained versions, newest first", {
   versions: v.array(v.object({
     ...CONFIG_HEAD.entries,
-    changes: described(v.nullable(v.array(CHANGED_VALUE)), "Null if the previous version is no longer retained"),
+    changes: described(
+      v.nullable(v.array(CHANGED_VALUE)),
+      "Changes from the previous version; null if that version is no longer retained",
+    ),
   })),
 });
 

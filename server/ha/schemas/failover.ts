@@ -22,7 +22,7 @@ import { SERVICE_SCHEMA, SYNC_MODE_SCHEMA } from "./cluster.ts";
 const STEP_MS = v.nullable(v.number());
 
 const EXPLANATION = v.object({
-  member: described(v.nullable(UINT), "Null for the whole cluster"),
+  member: described(v.nullable(UINT), "The ID of the affected node; null for the whole cluster"),
   code: v.string(),
   text: v.string(),
 });

@@ -27,7 +27,7 @@ const SYMPTOM_SCHEMA = v.object({
     ),
   ),
   check: described(v.string(), "The check under which pgraft ctl health doctor lists the finding"),
-  member_id: described(v.nullable(UINT), "Null for the whole cluster"),
+  member_id: described(v.nullable(UINT), "The ID of the affected node; null for the whole cluster"),
   member: v.nullable(v.string()),
   subject: v.optional(
     described(v.string(), "The affected object if it is not tied to one node, such as a subscription"),

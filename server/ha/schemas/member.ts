@@ -94,7 +94,7 @@ export const MEMBER = v.object({
   // A `sealed` member has stopped streaming for a change of primary, and has reported where its WAL ends.
   state: described(
     v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
-    "An unreachable node is reported as stopped",
+    "The state of PostgreSQL on the node; an unreachable node is reported as stopped",
   ),
   raft: described(
     v.picklist(["leader", "follower", "learner", "unavailable"]),
@@ -104,7 +104,7 @@ export const MEMBER = v.object({
   api: v.string(),
   last_contact_ms: v.nullable(UINT),
   zone: v.optional(v.string()),
-  site: described(v.optional(v.string()), "Absent for the default site, main"),
+  site: described(v.optional(v.string()), "The node's site; absent for the default site, main"),
   tags: v.partial(TAGS),
   ...v.partial(MEMBER_POSTGRES).entries,
 });

@@ -75,7 +75,7 @@ export class Monitor {
   /** Copies the samples from before this node's start from the node that has the most. Best effort, and tried once. */
   async #backfill(calls: PeerCalls, reachable: readonly number[]): Promise<void> {
     this.#isBackfilled = true;
-    const logFailure = logAtDebug("Could not get chart samples from a node");
+    const logFailure = logAtDebug("Could not get web UI chart history from another node");
     const responses = await Promise.all(reachable.map((id) => calls.samples.ask(id, null).catch(logFailure)));
     const [longest = []] = responses.map((samples) => samples ?? []).sort((a, b) => b.length - a.length);
     this.#samples = appendSamples(longest, this.#samples);

@@ -75,7 +75,7 @@ export class OverviewStreams {
     try {
       return this.#line(permission);
     } catch (error) {
-      logger("api").debug("Closing an overview stream after an error", { reason: messageOf(error) });
+      logger("api").debug("Closing a web UI update stream after an error", { reason: messageOf(error) });
       return null;
     }
   }

@@ -38,7 +38,7 @@ export function webhookRoutes(ha: Ha): Route[] {
       if (target === null) {
         throw new Problem("conflict", "No webhook is configured. Run pgraft ctl config webhook set URL");
       }
-      await sendTest(ha, target, "Check the receiver and the network");
+      await sendTest(ha, target, "Check the server at the webhook URL, and the network");
       return webhookToJson(ha, call);
     },
   });

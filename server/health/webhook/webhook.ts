@@ -166,7 +166,7 @@ export async function readLocalState(path: string): Promise<WebhookState> {
     if (!(error instanceof Deno.errors.NotFound)) {
       // A syntax error quotes the text around it, which may be the URL or the signing secret.
       const reason = error instanceof SyntaxError ? "invalid JSON" : messageOf(error);
-      LOG.debug("Ignoring the webhook state file", { reason });
+      LOG.debug("Could not read the webhook state file; ignoring it", { reason });
     }
     return NO_WEBHOOK;
   }

@@ -27,7 +27,7 @@ export async function generateNextSecret(config: NodeConfig, current: string): P
   const secret = isOperatorSupplied(current) ? generatePassword() : generateClusterSecret();
   // Rotate even if the CA is unreadable, because the old secret must be revoked. The periodic certificate renewal
   // reports that failure.
-  const ca = await readLocalCa(config).catch(logAtDebug("The new secret does not embed the CA's key"));
+  const ca = await readLocalCa(config).catch(logAtDebug("Could not read the CA key; the new cluster secret omits it"));
   return ca ? secretWithCaKey(secret, ca) : secret;
 }
 

@@ -34,7 +34,7 @@ function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
     return { kind, why: v.parse(PROBLEM, body).detail };
   } catch {
     // The block only decodes, so any error means a truncated or foreign body.
-    return { kind: "retry", why: "The response is incomplete" };
+    return { kind: "retry", why: "The response to the join request is incomplete" };
   }
 }
 
@@ -43,7 +43,9 @@ function readResponse(response: http.IncomingMessage, resolve: (outcome: CallOut
   let received = Buffer.alloc(0);
   response.on("data", (chunk: Buffer) => {
     received = Buffer.concat([received, chunk]);
-    if (received.length > MAX_RESPONSE_BYTES) resolve({ kind: "retry", why: "The response is too large" });
+    if (received.length > MAX_RESPONSE_BYTES) {
+      resolve({ kind: "retry", why: "The response to the join request is too large" });
+    }
   });
   response.on("close", () => resolve(outcomeOf(response.statusCode ?? 0, received)));
 }

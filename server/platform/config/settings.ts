@@ -374,7 +374,7 @@ export const API_SETTINGS = {
     isShared: true,
     type: enumSettingType(["none", "patroni", "ramd", "all"]),
     default: "none",
-    help: "Compatibility metric names that /metrics exposes in addition to pgraft's",
+    help: "Other tools whose metric names /metrics exposes in addition to pgraft's",
   }),
   openPatroniStatus: defineSetting({
     key: "open_patroni_status",
@@ -489,7 +489,7 @@ export const LOG_SETTINGS = {
     type: enumSettingType(["control", "all", "off"]),
     default: "control",
     help:
-      "Which write requests are logged: cluster, node and configuration changes (control), also key-value and log writes, or none",
+      "Which requests are logged: cluster, node and configuration changes (control), those plus key-value and replicated log writes (all), or none (off)",
   }),
 };
 

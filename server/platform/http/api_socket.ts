@@ -85,7 +85,7 @@ class RestartingServer implements SocketServer {
 
   async shutdown(): Promise<void> {
     this.#isShutDown = true;
-    await this.#server.shutdown().catch(logAtDebug("The API socket had already failed"));
+    await this.#server.shutdown().catch(logAtDebug("Could not shut down the API socket cleanly"));
   }
 
   async close(): Promise<void> {
@@ -178,7 +178,7 @@ async function identifyListener(path: string): Promise<string | null> {
     return `pgraft on node ${id} (${name})`;
   } catch (error) {
     // An unknown program may respond with anything, or not at all.
-    LOG.debug("The socket's listener did not identify itself", { reason: messageOf(error) });
+    LOG.debug("Could not identify the program that is listening on the API socket", { reason: messageOf(error) });
     return "Another program";
   }
 }

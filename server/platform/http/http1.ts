@@ -251,7 +251,7 @@ class IncomingRequest implements RouteRequest {
       this.headers.append(rawHeaders[index] ?? "", rawHeaders[index + 1] ?? "");
     }
     const host = this.headers.get("host") || "localhost";
-    if (!/^[\w.:[\]-]+$/.test(host)) throw new TypeError("The host is malformed");
+    if (!/^[\w.:[\]-]+$/.test(host)) throw new TypeError("Invalid Host header");
     this.method = method;
     this.url = url.startsWith("/") ? `http://${host}${url}` : new URL(url).href;
   }

@@ -100,7 +100,9 @@ export const READY_RESPONSE = responseSchema("Whether the node is ready", {
   reason: v.optional(v.string()),
 });
 
-export const ROLE_RESPONSE = responseSchema("Whether the node has this role", { ok: v.boolean() });
+export const ROLE_RESPONSE = responseSchema("Whether the node has the role that the endpoint checks", {
+  ok: v.boolean(),
+});
 
 export const HEALTH_RESPONSE = responseSchema("This node's health, in etcd's format", {
   health: v.picklist(["true", "false"]),
@@ -140,7 +142,7 @@ const TOKEN = v.object({
   permission: v.picklist(PERMISSIONS),
   prefix: described(v.string(), "The key prefix that a token with the keys permission is restricted to"),
   created_at_ms: v.number(),
-  expires_at_ms: described(v.nullable(v.number()), "Null if the token never expires"),
+  expires_at_ms: described(v.nullable(v.number()), "When the token expires; null if it never does"),
 });
 /** A named token, without its secret. */
 export type TokenJson = JsonOf<typeof TOKEN>;

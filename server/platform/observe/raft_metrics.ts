@@ -149,7 +149,7 @@ export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
 export function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
   const persistDuration = registry.histogram({
     name: "pgraft_persist_duration_seconds",
-    help: "Time to write a batch to disk",
+    help: "Time to write one batch of Raft log changes to disk",
     bounds: DISK_BUCKETS_SECONDS,
   });
   const persisted = registry.counter({
@@ -159,7 +159,7 @@ export function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
   const applied = registry.counter({ name: "pgraft_applied_entries_total", help: "Raft log entries applied" });
   const applySeconds = registry.counter({
     name: "pgraft_apply_seconds_total",
-    help: "Time spent in the state machine",
+    help: "Time spent applying committed Raft log entries",
   });
   const commitDuration = registry.histogram({
     name: "pgraft_commit_duration_seconds",

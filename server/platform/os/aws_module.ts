@@ -41,7 +41,7 @@ async function mayHaveIamRole(): Promise<boolean> {
   if (variables.some((name) => /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name))) return true;
   // This is only a hint, so no failure to read it may stop the node.
   const hardware = await readTextFileIfExists("/sys/class/dmi/id/modalias").catch(
-    logAtDebug("Could not identify the hardware"),
+    logAtDebug("Could not detect whether this host runs on AWS"),
   );
   return /amazon/i.test(hardware ?? "");
 }

@@ -45,6 +45,6 @@ function raiseAutogroup(nice: number): void {
     Deno.writeTextFileSync("/proc/self/autogroup", String(nice));
   } catch (error) {
     // Best effort: the kernel may lack autogroup scheduling, or refuse the change.
-    LOG.debug("Could not raise the priority of the autogroup", { reason: messageOf(error) });
+    LOG.debug("Could not raise pgraft's CPU priority in /proc/self/autogroup", { reason: messageOf(error) });
   }
 }

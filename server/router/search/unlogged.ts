@@ -76,7 +76,7 @@ export async function findUnlogged(
   // Some versions of PostgreSQL can't read an unlogged sequence after a promotion. After any failure, all sequences
   // count as used, which can only block more moves.
   const unused = await query<{ file: string }>(UNUSED_SEQUENCES_QUERY, [oid]).catch(
-    logAtDebug("Could not read the unlogged sequences"),
+    logAtDebug("Could not read unlogged sequences, assuming that all have been used"),
   );
   const unusedFiles = new Set((unused ?? []).map(({ file }) => file));
   const cacheNames = caches.flatMap((name) => [name, `public.${name}`]);

@@ -108,7 +108,7 @@ export class RemoteRoutes implements RouteSource {
   }
 
   async confirm(): Promise<void> {
-    if (!this.#followed) throw new Error("No node is reachable");
+    if (!this.#followed) throw new Error("The router cannot reach any node");
     await this.#exchange(this.#followed, { confirm: true });
   }
 
@@ -187,7 +187,7 @@ export class RemoteRoutes implements RouteSource {
 
   /** Sends a request without a retry. The next poll repeats a lost report, and a lost answer times out on the node. */
   #send(link: NodeLink, part: Partial<RouterPoll>): void {
-    this.#scope.spawn(() => this.#exchange(link, part).catch(logAtDebug("Could not send a report to a node")));
+    this.#scope.spawn(() => this.#exchange(link, part).catch(logAtDebug("Could not send router status to a node")));
   }
 
   /** Sends one poll, and applies the response. It blocks only if `part` has the node's current `version`. */

@@ -30,7 +30,7 @@ async function canRead(node: LocalNode): Promise<boolean> {
     await node.raft.read(() => {}, { timeoutMs: PROBE_TIMEOUT_MS });
     return true;
   } catch (error) {
-    logAtDebug("The probe of endpoint_health failed")(error);
+    logAtDebug("The test read for the endpoint_health view failed")(error);
     return false;
   }
 }

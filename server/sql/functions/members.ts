@@ -104,7 +104,9 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       await context.members.add({ id, address: formatHostPort(address) }, deadline, unreachable);
     } catch (error) {
       // The node may have joined automatically meanwhile. If that can't be checked, report the first error.
-      const hasJoined = await isMemberAt(context, id, address).catch(logAtDebug("Could not check the members again"));
+      const hasJoined = await isMemberAt(context, id, address).catch(
+        logAtDebug("Could not check whether the node has joined"),
+      );
       if (!hasJoined) throw error;
     }
     return true;

@@ -2,7 +2,7 @@
 export const INSTANCE = {
   aborted: /was aborted/,
   alreadyInitialized: /already contains a database \(system identifier \d+\)\. Adopt/,
-  alreadyRunning: /as process \d+: stop it first/,
+  alreadyRunning: /as process \d+: stop that server first/,
   cloneFromAgentFailed: "Cloning through pgraft on",
   cloneSourceRefuses: /Cloning from 127\.0\.0\.1:9 failed.*refused/,
   cloneWhileRunning: /Stop it before the clone/,

@@ -71,7 +71,7 @@ function* checkEndOfLife(facts: Facts): Drafts {
     yield {
       severity: "warning",
       code: "end_of_life",
-      title: "PostgreSQL needs an upgrade",
+      title: "PostgreSQL version has reached end of life",
       text,
       command: "pgraft ctl upgrade --help",
     };

@@ -95,7 +95,7 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
       return {
         code: INVALID_AUTHORIZATION,
         message: detail,
-        hint: "The router checks the client's address and its own against the rules in pgraft ctl config hba list.",
+        hint: "The pg_hba rules must allow both the client's and the router's address. See pgraft ctl config hba list.",
       };
     case "no_certificate":
       return {
