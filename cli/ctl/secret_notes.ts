@@ -6,8 +6,9 @@
 
 /** Warns that a new secret does not revoke the trust in certificates. */
 export const CA_NOT_REPLACED =
-  "The CA was not replaced, and its key can be derived from any previous cluster secret. Removed hosts " +
-  "remain trusted until you follow docs/runbooks/rotate-credentials.md";
+  "The CA was not replaced, so removed hosts remain trusted. Action is required only if someone else may have an " +
+  "old disk or a previous cluster secret, which reveals the CA key. In that case, " +
+  "follow docs/runbooks/rotate-credentials.md";
 
 /**
  * Says whether the previous secret still works. One that the operator supplied is not invalidated automatically.

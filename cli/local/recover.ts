@@ -48,7 +48,9 @@ function describeRecovery(site: string | null, { wasRunning }: { readonly wasRun
   const outcome = site === null
     ? "will become the primary"
     : `will promote site ${site}; no action is required on the other nodes of that site`;
-  return `Recovery completed. ${subject} ${outcome}.\nTo replace a lost node, run pgraft ctl token join on this ` +
+  const restart = wasRunning ? "pgraft is restarting, so pgraft ctl status may fail for a few seconds.\n" : "";
+  return `Recovery completed. ${subject} ${outcome}.\n${restart}` +
+    "To replace a lost node, run pgraft ctl token join on this " +
     "host, then pgraft init --join TOKEN --replace NAME on that node's host.\nIf the node was not set up with " +
     "pgraft init, run pgraft ctl token secret show on this host, then pgraft rejoin on that node's " +
     `host.\n${CA_NOT_REPLACED}.\n`;

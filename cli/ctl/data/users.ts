@@ -96,7 +96,7 @@ const CREATE_USER: CliCommand = ctlCommand({
   run: async ({ options, args: { name } }, session) => {
     const { superuser, createdb } = options;
     await sendWithPassword(session, options, "POST /v1/users", { name, superuser, createdb });
-    await session.note("To log in, the user needs a matching pg_hba rule; see pgraft ctl config hba list");
+    await session.note("If you changed the default pg_hba rules, check that one matches: pgraft ctl config hba list");
   },
 });
 

@@ -40,8 +40,8 @@ function discardedLines(session: CtlSession, record: HistoryRecordJson): string[
   // The WAL that each member discarded in order to follow the new primary.
   const discardedWal = record.given_up;
 
-  const possiblyLost = waivedSyncRules.map((rule) => `commits under synchronous replication setting: ${rule}`);
-  if (record.possible_loss) possiblyLost.unshift(`commits, because ${record.possible_loss}`);
+  const possiblyLost = waivedSyncRules.map((rule) => `commits confirmed only by unavailable nodes (${rule})`);
+  if (record.possible_loss) possiblyLost.unshift(`the latest commits, because ${record.possible_loss}`);
   const unacknowledged: string[] = [];
   for (const wal of discardedWal) {
     // Skip WAL without commits, such as that of a server's shutdown.

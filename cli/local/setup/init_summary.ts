@@ -11,7 +11,7 @@ import type { Io } from "../../framework/io.ts";
 import { formatNextSteps } from "./next_steps.ts";
 
 const REPLACEMENT_NOTE = "Replacing a node invalidates the cluster secret, unless you supplied your own. " +
-  "Start this node before you create another join token";
+  "Running nodes need no action. Start this node before you create another join token";
 
 /** Prints what was written, how PostgreSQL will be tuned for this machine, and the next steps. */
 export async function printInitSummary(

@@ -225,7 +225,7 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
     yield problem(
       "backup_missing",
       `there is no ${missing} yet`,
-      `There is no ${missing} yet. Run pgraft ctl backup list to see whether one is in progress`,
+      `Waiting for the first ${missing}. Run pgraft ctl backup list to see whether it is in progress`,
     );
   } else if (isOverdue(nowMs - newest.endedAtMs, policy.intervalMs)) {
     yield problem(

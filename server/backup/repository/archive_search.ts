@@ -132,7 +132,13 @@ export async function chooseArchive(
 ): Promise<PlannedArchive> {
   const { to, from } = choice;
   const ambiguityError = async (): Promise<Error> =>
-    new Error(`${name} has several archives. Choose one with --archive:${await describeArchives(repository, ids)}`);
+    new Error(
+      `${name} has several archives, which may belong to different copies of the cluster, ` +
+        `so the recovery target does not select one. Choose one with --archive:${await describeArchives(
+          repository,
+          ids,
+        )}`,
+    );
 
   // Several archives are unambiguous only if they are one cluster's, before and after major upgrades.
   const current = ids.length > 1 ? await findLastOfUpgrades(repository, ids) : null;

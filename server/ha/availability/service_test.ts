@@ -241,3 +241,18 @@ Deno.test("an expired certificate withdraws the claim of fault tolerance, and bl
   assert(restartRefusal !== null);
   await assertWording(t, { text, restartRefusal });
 });
+
+Deno.test("a cloning node adds fault tolerance only as a voter for two database nodes in quorum mode (R6)", () => {
+  const seen = {
+    1: alive(primaryReport({ standbys: streaming(2) })),
+    2: alive(report(2)),
+    3: alive(report(3, { state: "cloning" })),
+  };
+  const spareNodes = (counted: boolean, mode: ClusterState["mode"]): ServiceJson["spare_nodes"] => {
+    const members = membersById(member(1), member(2), { ...member(3), counted });
+    return serviceOf(openState({ members, mode, rules: [rule([2], 1)] }), seen).spare_nodes;
+  };
+  assertEquals(spareNodes(false, "quorum"), 1);
+  assertEquals(spareNodes(false, "strict"), 0);
+  assertEquals(spareNodes(true, "quorum"), 0);
+});

@@ -66,7 +66,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "start_delayed":
       return "Delaying startup while the new primary is being promoted";
     case "starting":
-      return "PostgreSQL is starting";
+      return "Waiting for PostgreSQL to accept connections";
     case "recovering_rewind":
       return "Recovering after the rewind";
     case "replay_blocked":
@@ -108,7 +108,7 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Node
     case "error":
       return trouble.text;
     case "job":
-      return `In progress: ${trouble.job}`;
+      return trouble.job === "clone" ? "Copying the data directory from another node" : `In progress: ${trouble.job}`;
     case "bootstrap":
       return `${other} is initializing the database`;
     case "unreached": {

@@ -33,6 +33,9 @@ function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyI
   const observation = input.observations.get(id) ?? null;
   const primary = currentPrimary(state);
   if (isSameDataDir(primary, dataDirIdOf(state, id))) {
+    if (state.phase.kind === "open" && observation?.agent !== "alive") {
+      return explanation(id, "primary", `${nameOf(state, id)} is the last known primary; pgraft on it is unreachable`);
+    }
     return state.phase.kind === "open"
       ? explanation(id, "primary", `${nameOf(state, id)} is the primary`)
       : explanation(id, "taking_over", `${nameOf(state, id)} is being promoted and is not accepting connections yet`);

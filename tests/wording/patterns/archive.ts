@@ -7,7 +7,7 @@ export const ARCHIVE = {
   backlogExceeded: /Not healthy[^]*is missing WAL .* max_backlog/,
   chooseArchive: (archive: string | undefined): RegExp => new RegExp(`with --archive:[^]*archive ${archive}: `),
   claim: (archive: string | undefined): string => `ownership of archive ${archive}`,
-  claimLost: /no base backup.*lost ownership/,
+  claimLost: /Waiting for the first base backup.*lost ownership/,
   commitsSkipped: /continues without those commits/,
   continuedElsewhere: /has continued in archive/,
   continuedIn: (archive: string | undefined): RegExp =>

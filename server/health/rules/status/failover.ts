@@ -90,16 +90,16 @@ function losslessTitle({ from, to, kind }: HistoryRecord, nameOf: NameOf): strin
   return `the primary ${nameOf(to)} was restarted after a failure`;
 }
 
-/** Describes the cause, the downtime, and whether the old primary has rejoined. */
+/** Describes the cause, the downtime, and whether the old primary or its replacement is streaming. */
 function summarizeFailover({ from, detail, gapMs, kind }: HistoryRecord, facts: Facts): string {
-  const parts = [`${describeEpochEnd(detail, facts.nameOf)}.`];
+  const parts = [`Cause at the time: ${describeEpochEnd(detail, facts.nameOf)}.`];
 
   // The recorded downtime of a forced failover may omit the time until the operator acted.
   if (gapMs !== null && kind !== "forced") {
     const seconds = Math.ceil(gapMs / 100) / 10; // Rounded up to a tenth.
     parts.push(`Writes paused for about ${seconds} s.`);
   }
-  if (memberOf(facts, from)?.state === "streaming") parts.push(`${facts.nameOf(from)} has rejoined as a standby.`);
+  if (memberOf(facts, from)?.state === "streaming") parts.push(`${facts.nameOf(from)} is now a standby.`);
   return parts.join(" ");
 }
 

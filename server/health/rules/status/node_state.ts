@@ -67,11 +67,12 @@ function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
 
 function unreachableDraft(member: MemberFacts): Draft {
   const { name, failure } = member;
+  const detail = failure ?? "Check the host and the network, and start pgraft if it is not running";
   return {
     severity: "problem",
     code: "node_unreachable",
     title: `pgraft on ${name} is unreachable`,
-    text: failure ?? "Check the host and the network, and start pgraft if it is not running",
+    text: `${detail}. If the node is permanently lost, replace it: see docs/runbooks/replace-node.md`,
     command: commandsFor(member).start,
   };
 }
@@ -109,7 +110,10 @@ function outOfServiceDraft(member: MemberFacts, facts: Facts): Draft {
 }
 
 function describeServerState(member: MemberFacts): string {
-  if (isServing(member)) return isStartingNormally(member) ? "is starting" : "is unhealthy";
+  if (isServing(member)) {
+    if (isStartingNormally(member)) return "is starting";
+    return member.unreachableUpstream ? "cannot reach its upstream server" : "is unhealthy";
+  }
   if (member.state === "sealed") return "has stopped receiving WAL";
   return member.state === "failed" ? "has failed" : `is ${member.state}`;
 }
