@@ -134,10 +134,8 @@ export async function chooseArchive(
   const ambiguityError = async (): Promise<Error> =>
     new Error(
       `${name} has several archives, which may belong to different copies of the cluster, ` +
-        `so the recovery target does not select one. Choose one with --archive:${await describeArchives(
-          repository,
-          ids,
-        )}`,
+        "so the recovery target does not select one. Choose one with --archive:" +
+        await describeArchives(repository, ids),
     );
 
   // Several archives are unambiguous only if they are one cluster's, before and after major upgrades.
