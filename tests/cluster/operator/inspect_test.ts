@@ -117,8 +117,8 @@ async function resolvesLock(scene: Scene): Promise<void> {
       body: JSON.stringify({ pid, start: "1.5" }),
     });
     assertMatch(await stale.text(), CTL.sessionGone);
-    await shows(scene, `${kind} ${primary.id} ${pid}`, CTL.needsYes, /exit 2$/);
-    await shows(scene, `${kind} ${primary.id} ${pid} --dry-run`, /select pg_advisory_lock/, /exit 0$/);
+    await shows(scene, `database session ${kind} ${primary.id} ${pid}`, CTL.needsYes, /exit 2$/);
+    await shows(scene, `database session ${kind} ${primary.id} ${pid} --dry-run`, /select pg_advisory_lock/, /exit 0$/);
   }
   await shows(scene, `database session cancel ${primary.id} ${held.pid} --yes`, CTL.sessionIdle, /exit 1$/);
   assertEquals(

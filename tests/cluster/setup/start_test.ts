@@ -87,7 +87,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       const letters = join(root, "pg", "letters.txt");
       await Deno.writeTextFile(letters, "Dear");
       const said = await startInVain(root, {});
-      assertMatch(said, /pg" .*: /);
+      assertMatch(said, SERVE.notDataDirectory);
       assertEquals(await filesIn(root), [letters, join(root, "secret")]);
     }));
 

@@ -23,6 +23,7 @@ export const SERVE = {
     /audit: .*code=audit_write caller="token deploy" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
   pauseAuditedForTokenFile:
     /audit: .*code=audit_write caller="token token_file" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
+  notDataDirectory: /pg\\" is not empty and is not a PostgreSQL data directory\. Choose/,
   portTaken: /is already in use/,
   portTakenWithHint: /is already in use.*stop the process/i,
   postgresListenHint: "Check listen in [postgresql]",
