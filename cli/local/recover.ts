@@ -89,6 +89,15 @@ async function confirmAndRecover(config: NodeConfig, flags: RecoverFlags, io: Io
 
 /** Runs the recovery, prints its result, and returns the exit code. */
 async function recover(config: NodeConfig, flags: RecoverFlags, io: Io): Outcome {
+  const canConfirm = flags.lost.length > 0 || io.inIsTerminal;
+  if (!canConfirm && !flags.dryRun) {
+    await io.err(
+      "Nothing was changed. Without a terminal, list all permanently lost nodes with --lost. " +
+        "To see the possible data loss first, use --dry-run\n",
+    );
+    return EXIT.usage;
+  }
+
   let result: RecoveryResult;
   try {
     result = await confirmAndRecover(config, flags, io);

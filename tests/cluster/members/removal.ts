@@ -179,7 +179,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   assert(survivor && other);
   await until(async () => `${await countKept(survivor)}` === "50" || null, { what: "the survivor has all rows" });
   const run = await localCommandOf(survivor.agent);
-  assertMatch((await run("recover")).text, RECOVER.clusterHasQuorum);
+  assertMatch((await run("recover --dry-run")).text, RECOVER.clusterHasQuorum);
 
   // Killing a node takes so long that the other two could fail over meanwhile.
   for (const { agent } of [primary, other]) agent.freeze();
