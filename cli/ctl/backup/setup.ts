@@ -80,8 +80,8 @@ function resultLines(
   const isFirstSetup = repository !== "" && !hadArchive;
   if (isFirstSetup) {
     lines.push(
-      "Copy the file backup_keys from a database node's data_dir to a safe place, then verify the copy with " +
-        "pgraft ctl backup key confirm FILE",
+      "Copy the file backup_keys (in /var/lib/pgraft by default) from a database node to a safe place, then " +
+        "verify the copy with pgraft ctl backup key confirm FILE",
     );
   }
   return lines;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { resetPriority } from "../../../base/mod.ts";
+import { quoteShellWord, resetPriority } from "../../../base/mod.ts";
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
 import type { OpenPreview } from "../../../server/backup/restore/preview.ts";
 import type { RestoreOptions } from "../../../server/backup/restore/preparation.ts";
@@ -34,14 +34,16 @@ interface RestoreRequest extends Values<typeof RESTORE_OPTIONS>, NodeRequest {
 }
 
 /** Tells the user how to connect to a temporary instance. */
-export function previewText({ text, socketDir, port, superuser }: OpenPreview): string {
+export function previewText({ text, socketDir, port, superuser, database, table }: OpenPreview): string {
   const login = `-h ${socketDir} -p ${port} -U ${superuser}`;
+  // psql and pg_dump could read an unusual name as an option or a connection string.
+  const databaseWord = database !== null && /^\w[\w.-]*$/.test(database) ? database : "DATABASE";
   return [
     text,
     "The temporary instance is accepting read-only connections until you press Ctrl-C. " +
     "Connect as root or as the node's OS user:",
-    `  psql ${login} DATABASE`,
-    `  pg_dump ${login} -t TABLE DATABASE`,
+    `  psql ${login} ${databaseWord}`,
+    `  pg_dump ${login} -t ${quoteShellWord(table ?? "TABLE")} ${databaseWord}`,
   ].join("\n");
 }
 

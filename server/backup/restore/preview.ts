@@ -26,6 +26,10 @@ export interface OpenPreview {
   readonly superuser: string;
   /** A description of the restored state. */
   readonly text: string;
+  /** The database that was requested, or that contains the dropped table. */
+  readonly database: string | null;
+  /** The dropped table, as a qualified SQL name. */
+  readonly table: string | null;
 }
 
 /** Waits for the signal or the time limit. Throws if PostgreSQL exits or the disk is nearly full. */
@@ -58,7 +62,14 @@ export async function previewRestore(
   );
   // If the server exits before it is ready, keepOpen() reports why.
   if (await server.untilReady()) {
-    await onOpen({ socketDir: destination.socketDir, port: destination.port, superuser, text: result.description });
+    await onOpen({
+      socketDir: destination.socketDir,
+      port: destination.port,
+      superuser,
+      text: result.description,
+      database: result.database ?? options.database ?? null,
+      table: result.table ?? null,
+    });
   }
   await keepOpen(server, destination);
 }

@@ -47,7 +47,7 @@ export interface TemporaryInstanceOptions extends RestoreChoice {
 
 /** The outcome of a restore. The description tells the operator which state was reached. */
 export type TemporaryRestoreResult =
-  | { readonly kind: "restored"; readonly description: string }
+  | { readonly kind: "restored"; readonly description: string; readonly database?: string; readonly table?: string }
   | { readonly kind: "dry_run" };
 
 function oidOfDatabase({ databaseNames }: BackupManifest, name: string): string | undefined {
@@ -156,7 +156,7 @@ export class TemporaryInstance implements AsyncDisposable {
       if (dropped) {
         const description =
           `Restored to just before the commit at ${when}, which dropped ${dropped.table.sql} in ${dropped.database}`;
-        return { kind: "restored", description };
+        return { kind: "restored", description, database: dropped.database, table: dropped.table.sql };
       }
       onProgress("That commit dropped a different table. Continuing the search");
     }
