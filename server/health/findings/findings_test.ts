@@ -376,6 +376,8 @@ for (const [name, change, level, code, advice] of CASES) {
     const summary = summarizeCluster(cluster);
     const [first] = cluster.findings;
     assertEquals([summary.level, first?.code ?? null], [level, code]);
+    const claim = cluster.backup?.claim;
+    if (claim && level === "ok") assertEquals(summary.detail.includes(claim), false);
     if (advice) assertMatch(`${first?.text} $ ${first?.command}`, advice);
     await assertWording(t, { headline: summary.text, text: first?.text, command: first?.command });
   });

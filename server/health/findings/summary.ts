@@ -31,9 +31,9 @@ export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] 
     return { level: "warning", text: `${writable}, but ${worst.title}.`, detail: `${tolerance} ${layout}${backups}` };
   }
 
+  if (!backup) return { level: "ok", text: `${writable}. ${tolerance}`, detail: layout + backups };
   // `claim` is the short form of the backup status, without the result of the last test.
-  const backupClaim = backup ? ` ${backup.claim}.` : "";
-  return { level: "ok", text: `${writable}. ${tolerance}${backupClaim}`, detail: layout + backups };
+  return { level: "ok", text: `${writable}. ${tolerance} ${backup.claim}.`, detail: layout.trimEnd() };
 }
 
 function describeFaultTolerance({ service, sync }: ClusterJson): string {
