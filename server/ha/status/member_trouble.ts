@@ -31,8 +31,10 @@ export function troubleOf(ha: Ha, id: number): MemberTrouble | null {
   const observations = ha.reports.observations();
   const observation = observations.get(id);
   if (observation?.agent !== "alive") {
-    // The node that answers this request cannot be unreachable. Its agent has not reported yet.
-    if (id === ha.node.id) return { code: "fault", text: "pgraft has just started and is waiting for a quorum" };
+    // The node that answers this request cannot be unreachable. Its agent has no current report.
+    if (id === ha.node.id) {
+      return { code: "fault", text: "pgraft has no current status for this node and is waiting for a quorum" };
+    }
     return { code: "unreachable", text: AGENT_UNREACHABLE_TEXT };
   }
 

@@ -781,3 +781,8 @@ Deno.test("a finding and each of its consequences are logged as separate events"
     ...root.consequences.map(({ code, member }) => [code, member, root.code]),
   ]);
 });
+
+Deno.test("a node without a current report is not described as starting", () => {
+  const { findings } = clusterWith({ each: { 2: { state: "starting", trouble: "no status", trouble_code: "fault" } } });
+  assertEquals(findings[0]?.title, "PostgreSQL on n2 is not known to be ready");
+});

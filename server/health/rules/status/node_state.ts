@@ -115,6 +115,8 @@ function describeServerState(member: MemberFacts): string {
     return member.unreachableUpstream ? "cannot reach its upstream server" : "is unhealthy";
   }
   if (member.state === "sealed") return "has stopped receiving WAL";
+  // A node without a current report is also listed as starting, although its server may be running.
+  if (member.state === "starting" && member.trouble_code === "fault") return "is not known to be ready";
   return member.state === "failed" ? "has failed" : `is ${member.state}`;
 }
 
