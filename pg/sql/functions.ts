@@ -402,15 +402,15 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_explain",
-      returns: { rows: "member integer, code text, explanation text" },
-      doc: "Explains the current failover status. `member` is NULL in rows about the whole cluster.",
+      returns: { rows: "node_id integer, code text, explanation text" },
+      doc: "Explains the current failover status. `node_id` is NULL in rows about the whole cluster.",
     },
     {
       name: "pgraft_failover_history",
       returns: {
         rows: "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
-          "start_lsn text, why text, lost_at timestamptz, detected_at timestamptz, granted_at timestamptz, " +
-          "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
+          "start_lsn text, selection_reason text, lost_at timestamptz, detected_at timestamptz, " +
+          "granted_at timestamptz, promoted_at timestamptz, opened_at timestamptz, downtime_ms bigint",
       },
       doc: "Lists the last 100 primary changes, newest first. Each timestamp comes from the " +
         "clock of the node that recorded it.",

@@ -42,8 +42,8 @@ const VIEWS: readonly ViewShorthand[] = [
   {
     name: "failover_history",
     columns: "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
-      "start_lsn text, why text, lost_at timestamptz, detected_at timestamptz, granted_at timestamptz, " +
-      "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
+      "start_lsn text, selection_reason text, lost_at timestamptz, detected_at timestamptz, " +
+      "granted_at timestamptz, promoted_at timestamptz, opened_at timestamptz, downtime_ms bigint",
     operation: "pgraft_failover_history",
     doc: "The same as `pgraft_failover_history()`.",
   },

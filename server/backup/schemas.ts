@@ -24,7 +24,7 @@ const BACKUP_RESPONSE = responseSchema("A base backup", {
   ended_at_ms: v.number(),
   database_bytes: UINT,
   stored_bytes: UINT,
-  reaches_present: described(v.boolean(), "Whether the archive has all WAL from this backup to the latest state"),
+  has_complete_wal: described(v.boolean(), "Whether the archive has all WAL from this backup to the latest state"),
   is_kept: described(v.boolean(), "Whether the backup is kept permanently"),
   is_standalone: described(
     v.boolean(),
@@ -70,7 +70,7 @@ export const BACKUPS_RESPONSE = responseSchema("The WAL archive and base backups
       "Start of the recovery window; see `health` for whether it is restorable",
     ),
     tested_at_ms: described(v.nullable(v.number()), "Time of the last successful test restore"),
-    test_took_ms: v.nullable(v.number()),
+    test_duration_ms: v.nullable(v.number()),
     audited_at_ms: described(
       v.nullable(v.number()),
       "When the repository was last checked against the cluster's list of backups and WAL",

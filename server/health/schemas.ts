@@ -157,7 +157,7 @@ const MEMBER_VITALS = v.object({
   id: UINT,
   version: described(v.string(), "The pgraft version"),
   runs: described(RUNS_AS, "How the node is deployed"),
-  answers: described(v.boolean(), "Whether pgraft on the node is reachable"),
+  is_reachable: described(v.boolean(), "Whether pgraft on the node is reachable"),
   sessions: v.nullable(UINT),
   connection_limit: v.nullable(UINT),
   disks: v.array(v.object({ path: v.string(), free_bytes: UINT, size_bytes: UINT })),

@@ -8,7 +8,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
   return {
     threads: [3, 4],
     drained: true,
-    in_contact: true,
+    has_quorum: true,
     epoch: 7,
     waiting_reason: "A reason",
     sessions: [{ port: "read_write", node: 1, role: "primary", epoch: 7, count: unit }],
@@ -29,7 +29,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
       startup_timeout: 0,
     },
     ended: {
-      epoch_over: 0,
+      primary_changed: 0,
       idle: unit,
       stalled: 0,
       cancelled_wait: 0,
@@ -50,7 +50,7 @@ Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", 
   const one = statsOf(1);
   const ten = statsOf(10, {
     drained: false,
-    in_contact: false,
+    has_quorum: false,
     sessions: [
       { port: "read_write", node: 1, role: "primary", epoch: 7, count: 10 },
       { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
@@ -60,7 +60,7 @@ Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", 
   assertEquals(
     mergeStats([one, ten]),
     statsOf(11, {
-      in_contact: false,
+      has_quorum: false,
       sessions: [
         { port: "read_write", node: 1, role: "primary", epoch: 7, count: 11 },
         { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },

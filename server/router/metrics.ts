@@ -46,7 +46,7 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
   gaugeOf(
     "pgraft_router_has_quorum",
     "Whether this node reached a quorum within the election timeout, which read-write routing requires",
-    field("in_contact"),
+    field("has_quorum"),
   ),
   gaugeOf("pgraft_router_drained", "Whether the router is drained and rejects new connections", field("drained")),
   counterOf("pgraft_router_accepted_total", "Accepted client connections", field("accepted")),

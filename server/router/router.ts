@@ -155,7 +155,7 @@ export class Router {
   /** Whether it accepts sessions, and has contact with a quorum. */
   async isReady(): Promise<boolean> {
     const stats = await this.stats().catch(nullIf(RouterUnavailableError));
-    return stats !== null && stats.in_contact && !stats.drained;
+    return stats !== null && stats.has_quorum && !stats.drained;
   }
 
   /** Sends the settings and routes to the loops if they have changed. */

@@ -92,7 +92,7 @@ Deno.test("a router ends sessions of an epoch when it applies the attempt on the
   assertEquals(await writer.server.rest(), "");
   await echo(reader.client, reader.server, "still here");
   const { ended } = await scene.router.stats();
-  assertEquals(ended.epoch_over, 1);
+  assertEquals(ended.primary_changed, 1);
 });
 
 Deno.test("a login that a change of primary cuts off is told to connect again", async () => {
@@ -118,7 +118,7 @@ Deno.test("a router that has lost the quorum makes new writers wait and keeps ol
   await using scene = await openRouterFixture({}, { electionTimeoutMs: 300 });
   const old = await establishSession(scene);
   scene.know({ hasContact: false });
-  await scene.until(({ in_contact }) => !in_contact);
+  await scene.until(({ has_quorum }) => !has_quorum);
   const client = await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
   await establishSession(scene, 2, "read_only");

@@ -67,7 +67,7 @@ Deno.test("a router's threads end all sessions of an epoch when the attempt on t
     assertEquals(await server.rest(), "");
   }
   const { ended, threads } = await scene.router.stats();
-  assertEquals([ended.epoch_over, threads], [15, [0, 0, 0]]);
+  assertEquals([ended.primary_changed, threads], [15, [0, 0, 0]]);
 });
 
 Deno.test("a router's threads share its limits, and release what is free again", async () => {

@@ -78,7 +78,7 @@ export const QUESTION_BODY = v.variant("kind", [
 const ROUTER_RESPONSE = responseSchema("The router of this node", {
   threads: described(v.array(UINT), "Number of clients per thread"),
   drained: v.boolean(),
-  in_contact: described(v.boolean(), "Whether a quorum confirmed this node's state within the election timeout"),
+  has_quorum: described(v.boolean(), "Whether a quorum confirmed this node's state within the election timeout"),
   epoch: described(UINT, "Sequence number of the primary change that read-write routing follows; 0 for none"),
   waiting_reason: described(v.nullable(v.string()), "Why read-write clients are waiting"),
   sessions: v.array(v.object({

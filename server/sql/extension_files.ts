@@ -41,8 +41,8 @@ export async function installFilesForInstance(instance: Instance): Promise<Exten
   );
   const shareDir = rows[0]?.setting ?? "";
   if (shareDir.startsWith("/")) return await writeExtensionFiles(join(shareDir, "extension"));
-  const why = "Could not determine the server's extension directory";
-  return { kind: "not_writable", directory: shareDir, why, version: null };
+  const reason = "Could not determine the server's extension directory";
+  return { kind: "not_writable", directory: shareDir, reason, version: null };
 }
 
 /**
@@ -60,8 +60,8 @@ export async function writeExtensionFiles(directory: string): Promise<ExtensionF
     for (const { name, text } of extensionFiles().toReversed()) await replaceFile(join(directory, name), text);
     return { kind: "installed", directory, version: EXTENSION_VERSION };
   } catch (error) {
-    const why = messageOf(error);
-    return { kind: "not_writable", directory, why, version: version ?? null };
+    const reason = messageOf(error);
+    return { kind: "not_writable", directory, reason, version: version ?? null };
   }
 }
 

@@ -94,7 +94,7 @@ async function createPgraftExtension(instance: Instance): Promise<void> {
   if (action !== "created") return;
 
   const fields: Record<string, unknown> = { version, form, database: CONTROL_DATABASE };
-  if (files.kind === "not_writable") fields.reason = files.why;
+  if (files.kind === "not_writable") fields.reason = files.reason;
   LOG.info("extension_created", "Created the extension", fields);
 }
 

@@ -23,7 +23,7 @@ const EXTENSION_RESPONSE = responseSchema("The extension is installed", {
     kind: v.picklist(["installed", "newer", "not_writable"]),
     directory: v.string(),
     version: v.nullable(v.string()),
-    why: v.optional(v.string()),
+    reason: v.optional(v.string()),
   }),
 });
 /** The result of installing the extension. */

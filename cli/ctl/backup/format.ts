@@ -76,7 +76,7 @@ function marksOf(backup: BackupJson): string {
 export function backupLines(session: CtlSession, backup: BackupJson): string[] {
   const label = backup.name ? `${backup.id}, ${backup.name}` : backup.id;
   const type = backup.parent ? `incremental, based on ${backup.parent}` : "full";
-  const laterWal = backup.reaches_present ? "complete" : "incomplete, does not reach the latest state";
+  const laterWal = backup.has_complete_wal ? "complete" : "incomplete, does not reach the latest state";
   const marks = [marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ");
   const duration = formatElapsed(backup.ended_at_ms - backup.started_at_ms);
   return [

@@ -41,12 +41,14 @@ function lossHints(session: CtlSession, refusal: ApiFailure): string[] {
 function changeLines(session: CtlSession, response: NewPrimaryJson): string[] {
   const { record } = response;
   const phases = formatPhases(record);
-  const why = record?.why ?? "";
+  const why = record?.selection_reason ?? "";
   return compact([
     `${session.nameOf(response.primary)} is the primary now`,
     phases !== "" && `Timing: ${phases}`,
     why !== "" && `Selected because: ${why}`,
-    ...(record?.gave_up ?? []).map((rule) => `Commits possibly lost under synchronous replication setting: ${rule}`),
+    ...(record?.overridden_sync_rules ?? []).map((rule) =>
+      `Commits possibly lost under synchronous replication setting: ${rule}`
+    ),
   ]);
 }
 

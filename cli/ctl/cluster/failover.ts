@@ -24,7 +24,7 @@ const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_
 
 /** The warnings that the operator confirms before a failover. */
 function failoverWarnings(explanation: ExplainJson, { allowDataLoss }: { readonly allowDataLoss: boolean }): string[] {
-  const unsealable = explanation.members.filter(({ code }) => UNSEALABLE.has(code));
+  const unsealable = explanation.nodes.filter(({ code }) => UNSEALABLE.has(code));
   const lines = [
     "All sessions on the primary will be terminated, and another node will be promoted.",
     ...unsealable.map(({ text }) => text),

@@ -22,13 +22,16 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   from: 1,
   to: 2,
   timeline: 3,
-  why: "node 2 was asked for",
-  gave_up: [],
+  selection_reason: "node 2 was asked for",
+  overridden_sync_rules: [],
   lost_at_ms: 0,
   phases_ms: { detect: 0, seal: 31, promote: 20, barrier: 8, open: 1 },
   downtime_ms: 77,
   gap_ms: 77,
-  given_up: [{ id: 1, bytes: 2048, commits: 3 }],
+  why: "node 2 was asked for",
+  gave_up: [],
+  given_up: [{ id: 1, bytes: 2048, commits: 3, may_be_acknowledged: false }],
+  discarded_wal: [{ id: 1, bytes: 2048, commits: 3 }],
 });
 const CHANGED = { primary: 2, epoch: 4, record: RECORD };
 
@@ -39,11 +42,11 @@ const EXPLAINED = {
   mode: "quorum",
   rules: ["node 1 needs 1 of 2, 3 (epoch 3)"],
   next: null,
-  findings: [{ member: null, code: "well", text: "Nothing is to be done" }],
-  members: [
-    { member: 1, code: "primary", text: "node 1 is the primary" },
-    { member: 2, code: "agent_lost", text: "node 2 can't: its agent is gone" },
-    { member: 3, code: "standby", text: "node 3 stands by at 3/0/3000060" },
+  findings: [{ node_id: null, code: "well", text: "Nothing is to be done" }],
+  nodes: [
+    { node_id: 1, code: "primary", text: "node 1 is the primary" },
+    { node_id: 2, code: "agent_lost", text: "node 2 can't: its agent is gone" },
+    { node_id: 3, code: "standby", text: "node 3 stands by at 3/0/3000060" },
   ],
 };
 
@@ -92,7 +95,7 @@ Deno.test("switchover --json prints what the API answered", async () => {
 });
 
 Deno.test("failover names what it gave up", async (t) => {
-  const record = { ...RECORD, gave_up: EXPLAINED.rules };
+  const record = { ...RECORD, overridden_sync_rules: EXPLAINED.rules };
   const { out } = await ctl(
     ["failover", "--allow-data-loss", "--yes"],
     fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": { ...CHANGED, record } }),
@@ -229,8 +232,8 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
     timeline: 0,
     downtime_ms: null,
     phases_ms: { detect: 5, seal: null },
-    gave_up: EXPLAINED.rules,
-    given_up: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
+    overridden_sync_rules: EXPLAINED.rules,
+    discarded_wal: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
   };
   const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
   await assertWording(t, out);
@@ -261,7 +264,7 @@ Deno.test("explain without a majority tells only what the node knew last", async
 });
 
 Deno.test("failover status describes a failover in progress without protocol terms", async (t) => {
-  const explanation = { ...EXPLAINED, phase: "sealing", next: "grant", rules: [], members: [], findings: [] };
+  const explanation = { ...EXPLAINED, phase: "sealing", next: "grant", rules: [], nodes: [], findings: [] };
   const { out } = await ctl(["failover", "status"], fakeRoutes({ "GET /v1/explain": explanation }));
   assertNotMatch(out, /epoch|seal|grant/i);
   await assertWording(t, out);
@@ -271,7 +274,7 @@ Deno.test("explain NODE tells only what concerns it", async (t) => {
   const one = await ctl(["failover", "status", "2"], NODE);
   assertEquals([one.code, one.out], [0, "node 2 can't: its agent is gone\n"]);
   const json = JSON.parse((await ctl(["failover", "status", "2", "-j"], NODE)).out);
-  assertEquals(json.members, [EXPLAINED.members[1]]);
+  assertEquals(json.nodes, [EXPLAINED.nodes[1]]);
 
   const none = await ctl(["failover", "status", "9"], NODE);
   assertEquals(none.code, 1);
@@ -279,7 +282,7 @@ Deno.test("explain NODE tells only what concerns it", async (t) => {
 });
 
 Deno.test("explain lets no text act on a terminal", async (t) => {
-  const findings = [{ member: 1, code: "x", text: "a\x1b[2J" }];
+  const findings = [{ node_id: 1, code: "x", text: "a\x1b[2J" }];
   const { out } = await ctl(
     ["failover", "status"],
     fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }),
@@ -289,7 +292,7 @@ Deno.test("explain lets no text act on a terminal", async (t) => {
 });
 
 Deno.test("history says that a failover in the mode off may have lost commits", async (t) => {
-  const record = { ...RECORD, given_up: [], possible_loss: "the synchronous mode was off" };
+  const record = { ...RECORD, discarded_wal: [], possible_loss: "the synchronous mode was off" };
   const { out } = await ctl(["history"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
   await assertWording(t, out);
 });

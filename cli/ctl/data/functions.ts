@@ -93,7 +93,7 @@ export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
       const { writeExtensionFiles } = await import("../../../server/sql/extension_files.ts");
       const result = await writeExtensionFiles(directory);
       if (result.kind === "not_writable") {
-        throw commandFailure(`Could not write the extension files to ${directory}: ${result.why}`);
+        throw commandFailure(`Could not write the extension files to ${directory}: ${result.reason}`);
       }
       await io.out(`The extension files in ${directory} are at version ${result.version}\n`);
     },

@@ -73,7 +73,7 @@ function formatExplanation(response: ExplainJson, session: CtlSession): string {
     isLeaderless(response)
       ? "Failover is not possible without a Raft leader. Showing this node's last known state."
       : phaseLine(response),
-    ...section("Nodes", response.members.map(({ text }) => escapeLine(text))),
+    ...section("Nodes", response.nodes.map(({ text }) => escapeLine(text))),
     ...section("Synchronous replication", response.rules.map(escapeLine)),
     ...section("Findings", response.findings.map(({ text }) => escapeLine(text))),
     ...section("Next action", nextSteps),
@@ -87,13 +87,13 @@ async function fetchExplanation(session: CtlSession, node: number | null): Promi
   const response = isLeaderless(body) ? { ...body, findings: [], next: null } : body;
   if (node === null) return { body, text: formatExplanation(response, session) };
 
-  const concernsNode = ({ member }: ExplanationJson): boolean => member === node;
-  const members = response.members.filter(concernsNode);
+  const concernsNode = ({ node_id }: ExplanationJson): boolean => node_id === node;
+  const nodes = response.nodes.filter(concernsNode);
   const findings = response.findings.filter(concernsNode);
-  if (members.length === 0) throw notADatabaseNode(node);
+  if (nodes.length === 0) throw notADatabaseNode(node);
   return {
-    body: { ...response, members, findings },
-    text: [...members, ...findings].map(({ text }) => escapeLine(text)),
+    body: { ...response, nodes, findings },
+    text: [...nodes, ...findings].map(({ text }) => escapeLine(text)),
   };
 }
 

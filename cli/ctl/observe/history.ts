@@ -26,7 +26,7 @@ const COLUMNS = ["TIME", "KIND", "FROM", "TO", "TIMELINE", "DOWNTIME", "REASON",
 
 function describeDiscardedWal(
   session: CtlSession,
-  { id, bytes, commits }: HistoryRecordJson["given_up"][number],
+  { id, bytes, commits }: HistoryRecordJson["discarded_wal"][number],
 ): string {
   if (bytes === null || commits === null) return `${session.nameOf(id)}: amount unknown`;
   return `${session.nameOf(id)}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`;
@@ -36,9 +36,9 @@ function describeDiscardedWal(
 function discardedLines(session: CtlSession, record: HistoryRecordJson): string[] {
   // A sync rule says which standbys must confirm a commit. If a forced failover has waived one, the new primary may
   // lack commits that were acknowledged under it.
-  const waivedSyncRules = record.gave_up;
+  const waivedSyncRules = record.overridden_sync_rules;
   // The WAL that each member discarded in order to follow the new primary.
-  const discardedWal = record.given_up;
+  const discardedWal = record.discarded_wal;
 
   const possiblyLost = waivedSyncRules.map((rule) => `commits confirmed only by unavailable nodes (${rule})`);
   if (record.possible_loss) possiblyLost.unshift(`the latest commits, because ${record.possible_loss}`);
@@ -86,8 +86,8 @@ async function fetchHistory(
   const hiddenColumns = wide ? [] : WIDE_COLUMNS;
   const lines = tableLinesWithout(hiddenColumns, COLUMNS, rows, paint);
   for (const record of history) lines.push(...discardedLines(session, record));
-  for (const { epoch, why } of history) {
-    if (wide && why) lines.push(escapeLine(`Epoch ${epoch}: ${why}`));
+  for (const { epoch, selection_reason } of history) {
+    if (wide && selection_reason) lines.push(escapeLine(`Epoch ${epoch}: ${selection_reason}`));
   }
   return { body: { ...response, history }, text: lines };
 }

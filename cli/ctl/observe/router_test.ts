@@ -30,7 +30,7 @@ const BUSY = {
   longest_wait_ms: 321,
   accepted: 1000,
   refused: { too_many: 0, wait_timeout: 2 },
-  ended: { epoch_over: 12, idle: 1 },
+  ended: { primary_changed: 12, idle: 1 },
   bytes_from_clients: 2048,
   bytes_from_servers: 1 << 20,
 };

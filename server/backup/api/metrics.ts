@@ -39,6 +39,6 @@ export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
   gaugeOf(
     "pgraft_backup_test_duration_seconds",
     "Duration of the last successful test restore in seconds",
-    ({ archive }) => archive?.test_took_ms ? archive.test_took_ms / 1000 : null,
+    ({ archive }) => archive?.test_duration_ms ? archive.test_duration_ms / 1000 : null,
   ),
 ];

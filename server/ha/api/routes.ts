@@ -138,7 +138,15 @@ export function haRoutes(shared: Ha, readArchiveReach: ReadArchiveReach, service
 }
 
 function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
-  return { primary, epoch, record: record ? { ...historyRecordToJson(ha, record), gap_ms: record.gapMs } : null };
+  if (!record) return { primary, epoch, record: null };
+  const json = historyRecordToJson(ha, record);
+  const formerNames = {
+    gap_ms: json.downtime_ms,
+    why: json.selection_reason,
+    gave_up: json.overridden_sync_rules,
+    given_up: json.discarded_wal,
+  };
+  return { primary, epoch, record: { ...json, ...formerNames } };
 }
 
 /** Fails at once without a Raft quorum. A failover cannot help then, even if it allows data loss. */

@@ -18,8 +18,8 @@ Deno.test("a node explains itself while there is no database, and has no history
       rules: [],
       flushed: null,
       next: null,
-      findings: [{ member: null, code: "bootstrap", text }],
-      members: [],
+      findings: [{ node_id: null, code: "bootstrap", text }],
+      nodes: [],
     }]);
     const history = await ask("GET", "/v1/failover/history");
     assertEquals([history.status, history.body], [200, { history: [] }]);

@@ -22,7 +22,7 @@ import { SERVICE_SCHEMA, SYNC_MODE_SCHEMA } from "./cluster.ts";
 const STEP_MS = v.nullable(v.number());
 
 const EXPLANATION = v.object({
-  member: described(v.nullable(UINT), "The ID of the affected node; null for the whole cluster"),
+  node_id: described(v.nullable(UINT), "The ID of the affected node; null for the whole cluster"),
   code: v.string(),
   text: v.string(),
 });
@@ -43,12 +43,12 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
   ),
   next: described(v.nullable(v.string()), "The next action that this node would take if it were the Raft leader"),
   findings: v.array(EXPLANATION),
-  members: v.array(EXPLANATION),
+  nodes: v.array(EXPLANATION),
 });
 /** An explanation of the cluster state. */
 export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
 
-/** One change of primary. Note the similar names: `gave_up` lists sync rules, and `given_up` lists WAL. */
+/** One change of primary. */
 export const HISTORY_RECORD_SCHEMA = v.object({
   epoch: UINT,
   kind: described(
@@ -61,8 +61,11 @@ export const HISTORY_RECORD_SCHEMA = v.object({
   to: described(UINT, "The new primary; 0 until it is chosen"),
   timeline: UINT,
   start_lsn: v.string(),
-  why: described(v.string(), "Why the new primary was chosen"),
-  gave_up: described(v.array(v.string()), "The synchronous replication requirements that a forced failover overrode"),
+  selection_reason: described(v.string(), "Why the new primary was chosen"),
+  overridden_sync_rules: described(
+    v.array(v.string()),
+    "The synchronous replication requirements that a forced failover overrode",
+  ),
   possible_loss: described(v.nullable(v.string()), "Why acknowledged commits may be missing; null if none are"),
   damage: described(
     v.nullable(v.string()),
@@ -83,7 +86,7 @@ export const HISTORY_RECORD_SCHEMA = v.object({
     v.nullable(v.number()),
     "Write downtime in milliseconds, since the cluster was last known to be writable",
   ),
-  given_up: described(
+  discarded_wal: described(
     v.array(
       v.object({ id: UINT, bytes: v.nullable(UINT), commits: v.nullable(UINT), may_be_acknowledged: v.boolean() }),
     ),
@@ -103,6 +106,18 @@ export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is 
   record: v.nullable(v.object({
     ...HISTORY_RECORD_SCHEMA.entries,
     gap_ms: described(v.nullable(v.number()), "The former name of `downtime_ms`, kept for scripts"),
+    why: described(
+      HISTORY_RECORD_SCHEMA.entries.selection_reason,
+      "The former name of `selection_reason`, kept for scripts",
+    ),
+    gave_up: described(
+      HISTORY_RECORD_SCHEMA.entries.overridden_sync_rules,
+      "The former name of `overridden_sync_rules`, kept for scripts",
+    ),
+    given_up: described(
+      HISTORY_RECORD_SCHEMA.entries.discarded_wal,
+      "The former name of `discarded_wal`, kept for scripts",
+    ),
   })),
 });
 /** The result of a switchover or failover. */

@@ -96,7 +96,7 @@ type DoctorCode =
   | "hba_password"
   // Setup
   | "no_backups"
-  | "stock_memory"
+  | "untuned_memory"
   | "small_machine"
   | "no_tls"
   // Failover risks

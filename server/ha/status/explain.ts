@@ -6,8 +6,8 @@
 import { formatLsn } from "../../../base/mod.ts";
 import type { Ha } from "../ha.ts";
 import { describeRule } from "../messages/history.ts";
-import { explainFinding } from "../messages/policy.ts";
-import type { ExplainJson } from "../schemas.ts";
+import { explainFinding, type Explanation } from "../messages/policy.ts";
+import type { ExplainJson, ExplanationJson } from "../schemas.ts";
 import { explainMembers } from "./explain_members.ts";
 
 /** The policy's findings and next command (`/v1/explain`). */
@@ -22,7 +22,11 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
-    findings: decision.findings.map((finding) => explainFinding(state, finding)),
-    members: explainMembers(state, input),
+    findings: decision.findings.map((finding) => explainFinding(state, finding)).map(explanationToJson),
+    nodes: explainMembers(state, input).map(explanationToJson),
   };
+}
+
+function explanationToJson({ member, code, text }: Explanation): ExplanationJson {
+  return { node_id: member, code, text };
 }

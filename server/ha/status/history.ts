@@ -35,8 +35,8 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
     to: record.to,
     timeline: record.timeline,
     start_lsn: formatLsn(record.startLsn),
-    why: describeWinner(record.why, nodeName),
-    gave_up: record.gaveUp.map((rule) => describeRule(rule, nodeName)),
+    selection_reason: describeWinner(record.why, nodeName),
+    overridden_sync_rules: record.gaveUp.map((rule) => describeRule(rule, nodeName)),
     possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
     damage: describeDamage(record.damage, nodeName) || null,
     // A member without a WAL position is shown with epoch 0 and no LSN.
@@ -59,7 +59,7 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
       open: durationMs(barrierAtMs, openedAtMs),
     },
     downtime_ms: record.gapMs,
-    given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
+    discarded_wal: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
       ...wal,
       may_be_acknowledged: mayBeAcknowledged,
     })),

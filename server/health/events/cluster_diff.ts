@@ -82,7 +82,7 @@ function* failoverEvents(nameOf: NameOf, before: ClusterState, after: ClusterSta
         detail: describeEpochEnd(detail, nameOf),
         from,
         to,
-        took_ms: openedAtMs - lostAtMs,
+        duration_ms: openedAtMs - lostAtMs,
       },
     );
   }
@@ -198,6 +198,6 @@ function taskEvent(nameOf: NameOf, id: number, task: MemberTask): EventDraft {
     number,
     task: kind,
     state,
-    why,
+    reason: why,
   });
 }

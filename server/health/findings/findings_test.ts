@@ -626,7 +626,7 @@ Deno.test("a cause that stops writes does so in every renderer", async (t) => {
 Deno.test("the doctor does not call a check ok whose finding is listed under its cause", () => {
   const { checks } = new Findings().byCheck(factsWith({ each: { 2: { ...FULL_DISK, ...HUNG } }, isDoctor: true }));
   const failed = checks.filter(({ status }) => status === "problem");
-  assertEquals(failed.map(({ name, findings }) => [name, findings.length]), [["members", 0], ["disks", 1]]);
+  assertEquals(failed.map(({ name, findings }) => [name, findings.length]), [["nodes", 0], ["disks", 1]]);
 });
 
 Deno.test("SQL does not count a member with a problem as healthy", () => {

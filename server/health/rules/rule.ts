@@ -60,7 +60,7 @@ export type Drafts = Iterable<Draft>;
  * - `risks`: a scan of every database for what would end sessions in a switchover.
  */
 export const CHECKS = {
-  members: "state",
+  nodes: "state",
   reachability: "machines",
   versions: "machines",
   disks: "machines",

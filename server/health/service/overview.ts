@@ -41,7 +41,7 @@ export function overviewRoutes(health: Health): Route[] {
 
 function vitalsToJson(
   { disks = [], server, router }: Partial<Vitals> = {},
-): Omit<MemberVitalsJson, "id" | "version" | "runs" | "answers"> {
+): Omit<MemberVitalsJson, "id" | "version" | "runs" | "is_reachable"> {
   return {
     sessions: server?.sessions ?? null,
     connection_limit: server?.connectionLimit ?? null,
@@ -102,7 +102,7 @@ function overviewToJson(health: Health): Omit<OverviewJson, "permission"> {
       // The defaults apply until a new member has registered itself.
       version: node.state(MEMBER_TABLE).get(member.id)?.version ?? "",
       runs: node.state(MEMBER_TABLE).get(member.id)?.runs ?? "systemd",
-      answers: !isNodeUnreachable(member),
+      is_reachable: !isNodeUnreachable(member),
       ...vitalsToJson(monitor.vitals.get(member.id)),
     })),
     dsn: dsnOf(node),

@@ -18,7 +18,7 @@ export interface SessionCount {
 export type RouterStats = Readonly<{
   threads: readonly number[];
   drained: boolean;
-  in_contact: boolean;
+  has_quorum: boolean;
   epoch: Epoch;
   waiting_reason: string | null;
   sessions: readonly SessionCount[];
@@ -65,7 +65,7 @@ export type ClientRefusalReason = typeof CLIENT_REFUSAL_REASONS[number];
 /** The reasons for which the router ends an established session. */
 export const SESSION_END_REASONS = [
   /** The session's epoch has ended, or its standby is being promoted. */
-  "epoch_over",
+  "primary_changed",
   /** The idle timeout expired. */
   "idle",
   /** The stall timeout expired, or one side has vanished while data was on its way to it. */
@@ -101,7 +101,7 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
     epoch: total.epoch,
     // Only the first loop listens, so only that is ever drained.
     drained: total.drained || part.drained,
-    in_contact: total.in_contact && part.in_contact,
+    has_quorum: total.has_quorum && part.has_quorum,
     sessions: sumSessions([...total.sessions, ...part.sessions]),
     longest_wait_ms: Math.max(total.longest_wait_ms, part.longest_wait_ms),
     refused: addUp(total.refused, part.refused),

@@ -18,8 +18,9 @@ import type { BridgeOperation } from "./context.ts";
 const TARGET_RANGE = { min: 1, max: 1000 };
 
 /**
- * Describes the start of an epoch, the tenure of one primary. `detail` says why the previous epoch ended, and `why` how
- * the new primary was chosen. It was appointed at `granted_at`, and began to accept writes at `opened_at`.
+ * Describes the start of an epoch, the tenure of one primary. `detail` says why the previous epoch ended, and
+ * `selection_reason` how the new primary was chosen. It was appointed at `granted_at`, and began to accept writes at
+ * `opened_at`.
  */
 function historyRow(record: HistoryRecord, nameOf: NameOf): Record<string, unknown> {
   return {
@@ -31,13 +32,13 @@ function historyRow(record: HistoryRecord, nameOf: NameOf): Record<string, unkno
     to_id: record.to,
     timeline: record.timeline,
     start_lsn: formatLsn(record.startLsn),
-    why: describeWinner(record.why, nameOf),
+    selection_reason: describeWinner(record.why, nameOf),
     lost_at: isoTime(record.lostAtMs),
     detected_at: isoTime(record.detectedAtMs),
     granted_at: isoTime(record.grantedAtMs),
     promoted_at: isoTime(record.promotedAtMs),
     opened_at: isoTime(record.openedAtMs),
-    gap_ms: record.gapMs === null ? null : Math.round(record.gapMs),
+    downtime_ms: record.gapMs === null ? null : Math.round(record.gapMs),
   };
 }
 
@@ -52,8 +53,8 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return [{ primary_id: primary, epoch }];
   },
   pgraft_explain: (context) => {
-    const { findings, members } = explainToJson(context.ha.joined());
-    return [...findings, ...members].map(({ member, code, text }) => ({ member, code, explanation: text }));
+    const { findings, nodes } = explainToJson(context.ha.joined());
+    return [...findings, ...nodes].map(({ node_id, code, text }) => ({ node_id, code, explanation: text }));
   },
   pgraft_failover_history: (context) =>
     context.ha.joined().state().history.toReversed().map((record) => historyRow(record, namesIn(context.node.machine))),

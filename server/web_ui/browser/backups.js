@@ -112,8 +112,8 @@ function restoreAction(newestMs) {
         "It starts a temporary read-only instance to copy data from. The cluster is not changed.",
         "To restore the whole cluster instead, create a new one with pgraft restore.",
       ];
-      if (archive.test_took_ms !== null) {
-        effects.push(`The last test restore took ${durationText(archive.test_took_ms)}.`);
+      if (archive.test_duration_ms !== null) {
+        effects.push(`The last test restore took ${durationText(archive.test_duration_ms)}.`);
       }
       return { effects, run: () => startBackupJob({ kind: "test", backup: base.id }) };
     },

@@ -32,8 +32,10 @@ export function addNodeAction({ members, layout }) {
       if (layout) {
         effects.push("Add --node-zone NAME or --node-site NAME to the command to set the new node's location.");
       }
-      for (const { id, answers } of state.overview?.members ?? []) {
-        if (!answers) effects.push(`${nodeName(id)} is unreachable. If it is permanently lost, replace it instead.`);
+      for (const { id, is_reachable } of state.overview?.members ?? []) {
+        if (!is_reachable) {
+          effects.push(`${nodeName(id)} is unreachable. If it is permanently lost, replace it instead.`);
+        }
       }
       return { effects, run: () => createJoinCommand("") };
     },

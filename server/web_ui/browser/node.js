@@ -149,7 +149,7 @@ export const NODE_VIEW = {
         "div.columns",
         panel(
           name,
-          vitals?.answers ? actions : actionButton("Replace…", replaceAction(member)),
+          vitals?.is_reachable ? actions : actionButton("Replace…", replaceAction(member)),
           nodeFacts(overview, member, vitals),
         ),
         panel("Disks", null, disksOf(vitals?.disks ?? [])),

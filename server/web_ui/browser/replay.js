@@ -95,7 +95,7 @@ function pastScene(record, step) {
  * @param {HistoryRecordJson} record
  */
 function dataLossText(record) {
-  const rules = record.gave_up;
+  const rules = record.overridden_sync_rules;
   const reason = record.possible_loss;
   if (rules.length > 0) {
     return `These synchronous replication requirements are overridden, so commits may be lost: ${rules.join("; ")}.`;
@@ -110,8 +110,8 @@ function dataLossText(record) {
  * @param {HistoryRecordJson} record
  */
 function stepExplanations(record) {
-  const { from, to, detail, why, sealed, timeline } = record;
-  const discarded = record.given_up;
+  const { from, to, detail, selection_reason, sealed, timeline } = record;
+  const discarded = record.discarded_wal;
   const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "an unknown position"}`).join(", ");
   const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) => {
     const size = bytes === null ? "WAL" : sizeText(bytes);
@@ -124,7 +124,7 @@ function stepExplanations(record) {
     asSentence(detail),
     `The nodes stop streaming and report their WAL positions${ends && `: ${ends}`}. ${risk}`,
     to
-      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(why))}`
+      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(selection_reason))}`
       : "No new primary was selected.",
     "The new primary waits for any synchronous standbys to confirm a test commit, so that clients never read data that another failover could lose.",
     `The routers connect clients to the new primary.${tails.join("")}`,

@@ -13,7 +13,7 @@ import { ageText, byId, countText, sizeText } from "./core/format.js";
  * @param {MemberJson} member
  */
 export function stateText({ members }, { id, state, copy }) {
-  if (!byId(members, id)?.answers) return "unreachable";
+  if (!byId(members, id)?.is_reachable) return "unreachable";
   if (!copy?.total_bytes) return state === "sealed" ? "replication stopped" : state;
   const percent = Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes));
   return `${state === "cloning" ? state : "catching up"} ${percent} %`;
@@ -51,8 +51,8 @@ export function roleText({ primary, has_quorum: hasQuorum }, { id, kind, role })
  * @returns {SceneNode["router"]}
  */
 function routerOf({ cluster, members }, { id }) {
-  const { router, answers } = byId(members, id) ?? {};
-  if (!router || !answers) return null;
+  const { router, is_reachable } = byId(members, id) ?? {};
+  if (!router || !is_reachable) return null;
   const primary = cluster.service?.writable ? cluster.primary : null;
   const { waiting } = router;
   const writers = router.read_write;
@@ -63,7 +63,7 @@ function routerOf({ cluster, members }, { id }) {
   const flows = [];
   if (primary) flows.push({ to: primary.id, kind: writers > 0 ? "writes" : "idle" });
   for (const { node } of readers) {
-    if (byId(members, node)?.answers) flows.push({ to: node, kind: "reads" });
+    if (byId(members, node)?.is_reachable) flows.push({ to: node, kind: "reads" });
   }
   return { label: countText(count, "client"), isWaiting: primary === null || waiting > 0, flows };
 }

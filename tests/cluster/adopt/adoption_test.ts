@@ -64,7 +64,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     const view = await cluster.view();
     assertEquals(view.primary?.timeline, 3);
     const [bootstrap] = await cluster.history();
-    assertMatch(bootstrap?.why ?? "", ADOPT.waitingForDatabase);
+    assertMatch(bootstrap?.selection_reason ?? "", ADOPT.waitingForDatabase);
     assertMatch(
       await Deno.readTextFile(`${adopter.dataDir}/postgresql.conf.before-pgraft`),
       /synchronous_commit = off/,

@@ -90,7 +90,7 @@ async function freesAFullRepository(
     "archiving resumes",
     (now) => (now.archive?.archived_at_ms ?? 0) > freedAtMs,
   );
-  assertEquals([freed.archive?.id, freed.backups.map((one) => one.reaches_present)], [archive?.id, [!hasGap]]);
+  assertEquals([freed.archive?.id, freed.backups.map((one) => one.has_complete_wal)], [archive?.id, [!hasGap]]);
   if (hasGap) await runBackupCtl(cluster, "create --full");
   await untilBackups(cluster, "the problems end", ({ health }) => health?.problems.length === 0);
   for (const { id } of old) assertEquals(await listNames(join(target, `${archive?.id}/base/${id}`)), []);

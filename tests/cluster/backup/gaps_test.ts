@@ -136,7 +136,7 @@ Deno.test("WAL from before a clone", async (t) => {
       await cloneStandby();
       await target.setBlocked(false);
       const { archive, backups } = await untilRestorable(cluster);
-      assertEquals([archive?.gaps.length, backups.map((one) => one.reaches_present)], [1, [false, true]]);
+      assertEquals([archive?.gaps.length, backups.map((one) => one.has_complete_wal)], [1, [false, true]]);
     });
   });
 });

@@ -58,7 +58,7 @@ async function assertSkipped(
 ): Promise<BackupsJson> {
   assertEquals(await onPrimary(cluster, COUNT), "0");
   const [record] = await cluster.history();
-  assertMatch(record?.why ?? "", ARCHIVE.commitsSkipped);
+  assertMatch(record?.selection_reason ?? "", ARCHIVE.commitsSkipped);
   assert(record?.possible_loss);
   const listed = await untilRestorable(cluster);
   assertEquals(listed.archive?.gaps, []);

@@ -26,7 +26,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const [record] = await cluster.history();
       // All nodes were down, so none can say when writes stopped.
       assertEquals(record?.downtime_ms, null);
-      const given = record?.given_up.find(({ id }) => id === primary.id);
+      const given = record?.discarded_wal.find(({ id }) => id === primary.id);
       assert(given);
       assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
       assertEquals(given.may_be_acknowledged, false);

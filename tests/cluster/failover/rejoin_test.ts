@@ -136,7 +136,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     assertEquals(next.primary.id, standby.id);
     const [record] = await cluster.history();
     assertEquals(record?.kind, "forced");
-    assert(record && record.gave_up.length > 0);
+    assert(record && record.overridden_sync_rules.length > 0);
 
     // The discarded row must not reappear when the old primary rejoins.
     primary.restart();

@@ -33,7 +33,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       const said = primary.agent.process().output();
       assertMatch(said, AGENT.clonedFromNode);
       const [record] = await cluster.history();
-      assert((record?.given_up[0]?.commits ?? 0) >= TAIL);
+      assert((record?.discarded_wal[0]?.commits ?? 0) >= TAIL);
       const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
       assertEquals(rows, [["0"]]);
     },

@@ -33,7 +33,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(await switchTo(cluster, target, { target: primary.id }), primary.id);
     const [record] = await cluster.history();
     assertEquals(record?.kind, "switchover");
-    assertEquals(record?.given_up, []);
+    assertEquals(record?.discarded_wal, []);
     await until(async () => {
       const { rows } = await target.queryLocally(
         "select from pg_replication_slots where restart_lsn is not null and xmin is null",

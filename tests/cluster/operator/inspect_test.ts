@@ -231,7 +231,7 @@ async function mendsFindings(scene: Scene): Promise<void> {
     await shows(
       scene,
       "health doctor --strict",
-      /members +ok\nreachability +ok/,
+      /nodes +ok\nreachability +ok/,
       /clocks +ok/,
       /hba +warning/,
       /slots +warning/,

@@ -217,7 +217,7 @@ async function waitAlone(cluster: PgCluster): Promise<void> {
   for (const { agent } of others) agent.freeze();
   let led: ReturnType<typeof routedTo>;
   try {
-    await untilRouter(through, "it knows", ({ in_contact }) => !in_contact);
+    await untilRouter(through, "it knows", ({ has_quorum }) => !has_quorum);
     led = routedTo(writersOf(through));
     await untilRouter(through, "the writer waits", ({ waiting }) => waiting === 1);
   } finally {

@@ -64,7 +64,7 @@ export async function servesWithoutMajority(cluster: PgCluster): Promise<void> {
   const refusal = async (port: number, options: Record<string, unknown>): Promise<unknown> =>
     Object(await assertRejects(() => openTestSession(port, options), Error, "pgraft: ")).code;
   const { readWrite, readOnly } = last.router;
-  await until(async () => (await routerOf(last)).in_contact ? null : true, { what: "it has lost the majority" });
+  await until(async () => (await routerOf(last)).has_quorum ? null : true, { what: "it has lost the majority" });
   assertEquals(
     await Promise.all([
       refusal(readWrite, OVER_TLS),

@@ -55,7 +55,7 @@ export async function makeInstallation(
   }
   if (extension) {
     const result = await writeExtensionFiles(`${own(share)}/extension`);
-    if (result.kind === "not_writable") throw new Error(result.why);
+    if (result.kind === "not_writable") throw new Error(result.reason);
   }
   return own(bin);
 }

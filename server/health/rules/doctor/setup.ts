@@ -45,7 +45,7 @@ function* checkTuning({ members }: Facts): Drafts {
   const memory = formatRoundedBytes(minMemoryBytes);
   yield {
     severity: "warning",
-    code: "stock_memory",
+    code: "untuned_memory",
     title: "PostgreSQL is not tuned for its hosts",
     text: `shared_buffers is at its default of 128 MB, but every database node has at least ${memory} of memory`,
     command: TUNE,

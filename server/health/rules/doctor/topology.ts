@@ -12,7 +12,7 @@ import { EXPLAIN } from "../suggested_commands.ts";
 const MIN_VOTERS = 3;
 
 export const TOPOLOGY_RULES: readonly Rule[] = [
-  { check: "members", cluster: checkRedundancy },
+  { check: "nodes", cluster: checkRedundancy },
   { check: "reachability", member: checkReachability },
 ];
 

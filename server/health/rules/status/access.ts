@@ -12,7 +12,7 @@ const EXPIRY_WARNING_DAYS = 14;
 
 export const ACCESS_RULES: readonly Rule[] = [
   { check: "hba", cluster: checkRouterAccess },
-  { check: "members", cluster: checkClusterSecret },
+  { check: "nodes", cluster: checkClusterSecret },
   { check: "certificates", cluster: checkTokens, member: checkCertificates },
 ];
 

@@ -16,8 +16,8 @@ import { outageOf } from "./causes.ts";
 const MAX_SITE_LAG_SECONDS = 30;
 
 export const AVAILABILITY_RULES: readonly Rule[] = [
-  { check: "members", cluster: checkAvailability },
-  { check: "members", cluster: checkFailureDomains },
+  { check: "nodes", cluster: checkAvailability },
+  { check: "nodes", cluster: checkFailureDomains },
 ];
 
 /** Yields at most one finding, the most fundamental. */

@@ -18,7 +18,7 @@ const MAX_LAG_MS = 10_000;
 export const CLIENT_RULES: readonly Rule[] = [
   { check: "sessions", member: checkRouter },
   { check: "sessions", member: checkLocks },
-  { check: "members", member: checkReplicationLag },
+  { check: "nodes", member: checkReplicationLag },
 ];
 
 function* checkRouter(member: MemberFacts): Drafts {

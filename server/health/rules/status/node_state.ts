@@ -26,7 +26,7 @@ import { fullDiskOf, outageOf } from "./causes.ts";
 const NOT_STREAMING = "A standby cannot be promoted until it is streaming";
 
 export const NODE_STATE_RULES: readonly Rule[] = [
-  { check: "members", member: checkNodeState },
+  { check: "nodes", member: checkNodeState },
 ];
 
 /**

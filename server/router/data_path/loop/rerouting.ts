@@ -49,9 +49,9 @@ function reroute(session: Session): void {
   const why = table.servers.length === 0 && table.why !== "" ? table.why : "a primary change is in progress";
   // No statement has run, so a pool may simply try again, and libpq continues with the next host.
   if (session.isLoggingIn) {
-    return session.terminate("epoch_over", { code: "57P03", message: `pgraft: ${why}; reconnect to continue` });
+    return session.terminate("primary_changed", { code: "57P03", message: `pgraft: ${why}; reconnect to continue` });
   }
-  session.terminate("epoch_over", {
+  session.terminate("primary_changed", {
     code: "08006",
     message: `pgraft: the connection to the server was lost: ${why}`,
     hint: session.outcomeHint,

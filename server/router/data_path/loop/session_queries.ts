@@ -49,7 +49,7 @@ function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
     ...loop.counters,
     threads: loop.shared.clients(),
     drained: isDrained,
-    in_contact: routes.hasLease,
+    has_quorum: routes.hasLease,
     epoch: table.epoch,
     waiting_reason: whyClientsWait(loop),
     sessions: sumSessions(counts),

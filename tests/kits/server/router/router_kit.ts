@@ -295,7 +295,7 @@ export async function untilCancelsLookedUp(scene: RouterFixture): Promise<void> 
 
 /** Waits until the router has a lease. Without one, it gives that as its reason for refusing a client. */
 export async function untilLeased(scene: RouterFixture): Promise<void> {
-  await scene.until(({ in_contact }) => in_contact);
+  await scene.until(({ has_quorum }) => has_quorum);
 }
 
 /** Returns the fake server of a node. */
