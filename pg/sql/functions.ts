@@ -398,7 +398,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       access: "admin",
       waitMs: SWITCHOVER_WAIT_MS,
       doc: "Switches over to the given node, or to the best candidate, and returns once it accepts writes. Sessions " +
-        "on the old and the new primary are terminated, including the caller's if it is on either.",
+        "on the old and the new primary are terminated, including the caller's if it is on either. On another " +
+        "standby, the caller is terminated if its snapshot blocks WAL replay. The switchover continues in both cases.",
     },
     {
       name: "pgraft_explain",

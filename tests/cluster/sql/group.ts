@@ -110,6 +110,16 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   await agent.kill();
 }
 
+/**
+ * A waiting call holds a snapshot, like any query. If the primary prunes a page meanwhile, the snapshot blocks replay on
+ * a standby that the new primary needs, and the session is terminated (R40). No other failure is acceptable.
+ */
+async function assertBlockedReplay(cluster: PgCluster, caller: PgNode, code: string): Promise<void> {
+  assertEquals(code, "57P01");
+  const logged = new RegExp(` node${caller.id} postgresql: .* code=replay_blockers_terminated`);
+  await until(() => logged.test(cluster.output()) || null, { what: "the caller is reported as a replay blocker" });
+}
+
 /** Checks elections and switchovers through SQL, and the values that the functions return. */
 export async function changesLeadership(cluster: PgCluster): Promise<void> {
   const { other } = await leaderAndOther(cluster);
@@ -118,19 +128,18 @@ export async function changesLeadership(cluster: PgCluster): Promise<void> {
   const first = await cluster.settled();
   const [caller, target] = await cluster.standbys();
   assert(caller && target);
-  assertEquals(await rowsOf(caller, `select primary_id, epoch from pgraft_switchover(${target.id})`, LONG), [[
-    String(target.id),
-    String(first.epoch + 1),
-  ]]);
+  const requested = await trySql(caller, `select primary_id, epoch from pgraft_switchover(${target.id})`, LONG);
+  if ("code" in requested) await assertBlockedReplay(cluster, caller, requested.code);
+  else assertEquals(requested.rows, [[String(target.id), String(first.epoch + 1)]]);
   assertEquals((await cluster.opened(first.epoch)).primary, target);
   await cluster.settled();
   // A promotion ends the standby's sessions, including this one if the caller's node wins.
   const outcome = await trySql(caller, "select * from pgraft_switchover()", LONG);
   const next = await cluster.opened(first.epoch + 1);
   assert(next.primary !== target);
-  if ("code" in outcome) {
-    assertEquals([outcome.code, next.primary.id], ["57P01", caller.id]);
-  } else assertEquals(outcome.rows[0]?.[0], String(next.primary.id));
+  if ("rows" in outcome) assertEquals(outcome.rows[0]?.[0], String(next.primary.id));
+  else if (next.primary === caller) assertEquals(outcome.code, "57P01");
+  else await assertBlockedReplay(cluster, caller, outcome.code);
   await cluster.settled();
 }
 
