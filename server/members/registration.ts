@@ -134,6 +134,6 @@ async function announceAddress(members: Members): Promise<void> {
 /** Detects how the node is deployed. `PG_MAJOR` identifies pgraft's image; any other container counts as manual. */
 function runsAs(env: Environment): RunsAs {
   if (env["NOTIFY_SOCKET"]) return "systemd";
-  if (!env["PG_MAJOR"]) return "hand";
+  if (!env["PG_MAJOR"]) return "manual";
   return env["KUBERNETES_SERVICE_HOST"] ? "kubernetes" : "container";
 }

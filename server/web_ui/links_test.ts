@@ -108,7 +108,7 @@ for (
     ["systemd", "sudo systemctl start pgraft  # on n2"],
     ["container", "docker compose up -d n2"],
     ["kubernetes", "kubectl describe pod n2"],
-    ["hand", "pgraft serve --config FILE  # on n2"],
+    ["manual", "pgraft serve --config FILE  # on n2"],
   ] as const
 ) {
   Deno.test(`the advice for a silent node fits ${runs}`, () => {

@@ -36,7 +36,7 @@ export function commandsFor(...members: readonly Pick<MemberFacts, "name" | "run
         addNode: JOIN_TOKEN,
       };
     }
-    case "hand": {
+    case "manual": {
       const restart = onHosts(`pgraft stop --config FILE && ${SERVE}`);
       return { start: onHosts(SERVE), restart, raiseFileLimit: `ulimit -n NUMBER && ${restart}`, addNode: JOIN_TOKEN };
     }

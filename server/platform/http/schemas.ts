@@ -26,8 +26,8 @@ export function responseSchema<E extends v.ObjectEntries>(
 
 /** An ID, an index or a count. */
 export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
-/** `hand` means that the node was started manually. */
-export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "hand"]);
+/** How a node is deployed. */
+export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "manual"]);
 /** How a node is deployed. Hints use it to suggest the right command. */
 export type RunsAs = JsonOf<typeof RUNS_AS>;
 /** The stage of a node's life cycle. */
