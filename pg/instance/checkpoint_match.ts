@@ -43,7 +43,7 @@ export async function findCheckpointMismatch(data: DataDir, wal: Wal, end: Shutd
   }
   // `checkpointLsn` is the start of the record, whereas replaying it may move the minimum recovery point to its end.
   if (state.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES) {
-    return "the standby has replayed WAL after the primary's last checkpoint";
+    return "the standby has replayed WAL after the primary's shutdown checkpoint";
   }
   return null;
 }

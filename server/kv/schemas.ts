@@ -111,7 +111,7 @@ export const KV_API = {
     isData: true,
     summary: "Wait until an entry is committed",
     params: {
-      index: integerParameter("The entry's index", { min: 1 }),
+      index: integerParameter("The log entry's index", { min: 1 }),
       timeout_ms: optionalIntegerParameter(DEFAULT_WAIT_MS, "Maximum time to wait, in milliseconds", {
         max: MAX_WAIT_MS,
       }),
@@ -126,7 +126,7 @@ export const KV_API = {
     access: "read",
     isData: true,
     summary: "Read an entry",
-    params: { index: integerParameter("The entry's index", { min: 1 }), ...STALE },
+    params: { index: integerParameter("The log entry's index", { min: 1 }), ...STALE },
     response: LOG_ENTRY_RESPONSE,
   },
   "GET /v1/kv": {

@@ -36,7 +36,7 @@ export const BACKUP_KEY_COMMANDS: readonly CliCommand[] = [
       });
       await session.printSuccess(
         key,
-        "The copy contains all keys. Store it outside the cluster and outside the backup repository",
+        "The copy contains all backup keys. Store it outside the cluster and outside the backup repository",
       );
     },
   }),

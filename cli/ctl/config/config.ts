@@ -169,7 +169,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl config diff 3 5": "Compare versions 3 and 5",
     },
     args: {
-      from: requiredArgument(VERSION_TYPE, "The earlier version"),
+      from: requiredArgument(VERSION_TYPE, "The earlier configuration version"),
       to: optionalArgument(VERSION_TYPE, "The later version; by default the current one"),
     },
     run: async ({ args }, session) => {

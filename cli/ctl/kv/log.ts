@@ -132,7 +132,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       stale: STALE_OPTION,
       base64: BASE64_OUTPUT_OPTION,
     },
-    args: { index: optionalArgument(INDEX_TYPE, "The entry's index; omit to print a range") },
+    args: { index: optionalArgument(INDEX_TYPE, "The log entry's index; omit to print a range") },
     run: async ({ options, args }, session) => {
       const { from, limit, stale } = options;
       if (args.index !== null) {
@@ -173,7 +173,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     summary: "Wait until an entry is committed and applied on the contacted node",
     about: ["Exits with code 4 if the entry is not applied within --timeout."],
     examples: { "pgraft ctl raft log wait 42 --timeout 1min": "Wait for entry 42 for up to a minute" },
-    args: { index: requiredArgument(INDEX_TYPE, "The entry's index") },
+    args: { index: requiredArgument(INDEX_TYPE, "The log entry's index") },
     run: async ({ args }, session) => {
       const { client, timeoutMs } = session;
       const { clock } = session.io;

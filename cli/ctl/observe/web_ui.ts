@@ -40,7 +40,7 @@ export const WEB_UI_COMMAND: CliCommand = ctlCommand({
       "administer",
       "read, operate or administer",
     ),
-    name: valueOption(textType("NAME"), "The user name to record in the history; by default your login name"),
+    name: valueOption(textType("NAME"), "The name recorded as the author of changes; by default your login name"),
     url: valueOption(WEB_UI_URL_TYPE, "The base URL of the web UI, if different from the node's address"),
   },
   run: async ({ options }, session) => {

@@ -74,7 +74,7 @@ export class SyncStandbys {
     ]);
     if (names === "") this.#files.distrustStandbyList();
     this.#files.recordLoaded({ rule: rule.number });
-    log("info", "synchronous_standbys_prepared", "Configured synchronous standbys for promotion", {
+    log("info", "synchronous_standbys_prepared", "Set the standbys that commits will wait for after promotion", {
       standbys: describeWait(this.#ctx.state, rule),
     });
   }

@@ -82,7 +82,7 @@ export function tuneFor(machine: Machine, current: Parameters): TunedParameter[]
     [
       "max_wal_size",
       roundedSize(Math.min(diskBytes / 10, 2 * memoryBytes), 256 * MB, 8 * GB),
-      "10% of disk space, at most twice the memory or 8 GB",
+      "10% of disk space, at most twice the memory and at most 8 GB",
     ],
     ["random_page_cost", isRotating ? 4 : 1.1, disk],
     ["effective_io_concurrency", isRotating ? 2 : 32, disk],

@@ -14,7 +14,7 @@ export const BACKUP = {
   incrementalListed: /Recovery window:[^]* full .* whole\n.* incr .* changes\n/,
   invalidKey: /must be a backup key/,
   invalidRetention: /Invalid value "soon" for --keep-for; allowed/,
-  keyCopyComplete: /The copy contains all keys/,
+  keyCopyComplete: /The copy contains all backup keys/,
   keyCopyIncomplete: /is missing from the copy/,
   listedAsKept: /end-of-year +kept/,
   listedAsTested: /Restorable to .* ago, tested .* ago[^]* full /,
