@@ -89,7 +89,7 @@ Deno.test(needing("the pod of a removed member, which is still stopping, holds u
       ["false", "applied"],
     ]
   ) {
-    const stubs = `getent() { :; }; pgraft() { if [ $2 = apply ]; then echo applied; else ${listMembers}; fi; }`;
+    const stubs = `getent() { :; }; pgraft() { if [ $3 = apply ]; then echo applied; else ${listMembers}; fi; }`;
     assertEquals(await runTool(["bash", "-ec", `${stubs}\n${script}`]), expected, listMembers);
   }
 });
