@@ -66,7 +66,7 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     await run(docBlock("docs/operate/connect.md#create"));
     assertMatch(await ctl("config hba add late 'hostssl shop shop all reject' 2>&1"), SETTINGS.shadowedRuleWithHint);
     await ctl("config hba remove late --yes");
-    const rules = await run(docBlock("docs/operate/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
+    const rules = await run(docBlock("docs/operate/connect.md#rules", { "10.0.0.0/24": "127.0.0.0/8" }));
     assertNotMatch(rules + await ctl("health doctor || true"), SETTINGS.shadowedRule);
     assertMatch(await run(docBlock("docs/operate/connect.md#query")), /count \n-+\n +0/);
     assertMatch(await ctl("sql query 'select user, pg_is_in_recovery()'"), /boss +f/);

@@ -37,7 +37,8 @@ const BLOCKS = {
 
 /** A block of the guide, with the new programs of this machine. */
 export function upgradeBlock(name: keyof typeof BLOCKS): string {
-  return docBlock(BLOCKS[name]).replace("--to 18", `--to ${NEW.dir}`);
+  const namesVersion = docBlock(BLOCKS[name]).includes("--to 18");
+  return docBlock(BLOCKS[name], namesVersion ? { "--to 18": `--to ${NEW.dir}` } : {});
 }
 
 export function untilUpgrade(
