@@ -106,6 +106,8 @@ class FlagReader {
   }
 
   #assign(flag: string, name: string, text: string, key = name): void {
-    this.#assignments.push({ name, key, text: text.trim(), origin: { kind: "flag", flag } });
+    // Whitespace is significant in some PostgreSQL parameters, such as log_line_prefix.
+    const isParameter = name.startsWith("postgresql.parameters.");
+    this.#assignments.push({ name, key, text: isParameter ? text : text.trim(), origin: { kind: "flag", flag } });
   }
 }

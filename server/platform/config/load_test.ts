@@ -28,6 +28,11 @@ advertise =                   ; the listen address when empty
 metrics_need_token = true
 `;
 
+Deno.test("--set keeps the trailing space of a PostgreSQL parameter", async () => {
+  const config = await configFrom({ args: [...MINIMAL_ARGS, "--set", "postgresql.parameters.log_line_prefix=%m "] });
+  assertEquals(config.postgresql.parameters.get("log_line_prefix"), "%m ");
+});
+
 Deno.test("loadConfiguration() reads each kind of value, and knows its line", async () => {
   const result = await loadFrom({ files: { [TEST_FILE]: SAMPLE } });
   assert(result.ok);
