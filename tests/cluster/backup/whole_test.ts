@@ -112,7 +112,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
       await run(`pgraft init --join ${tokens[at]} ${other.flags}`);
       serve(other);
     }
-    await eventually("two standbys stream", () => ctl(one, "status"), /streaming[^]*streaming/);
+    await eventually("two standbys stream", () => ctl(one, "status"), / {2}streaming[^]* {2}streaming/);
     await eventually(
       "it reads",
       () => asApp(three, "select sum(n), current_setting('work_mem') from ledger"),

@@ -52,14 +52,14 @@ END`);
     await ctl(one, "token secret rotate");
     await ctl(one, "token secret show > b/secret");
     shell.serve(two);
-    await eventually(() => ctl(one, "status"), /streaming/);
+    await eventually(() => ctl(one, "status"), / {2}streaming/);
   });
 
   await t.step("a member restarts whatever its secret_file holds", async () => {
     await run(`pgraft stop --postgres --config ${two.config}`);
     await run("openssl rand -hex 32 > b/secret");
     shell.serve(two);
-    await eventually(() => ctl(two, "status"), /streaming/);
+    await eventually(() => ctl(two, "status"), / {2}streaming/);
   });
 
   await t.step("a client verifies one node with another's ca.crt", async () => {

@@ -38,7 +38,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     return joinTokensIn(await until(() => run(script), { what: "a token is made" })).join();
   };
   const streaming = (at: InitMachine): Promise<void> =>
-    eventually("two standbys stream", () => ctl(at, "status"), /streaming[^]*streaming/);
+    eventually("two standbys stream", () => ctl(at, "status"), / {2}streaming[^]* {2}streaming/);
 
   const first = docBlock("docs/start/quick-start.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
   const printed = await run(`umask 077\n${first}`);

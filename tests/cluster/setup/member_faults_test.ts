@@ -25,7 +25,7 @@ Deno.test("what only one member has wrong:", async (t) => {
   const binDir = await makeInstallation(join(shell.root, "other"));
   await shell.run(`pgraft init --join ${token} ${two.flags} --postgresql-bin-dir ${binDir}`);
   shell.serve(two);
-  await eventually("status", /streaming/);
+  await eventually("status", / {2}streaming/);
 
   await t.step("the files of an extension, or only its library", async () => {
     for (const name of ["cube", "hstore", "intagg"]) await ctl(`database extension add ${name} -d app`);

@@ -65,7 +65,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     assertMatch(await run(`pgraft init --join ${token} ${flags(two, "512MB")}`, 1), TUNING.outOfMemory);
     assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), TUNING.memoryWarning);
     serve(two);
-    await eventually(() => ctl("status"), /streaming/);
+    await eventually(() => ctl("status"), / {2}streaming/);
     assertMatch(await ctl("health doctor || true"), HEALTH.tooLittleMemory);
   });
 

@@ -51,7 +51,7 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
   serve(two);
   await run(`pgraft init --join ${tokens[1]} ${three.flags} --postgresql-bin-dir ${binDir}`);
   serve(three);
-  await eventually("pgraft ctl status", /streaming[^]*streaming/);
+  await eventually("pgraft ctl status", / {2}streaming[^]* {2}streaming/);
 
   return { one, two, firstNode, run, ctl, eventually };
 }

@@ -25,7 +25,7 @@ async function setUp({ add }: DocNetwork): Promise<Machines> {
 }
 
 async function getStarted([one, two]: Machines): Promise<void> {
-  assertMatch(await one.run(docBlock("docs/start/quick-start.md#status")), /node3.*streaming/);
+  assertMatch(await one.run(docBlock("docs/start/quick-start.md#status")), /node3.* {2}streaming/);
   await one.run(WRITE);
   await one.run(docBlock("docs/start/quick-start.md#switchover"));
   await one.retry(HEALTHY);

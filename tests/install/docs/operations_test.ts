@@ -288,6 +288,6 @@ Deno.test(
       for (const line of printed.match(/pgraft init .*--join.*/g) ?? []) {
         await inBackground(/pgraft serve.*/.exec(await run(line))?.[0] ?? "false");
       }
-      await retry("test $(pgraft ctl --config node3/pgraft.conf status | grep -c streaming) = 2");
+      await retry("test $(pgraft ctl --config node3/pgraft.conf status | grep -c '  streaming') = 2");
     }),
 );

@@ -49,7 +49,7 @@ async function replace(member: DocMachine, machine: DocMachine, name: string): P
 }
 
 function untilStreaming(member: DocMachine, count: number): Promise<string> {
-  return member.retry(`pgraft ctl health; test $(pgraft ctl status | grep -c ' streaming') = ${count}`);
+  return member.retry(`pgraft ctl health; test $(pgraft ctl status | grep -c '  streaming') = ${count}`);
 }
 
 function untilMetric(member: DocMachine, pattern: string): Promise<string> {
