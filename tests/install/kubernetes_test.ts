@@ -234,7 +234,10 @@ containerTest("the chart keeps an application writing through a cluster's life",
   await step("all is destroyed, and comes back from the backups", () => destroyAndRestore(release));
   await step("a lost volume is cloned, although restore.to is still set", async () => {
     await release.untilHealthy();
-    await release.run(docBlock("docs/runbooks/replace-node.md#lost-volume", { "db-1": "db-0" }));
+    const claimUid = "kubectl get pvc/data-db-0 -o 'jsonpath={.metadata.uid}'";
+const oldUid = await release.run(claimUid);
+await release.run(docBlock("docs/runbooks/replace-node.md#lost-volume", { "db-1": "db-0" }));
+await release.retry(`uid=$(${claimUid}); test "$uid" != ${oldUid}`);
     await release.untilHealthy();
     await release.check();
   });
