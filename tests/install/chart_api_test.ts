@@ -200,15 +200,15 @@ async function growVolumes(kube: Kubernetes): Promise<void> {
   assertEquals(await space.run(identities), before);
 
   const oldClaims = await space.run("kubectl get pvc data-db-1 wal-db-1 -o 'jsonpath={.items[*].metadata.uid}'");
-// No kubelet confirms that the pod has stopped.
+  // No kubelet confirms that the pod has stopped.
   await space.run(
     docBlock("docs/runbooks/replace-node.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }),
   );
   await until(async () => {
-const claims = await space.run("kubectl get pvc -o 'jsonpath={.items[*].metadata.uid}'");
-return oldClaims.split(" ").every((uid) => !claims.includes(uid)) || null;
-}, { what: "the old claims are deleted", timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 });
-await until(async () => await space.run(SIZES) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
+    const claims = await space.run("kubectl get pvc -o 'jsonpath={.items[*].metadata.uid}'");
+    return oldClaims.split(" ").every((uid) => !claims.includes(uid)) || null;
+  }, { what: "the old claims are deleted", timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 });
+  await until(async () => await space.run(SIZES) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
     what: "the new claims have the new sizes",
     timeoutMs: TIMEOUT_MS,
     longestPauseMs: 1000,

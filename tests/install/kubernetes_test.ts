@@ -235,9 +235,9 @@ containerTest("the chart keeps an application writing through a cluster's life",
   await step("a lost volume is cloned, although restore.to is still set", async () => {
     await release.untilHealthy();
     const claimUid = "kubectl get pvc/data-db-0 -o 'jsonpath={.metadata.uid}'";
-const oldUid = await release.run(claimUid);
-await release.run(docBlock("docs/runbooks/replace-node.md#lost-volume", { "db-1": "db-0" }));
-await release.retry(`uid=$(${claimUid}); test "$uid" != ${oldUid}`);
+    const oldUid = await release.run(claimUid);
+    await release.run(docBlock("docs/runbooks/replace-node.md#lost-volume", { "db-1": "db-0" }));
+    await release.retry(`uid=$(${claimUid}); test "$uid" != ${oldUid}`);
     await release.untilHealthy();
     await release.check();
   });
