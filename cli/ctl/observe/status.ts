@@ -102,7 +102,9 @@ function verdictLine(cluster: ClusterJson, paint: Paint): string {
 }
 
 function memberName({ members }: ClusterJson, id: number): string {
-  return members.find((member) => member.id === id)?.name ?? "none";
+  if (id === 0) return "none";
+  // The synchronous standbys may still include a node that was just removed.
+  return members.find((member) => member.id === id)?.name ?? `removed node ${id}`;
 }
 
 /** The lines below the table. `node` is the contacted node. */
