@@ -361,7 +361,7 @@ export function backupHealthOf(
       claim: "WAL archiving has not started",
       problems: problems.length > 0
         ? problems
-        : [problem("backup_missing", "WAL archiving has not started", "The primary has not started archiving WAL")],
+        : [problem("backup_missing", "WAL archiving has not started", "New commits cannot be restored yet")],
     };
   }
 

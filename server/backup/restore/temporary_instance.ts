@@ -163,7 +163,8 @@ export class TemporaryInstance implements AsyncDisposable {
     const where = database ? ` in ${database}` : "";
     throw new Error(
       `The archive has no commit that dropped ${beforeDrop.name}${where}. Check the table name. ` +
-        "To recover from TRUNCATE, DELETE or DROP DATABASE, use --time",
+        "If it was dropped before a cluster recovery, restore or major upgrade, select the earlier archive with " +
+        "--archive. To recover from TRUNCATE, DELETE or DROP DATABASE, use --time",
     );
   }
 

@@ -55,7 +55,8 @@ function noQuorumFinding(facts: Facts): Draft {
     title: "there is no quorum",
     text: `Start ${missing || "the other nodes"}, or fix the network. No commits are lost by waiting. ` +
       "If only this node is isolated, the others may still be accepting writes, so check their status. " +
-      `If they are permanently lost, ${recoveryCommand(facts)} recovers the cluster without them, but can lose commits`,
+      `If they are permanently lost, ${recoveryCommand(facts)} recovers the cluster without them, but can lose ` +
+      "commits. See docs/runbooks/lost-quorum.md",
     command: missing ? commandsFor(...unreachable).start : EXPLAIN,
   };
 }
