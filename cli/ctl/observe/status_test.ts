@@ -106,6 +106,10 @@ Deno.test("status begins with what a client would find, and notes what an operat
   await assertWording(t, out);
 });
 
+Deno.test("status names a synchronous standby that was just removed", async () => {
+  assertStringIncludes(await statusOf({ ...WELL, members: DATA_MEMBERS.slice(0, 2) }), "node2 or removed node 3");
+});
+
 Deno.test("status --json prints what the API answered", async () => {
   const { out } = await ctl(["status", "--json"], BOTH);
 
