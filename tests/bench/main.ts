@@ -4,8 +4,9 @@
  * @module
  */
 import { runNamedProgram } from "../tools/programs.ts";
+import { runOnQuietMachine } from "./measure/quiet.ts";
 
-await runNamedProgram("bench", import.meta.url, {
+const BENCHMARKS = {
   backup: ["the monthly cost of the S3 requests for backups", "./backup/main.ts"],
   compare: ["the same faults on pgraft, Patroni and pg_auto_failover", "./compare/main.ts"],
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
@@ -19,4 +20,12 @@ await runNamedProgram("bench", import.meta.url, {
   router: ["pgbench through the router, against HAProxy and PgBouncer", "./router/main.ts"],
   soak: ["memory, files and latency under long load", "./soak/main.ts"],
   upgrade: ["how long a major upgrade stops writes, against a bare pg_upgrade", "./upgrade/main.ts"],
-});
+} as const;
+/** These count requests or bytes, so they need no quiet machine. */
+const UNTIMED = ["backup", "soak"];
+
+const [name = "", ...args] = Deno.args;
+const wantsHelp = args.includes("--help") || args.includes("-h");
+const run = (): Promise<void> => runNamedProgram("bench", import.meta.url, BENCHMARKS);
+if (Object.hasOwn(BENCHMARKS, name) && !UNTIMED.includes(name) && !wantsHelp) await runOnQuietMachine(run);
+else await run();

@@ -129,9 +129,9 @@ async function startSubjects(options: Options, dir: string, stack: AsyncDisposab
   if (options.only !== "etcd") {
     subjects.push(stack.use(await startOurs(options, dir)));
   }
-  if (options.only !== "pgraft" && isOnPath("etcd")) {
-    subjects.push({ ...stack.use(await startEtcd(dir)), name: "etcd", token: null });
-  }
+  if (options.only === "pgraft") return subjects;
+  if (isOnPath("etcd")) subjects.push({ ...stack.use(await startEtcd(dir)), name: "etcd", token: null });
+  else print("etcd is not installed, so no ratio is printed");
   return subjects;
 }
 
@@ -285,6 +285,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   await Deno.chmod(dir, 0o755);
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   const subjects = await startSubjects(options, dir, stack);
+  if (subjects.length === 0) return;
   const program = isOnPath("wrk") ? "wrk" : "deno";
   print(
     `${options.rounds} rounds of ${options.seconds} s; load by ${program}; ` + `medians, of the maximum the largest`,

@@ -1,4 +1,5 @@
 import { assertEquals } from "@std/assert";
+import { ALLOW_BUSY_VARIABLE } from "../../bench/measure/quiet.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -14,6 +15,7 @@ Deno.test("the command of docs/internals/comparison.md measures five faults, and
     command: "sh",
     args: ["-c", script],
     directory: REPOSITORY_ROOT,
+    env: { [ALLOW_BUSY_VARIABLE]: "1" },
   });
 
   assertEquals((await process.ended).code, 0, process.output());
