@@ -26,6 +26,7 @@ export const COMPARED_FAULTS = [
   "node silent",
   "killed under load",
 ] as const;
+export type ComparedFault = typeof COMPARED_FAULTS[number];
 
 /** What the client saw of one fault. */
 export interface RoundResult {
@@ -39,8 +40,6 @@ export interface RoundResult {
 const ROWS = 50;
 const WRITE_EVERY_MS = 10;
 const RECOVERY_TIMEOUT_MS = 240_000;
-/** The longest polling interval among the tools. A fault must not be in step with it. */
-const MAX_DELAY_MS = 10_000;
 
 /** pgbench's scale, which gives 300 MB; its transactions a second; and how long it runs before the fault. */
 const LOAD = { scale: "20", rate: "400", seconds: 8 };
@@ -58,9 +57,10 @@ async function startLoad({ port, query }: ComparedNode): Promise<{ ended: Promis
 /** Injects one fault while a client writes, and waits until the cluster is whole again. */
 export async function measureComparedRound(
   cluster: ComparedCluster,
-  fault: typeof COMPARED_FAULTS[number],
+  fault: ComparedFault,
+  maxDelayMs: number,
 ): Promise<RoundResult> {
-  await delay(Math.random() * MAX_DELAY_MS);
+  await delay(Math.random() * maxDelayMs);
   const primary = await cluster.settled();
   await primary.query(`drop table if exists ${LEDGER_TABLE}; create table ${LEDGER_TABLE} (writer int, number int)`);
   const load = fault === "killed under load" ? await startLoad(primary) : null;
