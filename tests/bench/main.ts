@@ -11,6 +11,7 @@ const BENCHMARKS = {
   compare: ["the same faults on pgraft, Patroni and pg_auto_failover", "./compare/main.ts"],
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
   idle: ["what idle nodes use", "./idle/main.ts"],
+  memory: ["whether memory levels off with PostgreSQL, new sessions and backups", "./memory/main.ts"],
   operations: [
     "failover, switchover, power cut and clone of a large, busy database, against doing them by hand",
     "./operations/main.ts",
@@ -22,7 +23,7 @@ const BENCHMARKS = {
   upgrade: ["how long a major upgrade stops writes, against a bare pg_upgrade", "./upgrade/main.ts"],
 } as const;
 /** These count requests or bytes, so they need no quiet machine. */
-const UNTIMED = ["backup", "soak"];
+const UNTIMED = ["backup", "memory", "soak"];
 
 const [name = "", ...args] = Deno.args;
 const wantsHelp = args.includes("--help") || args.includes("-h");
