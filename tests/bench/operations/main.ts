@@ -45,6 +45,7 @@ const USAGE = `Usage: deno task bench operations [options]
   --seconds N    how long it runs before each operation, after a checkpoint (10)
   --apart        do all by pgraft first, and then all by hand, which needs half of the disk space
   --trace        draw pgraft's steps in each operation's median round
+  --command FILE the program under test (a new bundle)
   --dir DIR      where the servers' directories are made (the machine's place for temporary files)
 `;
 
@@ -348,7 +349,7 @@ async function measure(
 async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
     boolean: ["help", "trace", "apart"],
-    string: ["only", "dir", ...Object.keys(DEFAULTS)],
+    string: ["only", "dir", "command", ...Object.keys(DEFAULTS)],
     alias: { help: "h" },
   });
   if (given.help) return printText(USAGE);
@@ -360,14 +361,14 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const setup = { members: options.members, parameters, dir: given.dir };
   await using stack = new AsyncDisposableStack();
   const { path } = stack.use(await stagingFolder());
-  await buildBundle(path);
+  if (given.command === undefined) await buildBundle(path);
   // The nodes' user may be unable to reach this process's own, and would then start no backup workers.
   await Deno.link(Deno.execPath(), join(path, "deno")).catch(() => Deno.copyFile(Deno.execPath(), join(path, "deno")));
   const flags = { ...given.trace && TRACE_FLAGS };
   const needsFloor = only.some((name) => name in OPERATIONS);
   const results = new Map<string, Rounds>();
   {
-    await using pgraft = await ByPgraft.start(setup, [join(path, "pgraft")], flags);
+    await using pgraft = await ByPgraft.start(setup, [given.command ?? join(path, "pgraft")], flags);
     await using byHand = needsFloor && !given.apart ? await ByHand.start(setup) : undefined;
     await Promise.race([interrupted, measure(results, { pgraft, byHand }, only, options)]).catch((cause) => {
       throw new Error(`The benchmark has ended early; the nodes wrote\n${pgraft.cluster.output()}`, { cause });
