@@ -217,6 +217,19 @@ async function refusesWrongPassword(cluster: PgCluster): Promise<void> {
   }
 }
 
+async function followsPasswordChange(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const logIn = async (password: string): Promise<void> => {
+    await using _session = await openTestSession(primary.router.readWrite, { ...OVER_TLS, user: "rotated", password });
+  };
+  await primary.query("create role rotated login password 'first'");
+  await logIn("first");
+  await assertRejects(() => logIn("second"), Error, "password authentication failed");
+  await primary.query("alter role rotated password 'second'");
+  await assertRejects(() => logIn("first"), Error, "password authentication failed");
+  await logIn("second");
+}
+
 async function endsInFailover(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await using session = await openTestSession((await anyStandby(cluster)).router.readWrite);
@@ -238,6 +251,7 @@ export const SESSION_FLAGS = {
 
 export const BASIC_SESSION_STEPS: readonly ClusterStep[] = [
   ["a wrong password is refused where the router ends TLS", refusesWrongPassword],
+  ["a new password applies at once, although the router has cached the old verifier", followsPasswordChange],
   ["idle sessions move with their role, settings and statements", movesIdleSessions],
 ];
 

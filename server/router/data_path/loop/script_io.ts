@@ -6,7 +6,7 @@
 import { SocketConnection } from "../io/socket_connection.ts";
 import type { Socket } from "../io/sockets.ts";
 import { type LoopQuestion, PROOF_REJECTED } from "../questions.ts";
-import type { PasswordProof } from "../scripts/credential.ts";
+import { isProofOf, type PasswordProof } from "../scripts/credential.ts";
 import { NoResponseError, type RouterScript } from "../scripts/exchange.ts";
 import type { Session } from "../state/session.ts";
 
@@ -14,6 +14,7 @@ import type { Session } from "../state/session.ts";
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
 /** How much it may read from a client. The limit is low, because that client has not logged in yet. */
 const MAX_CLIENT_BYTES = 64 * 1024;
+const MAX_CACHED_VERIFIERS = 1000;
 
 export function clientConnectionOf({ client }: Session): SocketConnection {
   return new SocketConnection(client, MAX_CLIENT_BYTES);
@@ -30,10 +31,19 @@ export function serverConnectionOf(server: Socket): SocketConnection {
  * @throws {NoResponseError} If the agent is unreachable.
  */
 export function* fetchVerifier(session: Session, proof: PasswordProof): RouterScript<string | null> {
+  const { verifiers } = session.loop;
+  // A stale verifier admits nobody, because the server checks the password too.
+  const cached = verifiers.get(session.user);
+  if (cached !== undefined && isProofOf(proof, cached)) return cached;
+
   const member = session.target?.member ?? 0;
   const answer = yield* askMainThread(session, { kind: "verifier", member, user: session.user, proof });
   if (answer === null) throw new NoResponseError(`pgraft on node ${member} did not respond; try again`);
-  return answer === PROOF_REJECTED ? null : answer;
+  if (answer === PROOF_REJECTED) return null;
+  if (verifiers.size >= MAX_CACHED_VERIFIERS) verifiers.clear();
+  // An MD5 verifier is as good as the password, so it is not kept.
+  if (proof.kind === "scram") verifiers.set(session.user, answer);
+  return answer;
 }
 
 /** Suspends the session's script until the main thread has answered. */

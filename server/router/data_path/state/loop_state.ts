@@ -81,6 +81,8 @@ export class LoopState<S> {
   readonly routes: LoopRoutes;
   readonly access: HbaCheck;
   readonly searches: SearchCache;
+  /** The last verifier of each role that a client's SCRAM proof has matched. Written by loop/script_io.ts. */
+  readonly verifiers = new Map<string, string>();
 
   // Written by loop/worker.ts.
   /** The time of this iteration. */
