@@ -1,6 +1,7 @@
 /**
  * Searches a database for what decides whether its sessions can move to another server: definitions that leave hidden
- * state in a backend, custom settings, and unlogged relations. The search has its own connection, so no session waits.
+ * state in a backend, custom settings, unlogged relations and advisory locks. The search has its own connection, so no
+ * session waits.
  *
  * @module
  */
@@ -26,6 +27,8 @@ const MAX_RUNNING = 2;
 const MAX_WAITING = 200;
 /** A failed search blocks all moves in its database, so a search waits for its turn as long as its caller does. */
 const TURN_WAIT = { timeoutMs: 10_000, everyMs: 10 };
+const ADVISORY_LOCKS_QUERY =
+  "select distinct pid from pg_catalog.pg_lock_status() where locktype = 'advisory' and pid is not null";
 
 /** Searches the local PostgreSQL's databases. Each has one search at a time, so a large one can't take all slots. */
 export class DatabaseSearch {
@@ -121,6 +124,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
     sequenceReader,
     catchesErrors: sequenceReader !== null && (await query(EXCEPTION_HANDLER_QUERY)).length > 0,
     unlogged,
+    advisoryLockPids: (await query<{ pid: number }>(ADVISORY_LOCKS_QUERY)).map(({ pid }) => pid),
   };
 }
 

@@ -104,6 +104,7 @@ export function* inspectIdleSession(
     frontend,
     isSurvey: purpose === "survey",
     wasActiveSinceSearch: session.lastTrafficMs > search.startedMs,
+    mayHoldAdvisoryLock: mayHoldAdvisoryLock(session, search),
     hadCursor: !!loop.round?.cursors.has(session),
   });
   // The database's functions may have changed, so the next attempt needs a new search.
@@ -111,6 +112,17 @@ export function* inspectIdleSession(
 
   const messages = server.asyncMessages.map(({ type, body }) => encodeRawMessage(type, body));
   return { result, forClient: messages.join("") + server.unread };
+}
+
+/**
+ * Whether an idle session must be asked for its advisory locks. Only a statement can take one, so a search of its own
+ * server that began after its last response has seen them all.
+ */
+export function mayHoldAdvisoryLock({ readable, target, lastTrafficMs }: Session, search: Search): boolean {
+  const { member, startedMs, result } = search;
+  if (result.kind === "failed" || member !== target?.member || lastTrafficMs >= startedMs) return true;
+  const pid = (readable?.movedKey ?? readable?.backend)?.pid;
+  return !pid || result.facts.advisoryLockPids.includes(pid);
 }
 
 /** Whether the router can name every custom setting that a session may have. It can query them only by name. */

@@ -49,6 +49,8 @@ export interface DatabaseMoveFacts {
   /** Whether a function may catch the error that such a read gives after a move. */
   readonly catchesErrors: boolean;
   readonly unlogged: readonly UnloggedRelation[];
+  /** The backends that held or awaited an advisory lock on the searched server. */
+  readonly advisoryLockPids: readonly number[];
 }
 
 /** Whether a setting's value is true to PostgreSQL. */

@@ -54,20 +54,28 @@ interface SessionInspection {
   readonly isSurvey: boolean;
   /** Whether the session has worked since the search for the facts began, and so may have called a newer function. */
   readonly wasActiveSinceSearch: boolean;
+  /** False if the search has proved that it holds none. */
+  readonly mayHoldAdvisoryLock: boolean;
   /** Whether it had a held cursor. It is inspected after each FETCH, so that must cost little. */
   readonly hadCursor: boolean;
 }
 
 const HELD_CURSORS = "select from pg_catalog.pg_cursor() where is_holdable limit 1";
+/** This copies all of the server's lock tables, whose size grows with `max_connections`. */
+const HOLDS_ADVISORY_LOCK = `exists (select from pg_catalog.pg_lock_status()
+  where locktype ${EQUALS} 'advisory' and pid ${EQUALS} pg_catalog.pg_backend_pid())`;
 
 /**
  * The state of a session other than its settings. The first column gives the kind of each row:
  *
  * - `sql` or `protocol`: a prepared statement, with its name and text.
  * - `obstacle`: state that cannot move, with the reason of its {@linkcode MoveBlocker}.
- * - `position`: the version of the database's functions if $1 is true, and the server's WAL position.
+ * - `position`: the version of the database's functions if it is checked, and the server's WAL position.
+ *
+ * Parsing and planning take most of its time, so an unneeded check is left out of the text.
  */
-const SESSION_STATE = boundedQuery(`
+function sessionStateQuery(checksVersion: boolean, checksLocks: boolean): string {
+  return boundedQuery(`
 select case when from_sql then 'sql' else 'protocol' end, name, statement, '' from pg_catalog.pg_prepared_statement()
   where not name ${EQUALS} '${OWN_STATEMENT}'
 union all
@@ -75,22 +83,22 @@ select 'obstacle', 'listener', '', ''
   where exists (select from pg_catalog.pg_listening_channels())
 union all
 select 'obstacle', 'advisory_lock', '', ''
-  where exists (select from pg_catalog.pg_lock_status()
-    where locktype ${EQUALS} 'advisory' and pid ${EQUALS} pg_catalog.pg_backend_pid())
+  where ${checksLocks ? HOLDS_ADVISORY_LOCK : "false"}
 union all
 select 'obstacle', 'temporary_object', '', ''
   where exists (select from pg_catalog.pg_depend
     where refclassid ${EQUALS} 'pg_catalog.pg_namespace'::pg_catalog.regclass::pg_catalog.oid
       and refobjid ${EQUALS} pg_catalog.pg_my_temp_schema())
-  or exists (select from pg_catalog.pg_replication_slots
+  or exists (select from pg_catalog.pg_get_replication_slots()
     where temporary and active_pid ${EQUALS} pg_catalog.pg_backend_pid())
 union all
 select 'obstacle', 'cursor', '', ''
   where exists (${HELD_CURSORS})
 union all
-select 'position', case when $1 then ${FUNCTIONS_VERSION} end,
+select 'position', ${checksVersion ? FUNCTIONS_VERSION : "''"},
   case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
     else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`);
+}
 
 /**
  * Whether the session has turned moves off. Unless it has set its own value, the current default of its role counts
@@ -107,8 +115,10 @@ function isMoveDisabled({ custom }: SessionSettings, movePreset: string | undefi
 /** Queries an idle session's state, without changing it. */
 export function* inspectSession(
   server: ScriptConnection,
-  { facts, movePreset, names, hasStyleChanged, frontend, isSurvey, wasActiveSinceSearch, hadCursor }: SessionInspection,
+  inspection: SessionInspection,
 ): RouterScript<InspectionResult> {
+  const { facts, movePreset, names, hasStyleChanged, frontend, isSurvey } = inspection;
+  const { wasActiveSinceSearch, mayHoldAdvisoryLock, hadCursor } = inspection;
   try {
     if (hadCursor) {
       // This is only a shortcut. If it fails, the full query below checks for cursors too.
@@ -120,7 +130,8 @@ export function* inspectSession(
     const checksVersion = wasActiveSinceSearch && !isSurvey;
     const rows = yield* queryRows(
       server,
-      encodeSettingsQuery(names) + SET_TIMEOUTS + encodeStatement(SESSION_STATE, [`${checksVersion}`]),
+      encodeSettingsQuery(names) + SET_TIMEOUTS +
+        encodeStatement(sessionStateQuery(checksVersion, mayHoldAdvisoryLock)),
     );
     const settings = sessionSettingsOf(rows);
     if (isMoveDisabled(settings, movePreset)) return new MoveBlocker("disabled");

@@ -38,13 +38,16 @@ const SEMANTIC_SETTINGS = `array_nulls backslash_quote bytea_output DateStyle de
  *
  * PostgreSQL reports no source for a custom setting. To see whether the session has set one, the query resets it for
  * the current transaction only. `offset 0` ensures that the current value is read before that reset.
+ *
+ * The query reads the session's own `jit`, so that can't be turned off first. It must therefore have no join or sort:
+ * with a setting such as `enable_nestloop = off`, their estimated cost would cause a compilation of about a second.
  */
 const SESSION_SETTINGS = boundedQuery(`
-with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_settings
-  where not name ${EQUALS} 'jit' and (not source ${EQUALS} 'default' or name operator(pg_catalog.~~) '%.%'
-    or name ${EQUALS} any ('{${SEMANTIC_SETTINGS}}'::pg_catalog.text[])))
+with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_show_all_settings()
+  where not source ${EQUALS} 'default' or name operator(pg_catalog.~~) '%.%'
+    or name ${EQUALS} any ('{${SEMANTIC_SETTINGS}}'::pg_catalog.text[]))
 select 'setting', name, setting, '' from listed where source ${EQUALS} 'session'
-union all select 'default', name, reset_val, source from listed
+union all select 'default', name, reset_val, source from listed where not name ${EQUALS} 'jit'
 union all select 'setting', name, pg_catalog.current_setting(name), ''
   from pg_catalog.unnest('{session_authorization,role}'::pg_catalog.text[]) as name
 union all select 'default', 'role', pg_catalog.concat_ws(' ',
@@ -53,12 +56,8 @@ union all select 'default', 'role', pg_catalog.concat_ws(' ',
 union all select 'custom', name, value, pg_catalog.set_config(name, null, true) from (
   select name, pg_catalog.current_setting(name, true) as value
     from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as one (name)
-    where not exists (select from listed where pg_catalog.lower(listed.name) ${EQUALS} one.name) offset 0
+    where not one.name ${EQUALS} any (array(select pg_catalog.lower(listed.name) from listed)) offset 0
   ) as custom where value is not null`);
-
-/** Lists `jit`, and turns it off for the transaction: compiling the router's queries could take a second. */
-const WITHOUT_JIT = encodeStatement(`select case when source ${EQUALS} 'session' then 'setting' end, name, setting,
-  pg_catalog.set_config(name, 'off', true) from pg_catalog.pg_settings where name ${EQUALS} 'jit'`);
 
 /** A setting to restore. A value of null resets it. */
 interface ExplicitSetting {
@@ -82,9 +81,9 @@ export interface SessionSettings {
   readonly librarySettings: ReadonlySet<RawText>;
 }
 
-/** Encodes the statements that list a session's settings. `customNames` is comma-separated. */
+/** Encodes the statement that lists a session's settings. `customNames` is comma-separated. */
 export function encodeSettingsQuery(customNames: RawText): RawText {
-  return WITHOUT_JIT + encodeStatement(SESSION_SETTINGS, [customNames]);
+  return encodeStatement(SESSION_SETTINGS, [customNames]);
 }
 
 /** Reads the rows of {@linkcode encodeSettingsQuery}, and skips all others. */

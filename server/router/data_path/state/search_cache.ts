@@ -16,6 +16,7 @@ const MAX_SEARCHING = 16;
 export interface Search {
   /** Its key in the cache. */
   readonly key: string;
+  readonly member: MemberId;
   readonly startedMs: number;
   readonly result:
     | { readonly kind: "failed"; readonly reason: string }
@@ -54,7 +55,7 @@ export class SearchCache {
     this.main.ask({ kind: "search", member, database }, (answer) => {
       this.#running -= 1;
       // If the entry was removed meanwhile, the outdated result is discarded with it.
-      entry.finished = { key, startedMs: nowMs, result: parseSearchResult(answer) };
+      entry.finished = { key, member, startedMs: nowMs, result: parseSearchResult(answer) };
     });
     return null;
   }

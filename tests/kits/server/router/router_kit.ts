@@ -176,6 +176,7 @@ export const EMPTY_DATABASE: DatabaseMoveFacts = {
   sequenceReader: null,
   catchesErrors: false,
   unlogged: [],
+  advisoryLockPids: [],
 };
 
 const noAgent = (): Promise<never> => Promise.reject(new Error("No agent"));

@@ -1,0 +1,30 @@
+import { assertEquals } from "@std/assert";
+import { EMPTY_DATABASE } from "../../../../tests/kits/server/router/router_kit.ts";
+import type { Search } from "../state/search_cache.ts";
+import type { Session } from "../state/session.ts";
+import { mayHoldAdvisoryLock } from "./inspecting.ts";
+
+const HOLDER = { pid: 7 };
+const OTHER = { pid: 8 };
+const SEARCH: Search = {
+  key: "",
+  member: 1,
+  startedMs: 1000,
+  result: { kind: "done", facts: { ...EMPTY_DATABASE, advisoryLockPids: [HOLDER.pid] } },
+};
+
+for (
+  const [name, change, expected] of [
+    ["it had none and has been idle since before the search", {}, false],
+    ["the search has found one", { readable: { backend: HOLDER } }, true],
+    ["the search has found one in the backend it moved to", { readable: { backend: OTHER, movedKey: HOLDER } }, true],
+    ["its backend is unknown", { readable: { backend: {} } }, true],
+    ["it had traffic when the search began", { lastTrafficMs: 1000 }, true],
+    ["another server was searched", { target: { member: 2 } }, true],
+  ] as const
+) {
+  Deno.test(`a session is ${expected ? "asked" : "not asked"} for advisory locks if ${name}`, () => {
+    const session = { readable: { backend: OTHER }, target: { member: 1 }, lastTrafficMs: 999, ...change };
+    assertEquals(mayHoldAdvisoryLock(session as Session, SEARCH), expected);
+  });
+}
