@@ -70,6 +70,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
       // The session is paused for a planned stop. Those whose clients have sent a request are restored first.
       if (events & CONNECTION_LOST) return session.close();
       if (readable?.move) readable.move.isClientWaiting = true;
+      loop.needsFrequentRestores = true;
       // The client's data stays in the socket, so backpressure slows down a client that floods.
       return client.watch(0);
     default:

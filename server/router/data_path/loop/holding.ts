@@ -102,6 +102,7 @@ export function beginRound(loop: Loop): InspectionRound<Session> {
     verdicts: new Map(),
     cursors: new Map(),
     inspecting: new Set(),
+    queued: new Set(),
     surveys: [],
   };
   return loop.round;
@@ -151,10 +152,12 @@ export function inspectOrHold(session: Session): boolean {
   const result = knownBlocker(session) ?? snapshotOfSession(session);
   const search = result ? null : pollSearch(session);
   if (isIdle && search && mayInspect(session, round)) {
+    round.queued.delete(session);
     round.inspecting.add(session);
     session.run("inspecting", inspect(session, readable, round, search));
     return true;
   }
+  if (isIdle && search && !isActive(session, round)) round.queued.add(session);
 
   // A cursor is no final blocker: the client may still close it.
   const isFinal = result !== null && result !== round.cursors.get(session);
@@ -179,6 +182,19 @@ export function inspectOrHold(session: Session): boolean {
   // The client must be able to finish its transaction or close its cursor.
   resumeReading(session);
   return false;
+}
+
+/** Gives the free inspection slots to the queued sessions, without visiting the others. */
+export function inspectQueued(round: InspectionRound<Session>): void {
+  for (const session of round.queued) {
+    if (!isActive(session, round) && !mayInspect(session, round)) return;
+    round.queued.delete(session);
+    inspectOrHold(session);
+  }
+}
+
+function isActive({ lastTrafficMs }: Session, { startMs }: InspectionRound<Session>): boolean {
+  return lastTrafficMs > startMs - INACTIVE_MS;
 }
 
 /**
@@ -210,14 +226,14 @@ function parkEarly(session: Session, readable: ReadableSession, { verdicts }: In
  * waiting. A session that is inspected repeatedly because of a locked table counts as active, so inactive sessions have
  * separate slots, and cannot be starved.
  */
-export function mayInspect(session: Session, { startMs, inspecting }: InspectionRound<Session>): boolean {
-  const isActive = ({ lastTrafficMs }: Session): boolean => lastTrafficMs > startMs - INACTIVE_MS;
-  if (isActive(session) && session.loop.isHolding) return true;
+export function mayInspect(session: Session, round: InspectionRound<Session>): boolean {
+  const { inspecting } = round;
+  if (isActive(session, round) && session.loop.isHolding) return true;
   let sameKind = 0;
   for (const other of inspecting) {
     // Finished inspections give up their slots here.
     if (other.stage !== "inspecting") inspecting.delete(other);
-    else if (isActive(other) === isActive(session)) sameKind += 1;
+    else if (isActive(other, round) === isActive(session, round)) sameKind += 1;
   }
-  return sameKind < (isActive(session) ? MAX_INSPECTING.active : MAX_INSPECTING.inactive);
+  return sameKind < (isActive(session, round) ? MAX_INSPECTING.active : MAX_INSPECTING.inactive);
 }

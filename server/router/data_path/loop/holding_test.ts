@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import type { InspectionRound } from "../state/loop_state.ts";
-import type { Session } from "../state/session.ts";
-import { mayInspect } from "./holding.ts";
-import { isAwaited } from "./planned_stop.ts";
+import type { Loop, Session } from "../state/session.ts";
+import { inspectQueued, mayInspect } from "./holding.ts";
+import { isAwaited, watchIntervalMs } from "./planned_stop.ts";
 
 const START_MS = 60_000;
 
@@ -63,4 +63,22 @@ Deno.test("the hold waits for a login until hold_timeout", () => {
   const isAwaitedAfter = (heldMs: number): boolean =>
     isAwaited({ stage: "open", isLoggingIn: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
   assertEquals([1999, 2000].map(isAwaitedAfter), [true, false]);
+});
+
+Deno.test("a queued session leaves the queue when a slot is free, or when it has become active", () => {
+  const waiting = sessionOf("resting");
+  const inspecting = new Set(Array.from({ length: 4 }, () => sessionOf("resting")));
+  const queued = new Set([sessionOf("active"), waiting]);
+  const round = { startMs: START_MS, inspecting, queued } as InspectionRound<Session>;
+  inspectQueued(round);
+  assertEquals([...queued], [waiting]);
+  inspecting.clear();
+  inspectQueued(round);
+  assertEquals(queued.size, 0);
+});
+
+Deno.test("parked and queued sessions are polled frequently only while clients may wait", () => {
+  const crowd = { sessions: { size: 1000 }, moving: { size: 500 }, round: { queued: { size: 500 } } };
+  const changes = [{}, { isHolding: true }, { needsFrequentRestores: true }, { round: null }];
+  assertEquals(changes.map((change) => watchIntervalMs({ ...crowd, ...change } as unknown as Loop)), [200, 10, 10, 10]);
 });

@@ -34,16 +34,19 @@ const SESSIONS_PER_POLL_MS = 50;
 const INSPECTING_POLL_MS = 10;
 /** With many sessions that interval grows, or the checks would take CPU time from the inspections. */
 const SESSIONS_PER_INSPECTING_MS = 10;
+/** While sessions are queued for inspection the loop cannot become quiet, so the checks only enforce time limits. */
+const QUEUED_POLL_MS = 200;
 
 /** The longest allowed interval between two calls of {@linkcode watchSessions}. */
-export function watchIntervalMs({ round, moving, isHolding, sessions }: Loop): number {
+export function watchIntervalMs({ round, moving, isHolding, sessions, needsFrequentRestores }: Loop): number {
   const pollMs = Math.min(
     Math.max(HOLDING_POLL_MS, Math.floor(sessions.size / SESSIONS_PER_POLL_MS)),
     INSPECTING_POLL_MS,
   );
-  if (moving.size > 0 || isHolding) return pollMs;
-  if (round === null) return Infinity;
-  return Math.max(INSPECTING_POLL_MS, Math.floor(sessions.size / SESSIONS_PER_INSPECTING_MS));
+  if (isHolding || needsFrequentRestores) return pollMs;
+  if (round === null) return moving.size > 0 ? pollMs : Infinity;
+  if (round.queued.size > 0) return QUEUED_POLL_MS;
+  return Math.min(Math.max(INSPECTING_POLL_MS, Math.floor(sessions.size / SESSIONS_PER_INSPECTING_MS)), QUEUED_POLL_MS);
 }
 
 /** Follows the planned stop of a new routing table. */

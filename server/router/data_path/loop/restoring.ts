@@ -53,6 +53,7 @@ export function restoreParkedSessions(loop: Loop): void {
   const parked = moving.filter(({ stage, attempts }) => stage === "parked" && !attempts.isBackingOff(loop.nowMs));
   parked.sort((a, b) => Number(isClientWaiting(b)) - Number(isClientWaiting(a)));
   let restoring = moving.filter(({ stage }) => stage === "restoring").length;
+  let awaitingStop = 0;
 
   for (const session of parked) {
     const target = session.chooseTarget();
@@ -63,7 +64,9 @@ export function restoreParkedSessions(loop: Loop): void {
     }
     if (awaitsUnloggedReport(session)) continue;
 
-    if (restoring < concurrencyLimit(session, target)) {
+    const limit = concurrencyLimit(session, target);
+    if (limit === 0) awaitingStop += 1;
+    if (restoring < limit) {
       restoring += 1;
       session.run("restoring", restore(session, target));
     } else if ((session.readable?.move?.failures ?? 0) <= TOLERATED_FAILURES) {
@@ -71,6 +74,7 @@ export function restoreParkedSessions(loop: Loop): void {
       session.restartWait();
     }
   }
+  loop.needsFrequentRestores = awaitingStop < moving.length;
 }
 
 function isClientWaiting({ readable }: Session): boolean {

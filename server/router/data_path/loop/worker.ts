@@ -15,6 +15,7 @@ import type { Loop } from "../state/session.ts";
 import { closeCancelConnections } from "./cancels.ts";
 import { startSession } from "./client_startup.ts";
 import { retryWaitingSessions } from "./connecting.ts";
+import { inspectQueued } from "./holding.ts";
 import { Listeners } from "./listeners.ts";
 import { watchIntervalMs, watchSessions } from "./planned_stop.ts";
 import { applyCertificates, applyRoutes, applySettings } from "./reconfigure.ts";
@@ -117,6 +118,10 @@ async function runLoop(loop: Loop, listeners: Listeners, inbox: CommandInbox): P
     }
 
     // 3. Advance the moves, surveys and planned stop.
+    if (loop.round) {
+      inspectQueued(loop.round);
+      poller.closeRemoved();
+    }
     if (hasCommands || loop.nowMs - watchedMs >= watchIntervalMs(loop)) {
       watchedMs = loop.nowMs;
       restoreParkedSessions(loop);

@@ -53,6 +53,8 @@ export interface InspectionRound<S> {
   readonly cursors: Map<S, MoveBlocker>;
   /** The sessions whose inspection has begun. */
   readonly inspecting: Set<S>;
+  /** The inactive sessions that wait for an inspection slot, in order. */
+  readonly queued: Set<S>;
   /** The callbacks of the surveys that wait for this round. */
   readonly surveys: ((survey: SessionAnswer["survey"]) => void)[];
 }
@@ -99,6 +101,8 @@ export class LoopState<S> {
   readonly waiting = new Set<S>();
   /** The sessions that have lost their server to a planned stop, or are being rebuilt on another. */
   readonly moving = new Set<S>();
+  /** False if all moving sessions only wait for the planned stop. Each pass of loop/restoring.ts recomputes it. */
+  needsFrequentRestores = false;
   readonly cancels = new Set<PendingCancel<S>>();
   /** Set by work with a short deadline, such as a login. Each sweep (the periodic deadline check) recomputes it. */
   needsFrequentSweeps = false;
