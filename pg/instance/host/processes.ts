@@ -4,7 +4,15 @@
  *
  * @module
  */
-import { cwdOf, pidsIn, readCommandLine, readKernelFile, readProcessStat, sendSignal } from "../../../base/mod.ts";
+import {
+  cwdOf,
+  numbersBetween,
+  pidsIn,
+  readCommandLine,
+  readKernelFile,
+  readProcessStat,
+  sendSignal,
+} from "../../../base/mod.ts";
 import { holdsWithin } from "./polling.ts";
 
 /** How long a killed process may take to exit; it may be blocked in I/O. */
@@ -82,9 +90,25 @@ export function clientsOf(dataDir: string, postmaster: number): TitledProcess[] 
   });
 }
 
-/** Whether a login of a role to a database waits for a lock. */
-export function isLoginLocked(dataDir: string, user: string, database: string): boolean {
-  return listTitles(dataDir).some(({ title }) => title.includes(` ${user} ${database} `) && LOCKED_LOGIN.test(title));
+/** The PID that the kernel has assigned last; null if it does not report that. */
+export function readLastPid(): number | null {
+  return Number(readKernelFile("/proc/sys/kernel/ns_last_pid")) || null;
+}
+
+/**
+ * Lists the server's processes that were started after {@linkcode readLastPid} returned `sincePid`. If that cannot be
+ * determined, as when PIDs have wrapped around, it lists all.
+ */
+export function listTitlesSince(dataDir: string, sincePid: number | null): TitledProcess[] {
+  const lastPid = readLastPid();
+  if (sincePid === null || lastPid === null || lastPid < sincePid) return listTitles(dataDir);
+  const pids = [...numbersBetween(sincePid + 1, lastPid + 1)].filter((pid) => cwdOf(pid) === dataDir);
+  return pids.map((pid) => ({ pid, title: titleOf(pid) }));
+}
+
+/** Whether one of the processes is a login of a role to a database that waits for a lock. */
+export function isLoginLocked(processes: readonly TitledProcess[], user: string, database: string): boolean {
+  return processes.some(({ title }) => title.includes(` ${user} ${database} `) && LOCKED_LOGIN.test(title));
 }
 
 /**

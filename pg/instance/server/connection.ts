@@ -11,7 +11,7 @@
 import { endOf, messageOf, nullIfClosed } from "../../../base/mod.ts";
 import { InstanceError, nativeCodeOf } from "../host/errors.ts";
 import { CLOCK, settleWithin, type Timeout } from "../host/polling.ts";
-import { isLoginLocked } from "../host/processes.ts";
+import { isLoginLocked, listTitlesSince, readLastPid } from "../host/processes.ts";
 import type { Settings } from "../host/session_settings.ts";
 import { type Client, createClient, type LocalServer, type LoginOptions } from "./client.ts";
 import { withFreeSlot } from "./connection_slots.ts";
@@ -222,16 +222,21 @@ export class Connections {
     const isEarlierLoginBlocked = blocked !== undefined && !await settleWithin(LOCK_WAIT_MS, blocked.ended);
     if (isEarlierLoginBlocked) throw lockedError(null);
 
+    const sincePid = readLastPid();
     const login = this.#sendFirstStatement(client);
     while (true) {
       const finished = await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login);
       if (finished) return finished.value;
+      // Reading thousands of titles would delay a slow login further, so only the last check reads them all. The
+      // backend is older than `sincePid` if a concurrent statement has begun the login, but that one then tracks it.
+      const isLate = CLOCK.nowMs() >= deadlineMs;
+      const processes = listTitlesSince(this.#target.dataDir, isLate ? null : sincePid);
       // Check for a lock before the deadline: a lock wait shows that the server is alive, and a timeout does not.
-      if (isLoginLocked(this.#target.dataDir, user, database)) {
+      if (this.#lockedLogins.get(database)?.client === client || isLoginLocked(processes, user, database)) {
         this.#trackLockedLogin(client, login);
         throw lockedError(null);
       }
-      if (CLOCK.nowMs() >= deadlineMs) throw this.#timedOut(timeoutMs);
+      if (isLate) throw this.#timedOut(timeoutMs);
     }
   }
 
