@@ -12,6 +12,17 @@ import { ALPN_PROTOCOL } from "../wire/client_hello.ts";
 import { cString, type Libssl, LIBSSL_SYMBOLS, OPENSSL, SELECT_PROTOCOL, takeError } from "./libssl.ts";
 import { TlsConnection } from "./tls_connection.ts";
 
+/**
+ * The key exchange groups if no parameter names any. OpenSSL refuses a list with a group that it lacks, so the first
+ * list that it accepts applies, or else its own default.
+ */
+const DEFAULT_GROUPS = {
+  /** What PostgreSQL 18 accepts, and the post-quantum group of OpenSSL 3.5. P-384 would cost several times as much. */
+  server: ["X25519MLKEM768:X25519:prime256v1", "X25519:prime256v1"],
+  /** Every version accepts the first group, which saves a HelloRetryRequest. A server's own file may require others. */
+  client: ["prime256v1:X25519:secp384r1:secp521r1:X448"],
+};
+
 /** The paths of PostgreSQL's certificate, key and certificate authority. */
 export interface RouterCertificates {
   readonly cert: string;
@@ -40,8 +51,8 @@ export class Openssl {
   configure(files: RouterCertificates, parameters: RoutingTable["tlsParameters"]): void {
     this.#ssl ??= Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
     const ssl = this.#ssl;
-    const server = createContext(ssl);
-    const client = createContext(ssl);
+    const server = createContext(ssl, DEFAULT_GROUPS.server);
+    const client = createContext(ssl, DEFAULT_GROUPS.client);
     ssl.SSL_CTX_set_verify(client, OPENSSL.verifyPeer, null);
     this.#selectProtocol ??= new Deno.UnsafeCallback(SELECT_PROTOCOL, selectProtocol);
     ssl.SSL_CTX_set_alpn_select_cb(server, this.#selectProtocol.pointer, null);
@@ -78,12 +89,16 @@ export class Openssl {
 }
 
 /** Creates a context without session resumption, which PostgreSQL does not support either. */
-function createContext(ssl: Libssl): Deno.PointerValue {
+function createContext(ssl: Libssl, groupLists: readonly string[]): Deno.PointerValue {
   const context = ssl.SSL_CTX_new(ssl.TLS_method());
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlMode, OPENSSL.modes, null);
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlCacheMode, 0n, null);
   ssl.SSL_CTX_set_options(context, OPENSSL.options);
   ssl.SSL_CTX_set_num_tickets(context, 0n);
+  for (const groups of groupLists) {
+    if (ssl.SSL_CTX_ctrl(context, OPENSSL.controlGroups, 0n, cString(groups)) === 1n) break;
+    ssl.ERR_clear_error();
+  }
   return context;
 }
 
