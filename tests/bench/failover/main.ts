@@ -125,8 +125,9 @@ async function measureRound(failure: FailureClass, ledger: Ledger, round: Failur
   const first = ledger.rows().length;
   const startMs = await failure.strike(round);
   const endMs = performance.now();
+    // Ask the nodes only when writes have resumed. Like the floor, they then serve just the one client during the outage.
+  await ledger.untilAcknowledged(ROWS_AFTER, EPOCH_TIMEOUT_MS);
   const record = failure.changesEpoch ? await newEpoch(round) : null;
-  await ledger.untilAcknowledged(ROWS_AFTER);
   const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged").map(({ sentMs, endMs }) => ({
     sentMs,
     ackMs: endMs,
