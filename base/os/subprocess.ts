@@ -12,7 +12,9 @@ import { normalNice } from "./priority.ts";
 import { readKernelFile } from "./processes.ts";
 
 /** An absolute path if possible, because a node may run without PATH. */
-const SETSID = ["/usr/bin/setsid", "/bin/setsid"].find((path) => existsSync(path)) ?? "setsid";
+function findSetsid(): string {
+  return ["/usr/bin/setsid", "/bin/setsid"].find((path) => existsSync(path)) ?? "setsid";
+}
 
 /** A program and its arguments. */
 export interface CommandLine {
@@ -44,7 +46,7 @@ export function inNewSession(
   const hasCapabilities = /^CapAmb:\s*0*[1-9a-f]/m.test(readKernelFile("/proc/thread-self/status") ?? "");
   if (hasCapabilities && !keepsCapabilities) wrappers.push("setpriv", "--ambient-caps=-all");
 
-  return { program: SETSID, args: [...wrappers, program, ...args] };
+  return { program: findSetsid(), args: [...wrappers, program, ...args] };
 }
 
 /** Kills a child that leads a session, and its children. */
