@@ -32,6 +32,7 @@ import {
   FAST_RETRY_MIN_MS,
   FAST_TRIES_BEFORE_BACKOFF,
   type MemberRole,
+  retryIntervalMs,
 } from "./types.ts";
 
 /** Whether this node may become a candidate. */
@@ -62,7 +63,7 @@ export function startElection(core: Core): void {
   }
   if (core.fast) {
     core.fastTries += 1;
-    scheduleFastRetry(core, core.options.heartbeatIntervalMs);
+    scheduleFastRetry(core, retryIntervalMs(core.options));
   }
   becomePreCandidate(core);
   requestVotes(core, "pre_vote");
@@ -209,7 +210,7 @@ function yieldToEarlierMember(core: Core, { from }: VoteRequest): void {
   if (!core.fast || core.role !== "pre_candidate") return;
   if (from > core.id || core.fastTries > FAST_TRIES_BEFORE_BACKOFF) return;
   becomeFollower(core, core.term, 0);
-  scheduleFastRetry(core, core.options.heartbeatIntervalMs);
+  scheduleFastRetry(core, retryIntervalMs(core.options));
 }
 
 /** Campaigns at once if the leader is down. Called when this node's log is more up to date than the candidate's. */
@@ -289,7 +290,7 @@ function tallyVotes(core: Core): void {
   // A split vote may depend on a member that was still starting, and missed the request. So retry early.
   const isSplit = [...core.votes.values()].includes(false);
   if (core.fast && isSplit) {
-    scheduleFastRetry(core, (1 + nextRandom(core.random)) * core.options.heartbeatIntervalMs);
+    scheduleFastRetry(core, (1 + nextRandom(core.random)) * retryIntervalMs(core.options));
   }
 }
 

@@ -295,6 +295,19 @@ Deno.test("of two survivors whose pre-votes cross, the one with the lower ID win
   assertEquals([2, 3].map((id) => coreAt(cluster, id).role), ["leader", "follower"]);
 });
 
+Deno.test("a long heartbeat interval does not delay the retry of a fast election", () => {
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
+  crash(cluster, 1);
+  const core = coreAt(cluster, 2);
+  stepCore(cluster, 2, { kind: "retune", options: { ...core.options, heartbeatIntervalMs: 250 } });
+  stepCore(cluster, 2, { kind: "peer_gone", peer: 1 });
+  cluster.nowMs += 30;
+  stepCore(cluster, 2, { kind: "tick" });
+  assertEquals(core.role, "pre_candidate");
+  assert(core.electionDeadlineMs <= cluster.nowMs + core.options.electionTimeoutMs / 10);
+});
+
 Deno.test("survivors whose votes are split wait neither for one that is gone, nor for one that is starting", () => {
   for (const kind of ["peer_gone", "peer_present"] as const) {
     const cluster = crossPreVotes(FAST_TRIES_BEFORE_BACKOFF);

@@ -13,7 +13,7 @@ import type { Progress } from "./progress.ts";
 import { majorityValue } from "./quorum.ts";
 import { noteWaitingMember } from "./replication.ts";
 import { configurationOf, type Core, type LeaderState, type PendingRead } from "./state.ts";
-import type { Index } from "./types.ts";
+import { type Index, retryIntervalMs } from "./types.ts";
 
 /** The `from` of a read that this node requested. */
 const LOCAL = 0;
@@ -88,7 +88,7 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
 
   // Wait for the previous round, unless it has taken so long that its heartbeats were probably lost.
   const pending = leader.readRounds.at(-1);
-  const isRoundInFlight = pending !== undefined && core.nowMs - pending.sentAtMs < core.options.heartbeatIntervalMs;
+  const isRoundInFlight = pending !== undefined && core.nowMs - pending.sentAtMs < retryIntervalMs(core.options);
   if (isRoundInFlight) return false;
 
   // The reads need a new round number: a response that was sent before they began proves nothing.

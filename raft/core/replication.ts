@@ -28,6 +28,7 @@ import {
   COMMIT_NOTIFY_DELAY_MS,
   type Entry,
   type NodeId,
+  retryIntervalMs,
   WAITING_MEMBER_RATIO,
 } from "./types.ts";
 
@@ -200,7 +201,7 @@ function resumePipelining(progress: Progress): void {
  */
 export function probeIfStalled(core: Core, progress: Progress): void {
   // Rate limit: reads can make heartbeats very frequent, and a probe may carry a full append.
-  if (core.nowMs - progress.probedAtMs < core.options.heartbeatIntervalMs) return;
+  if (core.nowMs - progress.probedAtMs < retryIntervalMs(core.options)) return;
 
   const { state } = progress;
   if (state.kind === "probe") {

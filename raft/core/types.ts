@@ -170,3 +170,10 @@ export function assertCoreOptions(options: CoreOptions): void {
     "trailingEntries must not exceed maxTrailingEntries",
   );
 }
+
+const MIN_RETRIES_PER_TIMEOUT = 10;
+
+/** When an unanswered request is repeated. A long heartbeat interval must not delay an election or a read. */
+export function retryIntervalMs({ heartbeatIntervalMs, electionTimeoutMs }: CoreOptions): number {
+  return Math.min(heartbeatIntervalMs, electionTimeoutMs / MIN_RETRIES_PER_TIMEOUT);
+}

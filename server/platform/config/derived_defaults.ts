@@ -17,6 +17,8 @@ import type { SettingValues } from "./values.ts";
 
 const READ_WRITE_PORT = 7432;
 const READ_ONLY_PORT = 7433;
+/** Each heartbeat wakes every node, and waking is most of an idle node's CPU time. */
+const HEARTBEAT = { maxIntervalMs: 250, perElectionTimeout: 4 };
 
 /** The default socket of the API, in `data_dir`. */
 export const API_SOCKET_FILE = "api.sock";
@@ -42,6 +44,13 @@ export function deriveDefaults(values: SettingValues): void {
   deriveAddresses(values);
   derivePeerTls(values);
   deriveClientTls(values);
+  deriveHeartbeatInterval(values);
+}
+
+function deriveHeartbeatInterval(values: SettingValues): void {
+  const timeoutMs = values.get(RAFT_SETTINGS.electionTimeoutMs) ?? Infinity;
+  const intervalMs = Math.min(HEARTBEAT.maxIntervalMs, Math.floor(timeoutMs / HEARTBEAT.perElectionTimeout));
+  values.resolve(RAFT_SETTINGS.heartbeatIntervalMs, `${intervalMs}ms`, "raft.election_timeout");
 }
 
 function deriveAddresses(values: SettingValues): void {

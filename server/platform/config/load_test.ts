@@ -248,3 +248,10 @@ Deno.test("loadConfiguration() turns the router off without PostgreSQL and says 
   const quiet = await problemsFrom({ args: [...MINIMAL_ARGS, "--postgresql-managed=false"] });
   assertEquals(quiet, { errors: [], warnings: [] });
 });
+
+Deno.test("the default heartbeat interval fits any election timeout", async () => {
+  for (const [timeout, expectedMs] of [["100ms", 25], ["600ms", 150], ["1s", 250], ["1min", 250]] as const) {
+    const { raft } = await configFrom({ args: [...MINIMAL_ARGS, "--raft-election-timeout", timeout] });
+    assertEquals(raft.heartbeatIntervalMs, expectedMs, timeout);
+  }
+});

@@ -181,10 +181,10 @@ Deno.test("timeouts are proposed to the group once, and taken from it", async ()
 
 Deno.test("timeouts that were in the files before the start are not proposed", async (t) => {
   const one = await bench();
-  one.files.set("heartbeat_interval", "250");
+  one.files.set("heartbeat_interval", "150");
   await one.reload();
   assertEquals(one.proposed, []);
-  assertEquals(viewOf(one, "heartbeat_interval").setting, "100");
+  assertEquals(viewOf(one, "heartbeat_interval").setting, "250");
   await assertWording(t, present(viewOf(one, "heartbeat_interval").reason, "the message"));
   await one.scope.close();
 });
