@@ -37,10 +37,10 @@ export const DEFAULT_LIMITS = {
   requestTimeoutMs: 500,
   /** How long a probe waits for a refused connection before it reports the peer as present. */
   probeTimeoutMs: 50,
-  /** The interval between pings on an idle stream. */
+  /** How often streams are checked. One that has been idle for half of `silenceMs` gets a ping. */
   pingIntervalMs: 250,
   /** How often the round trip is measured, also on a busy stream. */
-  rttIntervalMs: 1000,
+  rttIntervalMs: 5000,
   /** A stream that receives nothing for this long is reopened. */
   silenceMs: 1000,
   /** A stream whose receiver reads nothing for this long is closed. */

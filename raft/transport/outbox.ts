@@ -37,8 +37,8 @@ export class Outbox {
   #stream: ReadableStreamDefaultController<Uint8Array> | null = null;
   /** Whether the reader is waiting for data. */
   #isPulled = false;
-  /** Whether a frame was sent since the last tick, which makes a keep-alive unnecessary. */
-  #hasSent = false;
+  /** The time from the last frame to the next tick, in whole ticks. */
+  #idleMs = 0;
   /** How long frames have been queued without the reader taking any. */
   #stalledMs = 0;
   #sincePingMs = 0;
@@ -67,6 +67,7 @@ export class Outbox {
   /** Starts a new stream, and closes the previous one. */
   open(): ReadableStream<Uint8Array> {
     this.close();
+    this.#sincePingMs = Infinity;
     let opened: ReadableStreamDefaultController<Uint8Array>;
     return new ReadableStream({
       start: (controller) => {
@@ -106,7 +107,7 @@ export class Outbox {
     else if (ORDERED.has(frame.kind)) this.#queueOrdered(queued);
     else this.#queueUrgent(queued);
 
-    this.#hasSent = true;
+    this.#idleMs = 0;
     // Defer the flush, so that all frames of one turn share a write.
     if (this.length === 1) queueMicrotask(() => this.#flush());
     return fits;
@@ -131,18 +132,18 @@ export class Outbox {
 
   /** Pings an idle stream, and closes a stalled one. Call it every `pingIntervalMs`. */
   tick(nowMs: number): void {
-    const { pingIntervalMs, rttIntervalMs, stallMs } = this.#limits;
+    const { pingIntervalMs, rttIntervalMs, silenceMs, stallMs } = this.#limits;
     this.#sincePingMs += pingIntervalMs;
     const isRttDue = this.#sincePingMs >= rttIntervalMs;
     if (this.length > 0) {
       this.#stalledMs += pingIntervalMs;
       if (this.#stalledMs > stallMs) this.close();
-    } else if (!this.#hasSent || isRttDue) {
+    } else if (this.#idleMs >= silenceMs / 2 || isRttDue) {
       // An idle stream needs the ping as a keep-alive, and a busy one to measure the round-trip time.
       this.#sincePingMs = 0;
       this.send({ kind: "ping", sentAtUs: Math.floor(nowMs * 1000) });
     }
-    this.#hasSent = false;
+    this.#idleMs += pingIntervalMs;
   }
 
   /** Hands a waiting reader one chunk, with the urgent frames first. */

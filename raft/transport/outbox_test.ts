@@ -108,9 +108,19 @@ Deno.test("Outbox ends a stream that is replaced, and keeps the new one", async 
 });
 
 Deno.test("Outbox pings an idle stream, and closes it when nothing is read", async () => {
-  const { outbox, read } = open({ pingIntervalMs: 10, stallMs: 20 });
+  const { outbox, read } = open({ pingIntervalMs: 10, silenceMs: 20, stallMs: 20 });
   outbox.tick(1.5);
   assertEquals(await read(), [{ kind: "ping", sentAtUs: 1500 }]);
   const states = [2, 3, 4, 5].map((nowMs) => (outbox.tick(nowMs), outbox.isOpen));
   assertEquals(states, [true, true, true, false]);
+});
+
+Deno.test("Outbox sends a keep-alive only after half of the peer's timeout without a frame", async () => {
+  const { outbox, read } = open();
+  outbox.tick(0);
+  await read();
+  outbox.send(message("heartbeat"));
+  await read();
+  const queued = [250, 500, 750].map((nowMs) => (outbox.tick(nowMs), outbox.length));
+  assertEquals(queued, [0, 0, 1]);
 });
