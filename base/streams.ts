@@ -6,6 +6,8 @@
 import { createByteWriter, writeBytes } from "./bytes.ts";
 import { endOf } from "./scope.ts";
 
+const READ_BUFFER_BYTES = 64 * 1024;
+
 /** Reads a body to its end, and throws on an abort. The body is cancelled when the consumer stops iterating. */
 export async function* chunksOf(
   { body }: Pick<Body, "body">,
@@ -13,13 +15,40 @@ export async function* chunksOf(
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   if (body === null) return;
   const reader = body.getReader();
+  yield* readUntilEnd(reader, () => reader.read(), signal);
+}
+
+/**
+ * Like {@linkcode chunksOf}, for the response of a `fetch` that carries many small messages. Each chunk is valid only
+ * until the next is requested. Otherwise Deno allocates 64 KB for every read, and a read that waits long enough keeps
+ * them until the next full garbage collection.
+ */
+export async function* transientChunksOf(
+  { body }: Response,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  if (body === null) return;
+  const reader = body.getReader({ mode: "byob" });
+  let buffer = new ArrayBuffer(READ_BUFFER_BYTES);
+  for await (const chunk of readUntilEnd(reader, () => reader.read(new Uint8Array(buffer)), signal)) {
+    // Each read transfers the memory to a new ArrayBuffer.
+    buffer = chunk.buffer;
+    yield chunk;
+  }
+}
+
+async function* readUntilEnd(
+  reader: ReadableStreamGenericReader,
+  read: () => Promise<ReadableStreamReadResult<Uint8Array<ArrayBuffer>>>,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const cancel = (): Promise<void> => cancelReader(reader);
 
   // The signal of `fetch` is not enough: Deno forgets it once the response object is garbage-collected.
   signal.addEventListener("abort", cancel);
   try {
     while (!signal.aborted) {
-      const { done, value } = await reader.read();
+      const { done, value } = await read();
       if (done || signal.aborted) break;
       yield value;
     }
@@ -48,7 +77,7 @@ export async function readBounded(
 }
 
 /** Cancels a stream that is no longer needed. A pending `read()` resolves as done. It never rejects. */
-export async function cancelReader(reader: ReadableStreamDefaultReader): Promise<void> {
+export async function cancelReader(reader: ReadableStreamGenericReader): Promise<void> {
   // cancel() rejects only with the stream's own error, which read() has already reported.
   const cancelled = reader.cancel();
   await endOf(cancelled);

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { chunksOf, type Timer, Watchdog } from "../../base/mod.ts";
+import { chunksOf, type Timer, transientChunksOf, Watchdog } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import { removedContent, type Responder, type SignedRequest } from "./auth.ts";
 import { createDirectClient, type PeerDialer } from "./dialer.ts";
@@ -80,7 +80,10 @@ export class PeerClient {
     return content;
   }
 
-  /** Opens a stream or a download. The peer's identity is authenticated, but the body is not. */
+  /**
+   * Opens a stream or a download. The peer's identity is authenticated, but the body is not. The chunks of a stream
+   * share one buffer, so the caller must copy what it keeps.
+   */
   async open(
     peer: CalledPeer,
     path: string,
@@ -88,7 +91,8 @@ export class PeerClient {
   ): Promise<{ readonly bootId: string; readonly chunks: AsyncIterable<Uint8Array<ArrayBuffer>> }> {
     const { request, response } = await this.#request(peer, path, new Uint8Array(), signal);
     const { bootId } = await this.#verify(request, response, null);
-    return { bootId, chunks: chunksOf(response, signal) };
+    const read = path === STREAM_PATH ? transientChunksOf : chunksOf;
+    return { bootId, chunks: read(response, signal) };
   }
 
   close(): void {
