@@ -65,3 +65,12 @@ export function shareResult<T>(
     return result;
   };
 }
+
+/** Wraps a pure function of strings, so that it runs again only if its arguments differ from those of the last call. */
+export function memoizeLast<A extends readonly string[], R>(compute: (...args: A) => R): (...args: A) => R {
+  let last: { readonly args: A; readonly result: R } | null = null;
+  return (...args) => {
+    if (!last?.args.every((arg, index) => arg === args[index])) last = { args, result: compute(...args) };
+    return last.result;
+  };
+}

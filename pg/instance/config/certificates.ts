@@ -6,7 +6,7 @@
  */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { dirname, join } from "node:path";
-import { messageOf, pathExists, whyUnreadable } from "../../../base/mod.ts";
+import { memoizeLast, messageOf, pathExists, whyUnreadable } from "../../../base/mod.ts";
 import { createPrivateDir, writeIfChanged } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
 import type { InstanceOptions, TlsFiles } from "../host/options.ts";
@@ -100,15 +100,15 @@ export async function readTls(tls: TlsFiles): Promise<TlsFiles> {
   );
 }
 
-/** Returns false only if the key certainly does not match the certificate. */
-function mayBePair(cert: string, key: string): boolean {
+/** Returns false only if the key certainly does not match the certificate. The files are polled, and rarely change. */
+const mayBePair = memoizeLast((cert: string, key: string): boolean => {
   try {
     return new X509Certificate(cert).checkPrivateKey(createPrivateKey(key));
   } catch {
     // node:crypto has no distinct error for a format that it lacks. PostgreSQL may support it, and checks it too.
     return true;
   }
-}
+});
 
 /** Reads a PEM file. `setting` names the configuration option in the error message. */
 async function readPem(setting: string, path: string): Promise<string> {

@@ -5,7 +5,7 @@
  */
 import { statfs } from "node:fs/promises";
 import { join } from "node:path";
-import { readCpuGroup } from "../../../base/mod.ts";
+import { memoizeLast, readCpuGroup } from "../../../base/mod.ts";
 import { tlsPaths } from "../../../pg/instance/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
@@ -19,6 +19,7 @@ import { CHART_INTERVAL_MS } from "./monitor.ts";
 export class HostMeter {
   readonly #disks: readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
   readonly #serverExpiry: Measurement<CertificateExpiry>;
+  readonly #parseExpiry = memoizeLast((cert: string, ca: string) => firstExpiry({ cert, ca }));
   /** The cgroup's count of throttled periods, and when it last increased. */
   #throttled = { periods: 0, atMs: -Infinity };
 
@@ -101,7 +102,7 @@ export class HostMeter {
     if (!postgresql.managed || postgresql.tlsCert === null) return null;
 
     const { cert, ca } = tlsPaths({ runDir: join(node.dataDir, "run") });
-    return firstExpiry({ cert: await Deno.readTextFile(cert), ca: await Deno.readTextFile(ca) });
+    return this.#parseExpiry(await Deno.readTextFile(cert), await Deno.readTextFile(ca));
   }
 }
 

@@ -43,15 +43,17 @@ export class TlsError extends Error {
 }
 
 /**
- * Reads the configured TLS files.
+  * Reads the configured TLS files.
  *
+ * @param known The result of an earlier call. A file with the same content is not parsed again.
+
  * @throws {TlsError} If a file is unreadable or invalid.
  */
-export async function readTlsFiles({ section, cert, key, ca }: TlsFiles): Promise<TlsMaterial> {
+export async function readTlsFiles({ section, cert, key, ca }: TlsFiles, known?: TlsMaterial): Promise<TlsMaterial> {
   return {
-    cert: await readCertificates(`${section}.tls_cert`, cert),
-    key: await readKey(`${section}.tls_key`, key),
-    ca: ca === null ? null : await readCertificates(`${section}.tls_ca`, ca),
+    cert: await readCertificates(`${section}.tls_cert`, cert, known?.cert),
+    key: await readKey(`${section}.tls_key`, key, known?.key),
+    ca: ca === null ? null : await readCertificates(`${section}.tls_ca`, ca, known?.ca),
   };
 }
 
@@ -60,8 +62,9 @@ export function parseCertificates(text: string): X509Certificate[] {
   return (text.match(CERTIFICATE) ?? []).map((pem) => new X509Certificate(pem));
 }
 
-async function readCertificates(setting: string, path: string): Promise<string> {
+async function readCertificates(setting: string, path: string, known?: string | null): Promise<string> {
   const text = await readText(setting, path);
+  if (text === known) return text;
   try {
     if (parseCertificates(text).length > 0) return text;
   } catch (error) {
@@ -78,7 +81,7 @@ async function readCertificates(setting: string, path: string): Promise<string> 
 }
 
 /** Reads a private key, which must be unencrypted and inaccessible to other users. */
-async function readKey(setting: string, path: string): Promise<string> {
+async function readKey(setting: string, path: string, known?: string): Promise<string> {
   const text = await readText(setting, path);
   // A platform without Unix modes reports null, and passes this check.
   const mode = (await Deno.stat(path)).mode ?? 0;
@@ -89,6 +92,8 @@ async function readKey(setting: string, path: string): Promise<string> {
       `the key ${path} has mode ${octal}, which gives all users on this host access; run chmod 640 ${path}`,
     );
   }
+  if (text === known) return text;
+
   // Check for the common mistakes before parsing, so that each gets its own remedy.
   if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(

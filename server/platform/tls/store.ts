@@ -52,7 +52,7 @@ export async function openTlsStore(
 
   let expiry = firstExpiry(initial);
   const reload = async (): Promise<TlsMaterial> => {
-    const material = await readTlsFiles(files);
+    const material = await readTlsFiles(files, watcher.current());
     // This runs at every poll, and verification may include a handshake, so verify only files that have changed.
     if (!isDeepStrictEqual(material, watcher.current())) await verifyTls(files, material, use);
     return material;
