@@ -9,7 +9,7 @@
  *
  * @module
  */
-import { messageOf, type NameOf, Waker } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, type NameOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterCommand,
@@ -25,7 +25,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { describeEpochEnd } from "./messages/history.ts";
 import { explainFinding, type Explanation } from "./messages/policy.ts";
-import { policyPollIntervalMs } from "./policy_interval.ts";
+import { POLICY_FAST_POLL_MS, policyPollIntervalMs } from "./policy_interval.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
@@ -44,10 +44,14 @@ export class PolicyLoop {
   #phase = { name: "", sinceMs: 0 };
   /** The last decision logged, so that one which is retried is logged once. */
   #lastLogged = "";
+  /** The current poll interval; null on a follower. */
+  #intervalMs: number | null = null;
 
   constructor(private readonly node: LocalNode, private readonly reports: AgentReports) {
     this.#waker = new Waker(node.clock);
-    reports.listeners.push(this.#waker.wake);
+    reports.listeners.push((hasChanged) => {
+      if (hasChanged || this.#intervalMs === POLICY_FAST_POLL_MS) this.#waker.wake();
+    });
   }
 
   /** Runs until the signal aborts. It continues while the node stops, since its own agent may need a switchover. */
@@ -63,7 +67,7 @@ export class PolicyLoop {
         // Failover must outlive any error, such as a lost leadership. The next round decides afresh.
         LOG.info("decision_not_committed", "Could not commit a cluster state change", { reason: messageOf(error) });
       }
-      if (!signal.aborted) await this.#waker.sleep(this.#sleepMs());
+      if (!signal.aborted) await this.#sleep();
     }
     unsubscribe();
   }
@@ -96,14 +100,12 @@ export class PolicyLoop {
   }
 
   /** A follower needs no timer: it is woken when it becomes the leader. */
-  #sleepMs(): number | undefined {
-    const node = this.node;
-    if (node.raft.leadership().role !== "leader") return undefined;
-    return policyPollIntervalMs(
-      node.state(CLUSTER),
-      this.reports.observations(),
-      node.clock.nowMs() - this.#phase.sinceMs,
-    );
+  #sleep(): Promise<void> {
+    const { node, reports } = this;
+    const isLeader = node.raft.leadership().role === "leader";
+    this.#intervalMs = isLeader ? policyPollIntervalMs(node.state(CLUSTER), reports.observations()) : null;
+    if (this.#intervalMs === null) return this.#waker.sleep();
+    return this.#waker.sleep(delayToNextTick(node.clock.nowMs(), this.#intervalMs));
   }
 
   /**

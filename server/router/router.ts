@@ -37,7 +37,7 @@ import type { RouterJson } from "./schemas.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
-const REFRESHES_PER_TIMEOUT = 4;
+const REFRESHES_PER_TIMEOUT = 2;
 /** What the loops may take beyond their own time limits before a stop. */
 const STOP_SLACK_MS = 1000;
 /** The maximum number of threads if none is configured. */

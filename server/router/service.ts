@@ -84,7 +84,7 @@ export class Routing {
         onReport: () => ha.agent.report(),
       });
     node.scope.onAbort(() => this.attached?.stop());
-    // The node's own router polls several times a second, so it needs only significant changes.
+    // The node's own router polls too, so it needs only significant changes.
     reports.listeners.push((isSignificant) => {
       if (isSignificant) this.refresh();
       else this.attached?.refreshRoutes();
