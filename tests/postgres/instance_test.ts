@@ -1,4 +1,4 @@
-import { pidsIn } from "../../base/mod.ts";
+import { pause, pidsIn, systemClock } from "../../base/mod.ts";
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
@@ -351,6 +351,8 @@ Deno.test("probe() says hung of a frozen postmaster, and stop() ends it (R9, R23
     const postmaster = await a.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
+    // A probe relies on the previous ping for a tenth of its timeout.
+    await pause(systemClock(), 100);
     assertEquals((await a.instance.status.probe({ timeoutMs: 500 })).kind, "hung");
     await a.instance.stop("immediate");
     assertEquals(a.instance.processes.isOccupied(), false);

@@ -16,12 +16,13 @@ import { type ConfigurationView, findLimitsBelowPrimary, readConfigurationView }
 import type { Connections, RunSql } from "./connection.ts";
 import { parseObservation, type ServerObservation } from "./observation.ts";
 import { type OutsideView, readOutsideView } from "./outside_view.ts";
+import type { PingResult } from "./ping.ts";
 import type { Processes } from "./postmaster.ts";
 import { observeSql } from "./status_query.ts";
 import { type ProbeResult, probeWrite } from "./write_probe.ts";
 
-/** The interval between two writes to each disk of a primary. */
-const DISK_PROBE_INTERVAL_MS = 1000;
+/** How long a probe relies on an earlier check of the postmaster and the disks: a share of its timeout, up to a limit. */
+const HOST_CHECK_VALIDITY = { timeoutShare: 0.1, maxMs: 2000 };
 /** SQLSTATE disk_full. */
 const DISK_FULL = "53100";
 /** Selects the first error in pg_hba.conf. A hostssl rule without TLS is ignored, because it merely never matches. */
@@ -39,7 +40,8 @@ export interface SystemError {
 
 /** Observes a running server, with or without a query. It writes only to probe the WAL and the disks. */
 export class Status {
-  #disksSyncedAtMs = -Infinity;
+  /** When the postmaster and all disks last responded. */
+  #hostRespondedAtMs = -Infinity;
 
   constructor(
     private readonly data: DataDir,
@@ -118,10 +120,9 @@ export class Status {
   /** Checks what clients need: a new process, a commit, and every disk (R9). */
   async probe({ timeoutMs }: Timeout): Promise<ProbeResult> {
     const { path } = this.data;
-    const [ping, firstWrite, isSynced] = await Promise.all([
-      this.processes.ping(timeoutMs),
+    const [{ ping, isSynced }, firstWrite] = await Promise.all([
+      this.#checkHost(timeoutMs),
       probeWrite(this.connections, timeoutMs),
-      this.#syncDisks(timeoutMs),
     ]);
     const isRefused = firstWrite.kind === "refused" || ping === "refused";
 
@@ -142,12 +143,17 @@ export class Status {
     return write;
   }
 
-  /** Returns false if a disk hangs. A recent success is reused. Disk errors are left to `findSystemError()`. */
-  async #syncDisks(timeoutMs: number): Promise<boolean> {
-    if (CLOCK.nowMs() - this.#disksSyncedAtMs < DISK_PROBE_INTERVAL_MS) return true;
-    if (!await settleWithin(timeoutMs, this.data.probeDisks())) return false;
-    this.#disksSyncedAtMs = CLOCK.nowMs();
-    return true;
+  /** Pings the postmaster and syncs the disks, or reuses a recent success. Errors are left to `findSystemError()`. */
+  async #checkHost(timeoutMs: number): Promise<{ readonly ping: PingResult; readonly isSynced: boolean }> {
+    const validMs = Math.min(HOST_CHECK_VALIDITY.timeoutShare * timeoutMs, HOST_CHECK_VALIDITY.maxMs);
+    if (CLOCK.nowMs() - this.#hostRespondedAtMs < validMs) return { ping: "answered", isSynced: true };
+
+    const [ping, synced] = await Promise.all([
+      this.processes.ping(timeoutMs),
+      settleWithin(timeoutMs, this.data.probeDisks()),
+    ]);
+    if (ping === "answered" && synced) this.#hostRespondedAtMs = CLOCK.nowMs();
+    return { ping, isSynced: synced !== null };
   }
 
   /** The first error in the current pg_hba.conf, loaded or not; null for none. */
