@@ -60,7 +60,7 @@ export interface FailoverDeadlines {
   readonly restartMs: number;
   /** The timeout of one read of WAL from another member or the archive (R16, R41). */
   readonly walFetchMs: number;
-  /** How long a stopped member delays its start in an attempt. On a shared disk it would slow the takeover. */
+  /** How long a stopped member delays its start in an attempt, and after the opening. It may share a disk or CPU. */
   readonly startDelayMs: number;
   /** How long a stopped member delays its start after the grant, if the others can confirm the barrier. */
   readonly rejoinDelayMs: number;

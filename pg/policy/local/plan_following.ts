@@ -129,15 +129,16 @@ function planPreservingLostWal(
 }
 
 /**
- * Whether a start should wait, so that its I/O does not slow the takeover. Enough others must be able to confirm the
- * barrier.
+ * Whether a start should wait, so that it slows neither the takeover nor the clients that reconnect after it. Enough
+ * others must be able to confirm commits.
  */
 function mayStartLater(
   state: ClusterState,
   { phase, grant }: ActiveEpoch,
   { id, elapsed, deadlines }: LocalView,
 ): boolean {
-  if (phase.kind !== "granted" || elapsed.phaseMs >= deadlines.rejoinDelayMs) return false;
+  const delayMs = phase.kind === "granted" ? deadlines.rejoinDelayMs : deadlines.startDelayMs;
+  if (elapsed.phaseMs >= delayMs) return false;
   const rule = newestRule(state);
   if (!rule) return false;
   // The standbys that reported a WAL position during the failover are expected to follow the winner.

@@ -1,5 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
-import { copy, grantAt, grantedState, openState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
+import {
+  applyAccepted,
+  copy,
+  grantAt,
+  grantCommand,
+  grantedState,
+  openState,
+  rule,
+} from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { EMPTY, nextStepKind, runPlan, STOPPED, UNUSABLE } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
@@ -367,4 +376,13 @@ Deno.test("a standby whose disk is full does not blame its primary for the lost 
   };
   assertEquals(reportWith(1 << 30), [9000, { kind: "unreached", member: 1 }]);
   assertEquals(reportWith(1 << 20), [0, { kind: "disk_full" }]);
+});
+
+Deno.test("a former primary lets clients reconnect before it starts, unless commits need it", () => {
+  const stepAt = (phaseMs: number, sealedIds: readonly number[]): string => {
+    const sealed = sealedIds.map((id) => ({ ...copy(id), position: { epoch: 1, lsn: 100 } }));
+    const { history } = applyAccepted(openState(), attemptCommand(), grantCommand({ sealed }));
+    return nextStepKind(followed({ history }), testView(1, { server: STOPPED, phaseMs }));
+  };
+  assertEquals([stepAt(0, [2, 3]), stepAt(300, [2, 3]), stepAt(0, [1, 2])], ["idle", "start", "start"]);
 });
