@@ -161,6 +161,11 @@ export class Waker {
     this.#isWoken = false;
   }
 
+  /** Discards a pending wake-up. Call it before a round of work that sees the effect of all earlier events. */
+  reset(): void {
+    this.#isWoken = false;
+  }
+
   isSleeping(): boolean {
     return this.#endSleep !== null;
   }

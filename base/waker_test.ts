@@ -15,3 +15,17 @@ Deno.test("a waker keeps one wake for the next sleep", async () => {
   waker.wake();
   await waiting;
 });
+
+Deno.test("reset() discards an earlier wake-up, but not a later one", async () => {
+  const waker = new Waker(systemClock());
+  waker.wake();
+  waker.reset();
+  const sleeping = waker.sleep();
+  assertEquals(waker.isSleeping(), true);
+  waker.wake();
+  await sleeping;
+
+  waker.reset();
+  waker.wake();
+  await waker.sleep();
+});

@@ -157,6 +157,7 @@ export class Agent {
   /** Runs one iteration of the loop. Throws if a step fails. */
   async #reconcile(): Promise<void> {
     const ctx = this.#ctx;
+    ctx.waker.reset();
     const view = await this.#views.observe();
     const { signal } = ctx.scope;
     if (signal.aborted) return;

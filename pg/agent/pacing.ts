@@ -18,24 +18,20 @@ import type { Standby } from "./observe/standby.ts";
 
 /** The idle poll interval. Events wake the agent earlier. */
 const IDLE_POLL_MS = 500;
-/** The interval while the primary's agent is stopped on purpose, or this one has no confirmed state. */
+/** The interval while this node waits for another one. */
 const SLOW_POLL_MS = 250;
 /** The interval while the primary may have failed, or a failover waits for this node. */
-const ALARM_POLL_MS = 10;
-/** The interval of a standby that is about to stream from the new primary. */
-const CONNECTING_POLL_MS = 25;
+const ALARM_POLL_MS = 20;
+
 /** How long the fastest polling lasts after the upstream's agent becomes unreachable. */
 const ALARM_MS = 500;
 /** The interval while a change is expected, but is not urgent. */
 const FAST_POLL_MS = 50;
 /** A cluster with more members polls less often while its primary changes. */
 const POLL_SCALE = { members: 3, maxFactor: 4 };
-/** The least time between two runs of periodic upkeep. */
-const UPKEEP_INTERVALS_MS: Partial<Record<AgentStep["kind"], number>> = {
-  retain_wal: 2000,
-  rotate_log: 2000,
-  keep_closed: 5000,
-};
+/** The upkeep that is periodic, and the least time between two of its runs. */
+const PERIODIC_UPKEEP: readonly AgentStep["kind"][] = ["retain_wal", "rotate_log", "keep_closed"];
+const UPKEEP_INTERVAL_MS = 5000;
 
 /** Schedules the observations and the periodic upkeep. */
 export class Pacing {
@@ -49,15 +45,14 @@ export class Pacing {
   /** Whether an upkeep step is due. If so, its next interval begins. */
   claimIfDue({ kind }: AgentStep): boolean {
     const { nowMs } = this.ctx;
-    const intervalMs = UPKEEP_INTERVALS_MS[kind];
-    // A step without an interval runs whenever it is planned.
-    if (intervalMs === undefined) return true;
+    // Any other step runs whenever it is planned.
+    if (!PERIODIC_UPKEEP.includes(kind)) return true;
 
     const dueAtMs = this.#dueAtMs.get(kind);
     // The first request only starts the interval, so that upkeep does not slow down a start.
     const isFirstRequest = dueAtMs === undefined;
     const isDue = !isFirstRequest && nowMs >= dueAtMs;
-    if (isFirstRequest || isDue) this.#dueAtMs.set(kind, nowMs + intervalMs);
+    if (isFirstRequest || isDue) this.#dueAtMs.set(kind, nowMs + UPKEEP_INTERVAL_MS);
     return isDue;
   }
 
@@ -106,17 +101,18 @@ function failoverIntervalMs(state: ClusterState, view: LocalView): number {
   // A member of a remote site has nothing to do until the new primary accepts clients. That event wakes the agent, and
   // so does the end of a clone or rewind.
   if (isGranted && state.members.get(id)?.isRemote) return SLOW_POLL_MS;
+  // A member that has reported its final position is woken by the leader's choice.
+  if (isSealed(state, view)) return SLOW_POLL_MS;
 
   // Each observation is reported to all members, so the traffic grows with the square of the cluster's size.
   const factor = Math.min(Math.max(1, state.members.size / POLL_SCALE.members) ** 2, POLL_SCALE.maxFactor);
   if (isGranted && primaryId(state) !== id) {
-    // Only the new primary's reports are urgent now, but it cannot accept clients until its standbys stream.
-    const isConnecting = server.kind === "standby" && !server.streaming;
-    return factor * (isConnecting ? CONNECTING_POLL_MS : FAST_POLL_MS);
+    // The new primary waits for its standbys' WAL streams, not for their reports. A stopped server waits for it.
+    return server.kind === "stopped" ? SLOW_POLL_MS : factor * FAST_POLL_MS;
   }
 
-  // A member that has reported its final position is woken by the leader's choice. Until then its observations would
-  // only take CPU time from the others. The same holds while a job or a start is in progress.
-  const canOnlyWait = job !== null || server.kind === "starting" || isSealed(state, view);
+  // While a job or a start is in progress, observations would only take CPU time from it.
+
+  const canOnlyWait = job !== null || server.kind === "starting";
   return factor * (canOnlyWait ? FAST_POLL_MS : ALARM_POLL_MS);
 }

@@ -13,7 +13,7 @@ import { type InstanceView, type ReportPart, type ServerView, usableSlotNames } 
 import type { Context } from "../core/context.ts";
 
 /** The interval between checks for the oldest local WAL. */
-const OLDEST_WAL_INTERVAL_MS = 2000;
+const OLDEST_WAL_INTERVAL_MS = 5000;
 /** The maximum number of subscriptions that a report names. */
 const MAX_SUBSCRIPTIONS = 10;
 

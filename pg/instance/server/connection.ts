@@ -83,7 +83,7 @@ interface Statement extends Timeout {
  * discarded, because it may be stuck.
  */
 export class Connections {
-  /** Called when any connection closes. There is one listener, which an assignment replaces. */
+  /** Called when a persistent connection closes. There is one listener, which an assignment replaces. */
   onLost: () => void = () => {};
   /** Why the agent's last login was refused, and how to fix that; null if it succeeded. Only this class sets it. */
   loginRefusal: string | null = null;
@@ -134,7 +134,8 @@ export class Connections {
   }
 
   async #runPersistent<T>(name: ConnectionName, statement: Statement): Promise<T[]> {
-    const client = this.#persistent.get(name) ?? this.#addClient({ settings: PERSISTENT_SETTINGS[name] });
+    const client = this.#persistent.get(name) ??
+      this.#addClient({ settings: PERSISTENT_SETTINGS[name] }, () => this.onLost());
     this.#persistent.set(name, client);
     try {
       // Prepared, because planning the observation query takes ten times as long as running it.
@@ -197,8 +198,8 @@ export class Connections {
     await Promise.all(all.map((client) => this.#end(client)));
   }
 
-  #addClient(options: LoginOptions): Client {
-    const client = createClient(this.#target, options, () => this.onLost());
+  #addClient(options: LoginOptions, onClose = (): void => {}): Client {
+    const client = createClient(this.#target, options, onClose);
     this.#clients.add(client);
     return client;
   }
