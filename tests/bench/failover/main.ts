@@ -72,7 +72,7 @@ interface ClassResult {
 }
 
 /** The bar and the goal for a killed node or postmaster, as multiples of the floor. */
-const FLOOR_RATIOS = { classes: ["postmaster", "node"], bar: 2.5, goal: 1.8 };
+const FLOOR_RATIOS = { classes: ["postmaster", "node"], bar: 2.5, goal: 1.5 };
 
 type Phases = Readonly<Record<typeof PHASES[number], number>>;
 
@@ -125,7 +125,7 @@ async function measureRound(failure: FailureClass, ledger: Ledger, round: Failur
   const first = ledger.rows().length;
   const startMs = await failure.strike(round);
   const endMs = performance.now();
-    // Ask the nodes only when writes have resumed. Like the floor, they then serve just the one client during the outage.
+  // Ask the nodes only when writes have resumed. Like the floor, they then serve just the one client during the outage.
   await ledger.untilAcknowledged(ROWS_AFTER, EPOCH_TIMEOUT_MS);
   const record = failure.changesEpoch ? await newEpoch(round) : null;
   const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged").map(({ sentMs, endMs }) => ({

@@ -5,79 +5,107 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { join } from "node:path";
-import { buildBundle } from "../../../deploy/packaging/bundle.ts";
-import { stagingFolder } from "../../../deploy/packaging/tools.ts";
+import { setTimeout as delay } from "node:timers/promises";
 import { print, printText } from "../../kits/base/print.ts";
-import { type ClusterNode, startCluster } from "../../kits/nodes/mod.ts";
+import { type ClusterNode, type ClusterOptions, startCluster } from "../../kits/nodes/mod.ts";
 import { startPgCluster } from "../../kits/postgres/mod.ts";
-import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
+import { commandOrBundle } from "../measure/bundle.ts";
+import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
 
 const USAGE = `Usage: deno task bench idle [options]
 
-  --seconds N      how long the nodes are watched (60)
-  --settle N       how long they are left alone before (60)
-  --raft-only      nodes without PostgreSQL, router and TLS
-  --dir DIR        where the nodes' directories are made (the machine's place for temporary files)
-  --command WORDS  the program under test, up to "serve" (a new bundle)
+  --rounds N        the number of measurements, whose median is printed (5)
+  --seconds N       the duration of each (20)
+  --settle N        how long the nodes run before the first (60)
+  --raft-only       nodes without PostgreSQL, router and TLS
+  --dir DIR         where the nodes' directories are created (the system's temporary directory)
+  --command WORDS   the program under test, up to "serve" (a new bundle)
+  --baseline WORDS  another build, whose cluster is measured at the same time
 `;
 
 const COLUMNS: readonly FigureColumn[] = [
-  { title: "node", width: 10, isText: true },
+  { title: "node", width: 18, isText: true },
   { title: "CPU of a core", width: 13 },
   { title: "RSS MB", width: 8 },
-  { title: "PSS MB", width: 8 },
   { title: "anonymous MB", width: 12 },
 ];
 
-function pass(seconds: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+interface IdleUsage {
+  readonly cpuShare: number;
+  readonly residentMb: number;
+  /** The rest of the resident memory is mostly Deno's code, which the kernel shares and may drop. */
+  readonly anonymousMb: number;
 }
 
-/** What is not anonymous is mostly Deno's code, which the kernel shares and may drop. */
-async function readMemory(pid: number): Promise<string[]> {
-  const text = await Deno.readTextFile(`/proc/${pid}/smaps_rollup`);
-  return ["Rss", "Pss", "Anonymous"].map((name) =>
-    formatFigure(Number(new RegExp(`^${name}: +(\\d+) kB$`, "m").exec(text)?.[1]) * 1024 / 1_000_000)
-  );
+/** Starts a cluster, and returns its nodes with the Raft leader first. */
+async function startNodes(
+  stack: AsyncDisposableStack,
+  options: Pick<ClusterOptions, "command" | "directory">,
+  isRaftOnly: boolean,
+): Promise<ClusterNode[]> {
+  const postgres = isRaftOnly ? null : stack.use(await startPgCluster(options));
+  const cluster = postgres?.cluster ?? stack.use(await startCluster(options));
+  // The primary's node also leads, so it shows the most that a node uses.
+  await postgres?.lead((await postgres.opened()).primary.agent);
+  const leader = await cluster.leader();
+  return [leader, ...cluster.nodes.filter((node) => node !== leader)];
 }
 
-async function watch(node: ClusterNode, seconds: number): Promise<string[]> {
-  const { pid } = node.process();
+async function measureOnce(pid: number, seconds: number): Promise<IdleUsage> {
   const before = sumCpuSeconds(await readUsage([pid]));
-  await pass(seconds);
-  const share = (sumCpuSeconds(await readUsage([pid])) - before) / seconds;
-  return [`${formatFigure(share * 100, 2)}%`, ...await readMemory(pid)];
+  await delay(seconds * 1000);
+  const cpuShare = (sumCpuSeconds(await readUsage([pid])) - before) / seconds;
+  const text = await Deno.readTextFile(`/proc/${pid}/smaps_rollup`);
+  const megabytes = (name: string): number =>
+    Number(new RegExp(`^${name}: +(\\d+) kB$`, "m").exec(text)?.[1]) * 1024 / 1_000_000;
+  return { cpuShare, residentMb: megabytes("Rss"), anonymousMb: megabytes("Anonymous") };
+}
+
+async function measureMedian(node: ClusterNode, rounds: number, seconds: number): Promise<IdleUsage> {
+  const samples: IdleUsage[] = [];
+  while (samples.length < rounds) samples.push(await measureOnce(node.process().pid, seconds));
+  const medianOf = (key: keyof IdleUsage): number => median(samples.map((sample) => sample[key]));
+  return { cpuShare: medianOf("cpuShare"), residentMb: medianOf("residentMb"), anonymousMb: medianOf("anonymousMb") };
+}
+
+function printRows(prefix: string, usages: readonly IdleUsage[]): void {
+  for (const [index, { cpuShare, residentMb, anonymousMb }] of usages.entries()) {
+    const name = prefix + (index === 0 ? "leader" : "follower");
+    const memory = [residentMb, anonymousMb].map((value) => formatFigure(value));
+    printText(tableRow(COLUMNS, [name, `${formatFigure(cpuShare * 100, 2)}%`, ...memory]));
+  }
+}
+
+function totalCpu(usages: readonly IdleUsage[]): number {
+  return usages.reduce((sum, { cpuShare }) => sum + cpuShare, 0);
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
     boolean: ["help", "raft-only"],
-    string: ["seconds", "settle", "dir", "command"],
+    string: ["rounds", "seconds", "settle", "dir", "command", "baseline"],
     alias: { help: "h" },
-    default: { seconds: "60", settle: "60" },
+    default: { rounds: "5", seconds: "20", settle: "60" },
   });
   if (given.help) return printText(USAGE);
   await using stack = new AsyncDisposableStack();
-  const { path } = stack.use(await stagingFolder());
-  if (given.command === undefined) await buildBundle(path);
-  const options = {
-    command: given.command?.split(" ") ?? [join(path, "pgraft")],
-    ...given.dir === undefined ? {} : { directory: given.dir },
-  };
-  const postgres = given["raft-only"] ? null : stack.use(await startPgCluster(options));
-  const cluster = postgres?.cluster ?? stack.use(await startCluster(options));
-  // The primary's node also leads, so it shows the most that a node uses.
-  await postgres?.lead((await postgres.opened()).primary.agent);
-  const leader = await cluster.leader();
-  await Promise.race([interrupted, pass(Number(given.settle))]);
-  const rows = cluster.nodes.map(async (node) =>
-    tableRow(COLUMNS, [node === leader ? "leader" : "follower", ...await watch(node, Number(given.seconds))])
-  );
-  printText([tableHead(COLUMNS), ...await Promise.race([interrupted, Promise.all(rows)])].join(""));
-  print("bars: 1.2% and 115 MB of RSS; goals: 0.5% and 80 MB");
+  const location = given.dir === undefined ? {} : { directory: given.dir };
+  const start = (command: string[]): Promise<ClusterNode[]> =>
+    startNodes(stack, { command, ...location }, given["raft-only"] === true);
+  const baselineNodes = given.baseline === undefined ? [] : await start(given.baseline.split(" "));
+  const nodes = await start(await commandOrBundle(given.command, stack));
+  await Promise.race([interrupted, delay(Number(given.settle) * 1000)]);
+
+  const measure = (group: readonly ClusterNode[]): Promise<IdleUsage[]> =>
+    Promise.all(group.map((node) => measureMedian(node, Number(given.rounds), Number(given.seconds))));
+  const [usages, baseline] = await Promise.race([interrupted, Promise.all([measure(nodes), measure(baselineNodes)])]);
+  printText(tableHead(COLUMNS));
+  printRows("", usages);
+  printRows("baseline ", baseline);
+  if (baseline.length === 0) return print("No --baseline was given, so no ratio is printed.");
+  print(`CPU relative to the baseline: ${formatFigure(totalCpu(usages) / totalCpu(baseline), 2)}`);
 }
 
 if (import.meta.main) await runBenchmark(main);

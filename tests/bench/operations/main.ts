@@ -64,7 +64,7 @@ const COLUMNS: readonly FigureColumn[] = [
   { title: "bar", width: 4 },
   { title: " rounds", width: 0, isText: true },
 ];
-const BARS: Readonly<Record<string, number>> = { failover: 2.5, return: 1.2, switchover: 2, power: 1.5, crowd: 2 };
+const BARS: Readonly<Record<string, number>> = { failover: 2, return: 1.2, switchover: 2, power: 1.5, crowd: 2 };
 
 const DEFAULTS = {
   rounds: 5,
