@@ -13,7 +13,7 @@ import type { Context } from "../core/context.ts";
 import type { DiskMonitor } from "./disk_monitor.ts";
 
 /** How often a node checks for system errors within `failover_timeout`. Each check costs a login. */
-const CHECKS_PER_TIMEOUT = 2;
+const CHECKS_PER_TIMEOUT = { primary: 5, standby: 2 };
 const FULL_DISK: SystemError = { reason: "disk_full", detail: "The data or WAL disk is full" };
 
 /** The bounds of the interval between checks. */
@@ -52,9 +52,9 @@ export class SystemCheck {
     // Only a continuous error causes a failover, so a recovery must be noticed quickly.
     if (this.#status.kind !== "healthy") return MIN_INTERVAL_MS;
 
-    const { failoverMs } = this.ctx.deadlines;
-
-    return Math.max(MIN_INTERVAL_MS, Math.min(failoverMs / CHECKS_PER_TIMEOUT, MAX_INTERVAL_MS));
+    const { server, deadlines } = this.ctx;
+    const checks = server?.kind === "standby" ? CHECKS_PER_TIMEOUT.standby : CHECKS_PER_TIMEOUT.primary;
+    return Math.max(MIN_INTERVAL_MS, Math.min(deadlines.failoverMs / checks, MAX_INTERVAL_MS));
   }
 
   async #check(): Promise<void> {
