@@ -43,10 +43,9 @@ export class TlsError extends Error {
 }
 
 /**
-  * Reads the configured TLS files.
+ * Reads the configured TLS files.
  *
  * @param known The result of an earlier call. A file with the same content is not parsed again.
-
  * @throws {TlsError} If a file is unreadable or invalid.
  */
 export async function readTlsFiles({ section, cert, key, ca }: TlsFiles, known?: TlsMaterial): Promise<TlsMaterial> {
