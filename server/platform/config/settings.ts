@@ -218,7 +218,7 @@ export const RAFT_SETTINGS = {
     key: "heartbeat_interval",
     isShared: true,
     type: durationType({ min: 10, max: MINUTE_MS }, "ms"),
-    derived: "250ms, or a quarter of raft.election_timeout if that is less",
+    derived: "250ms, or a quarter of this node's configured raft.election_timeout if that is less",
     help: "The interval between the Raft leader's heartbeats",
     aliases: ["heartbeat_interval", "heartbeat_interval_ms", "raft_heartbeat_interval", "pgraft.heartbeat_interval"],
   }),
