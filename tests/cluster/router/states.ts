@@ -77,6 +77,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
         "select concat_ws('|', current_user, session_user, current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'))",
     },
     { session: ["set enable_nestloop = off; set enable_hashjoin = off; set enable_mergejoin = off"], same: "show jit" },
+    { session: ["set jit_above_cost = 10"], same: "show jit" },
     { session: ["set jit = off"], same: "show jit" },
     { session: ["select set_limit(0.9)"], same: "select current_setting('pg_trgm.similarity_threshold')" },
   ],

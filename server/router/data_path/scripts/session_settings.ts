@@ -38,16 +38,13 @@ const SEMANTIC_SETTINGS = `array_nulls backslash_quote bytea_output DateStyle de
  *
  * PostgreSQL reports no source for a custom setting. To see whether the session has set one, the query resets it for
  * the current transaction only. `offset 0` ensures that the current value is read before that reset.
- *
- * The query reads the session's own `jit`, so that can't be turned off first. It must therefore have no join or sort:
- * with a setting such as `enable_nestloop = off`, their estimated cost would cause a compilation of about a second.
  */
 const SESSION_SETTINGS = boundedQuery(`
 with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_show_all_settings()
-  where not source ${EQUALS} 'default' or name operator(pg_catalog.~~) '%.%'
-    or name ${EQUALS} any ('{${SEMANTIC_SETTINGS}}'::pg_catalog.text[]))
+  where not name ${EQUALS} 'jit' and (not source ${EQUALS} 'default' or name operator(pg_catalog.~~) '%.%'
+    or name ${EQUALS} any ('{${SEMANTIC_SETTINGS}}'::pg_catalog.text[])))
 select 'setting', name, setting, '' from listed where source ${EQUALS} 'session'
-union all select 'default', name, reset_val, source from listed where not name ${EQUALS} 'jit'
+union all select 'default', name, reset_val, source from listed
 union all select 'setting', name, pg_catalog.current_setting(name), ''
   from pg_catalog.unnest('{session_authorization,role}'::pg_catalog.text[]) as name
 union all select 'default', 'role', pg_catalog.concat_ws(' ',
@@ -58,6 +55,18 @@ union all select 'custom', name, value, pg_catalog.set_config(name, null, true) 
     from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as one (name)
     where not one.name ${EQUALS} any (array(select pg_catalog.lower(listed.name) from listed)) offset 0
   ) as custom where value is not null`);
+
+/**
+ * Turns `jit` off for the transaction, because compiling the router's queries could take a second. Like a custom
+ * setting, it is listed if a reset changes it. Reading its source would take another scan of all settings.
+ */
+const WITHOUT_JIT = encodeStatement(`
+select case when not value ${EQUALS} reset_value then 'setting' end, 'jit', value,
+  pg_catalog.set_config('jit', 'off', true)
+from (
+  select value, pg_catalog.set_config('jit', null, true) as reset_value
+  from pg_catalog.current_setting('jit') as value offset 0
+) as jit`);
 
 /** A setting to restore. A value of null resets it. */
 interface ExplicitSetting {
@@ -81,9 +90,9 @@ export interface SessionSettings {
   readonly librarySettings: ReadonlySet<RawText>;
 }
 
-/** Encodes the statement that lists a session's settings. `customNames` is comma-separated. */
+/** Encodes the statements that list a session's settings. `customNames` is comma-separated. */
 export function encodeSettingsQuery(customNames: RawText): RawText {
-  return encodeStatement(SESSION_SETTINGS, [customNames]);
+  return WITHOUT_JIT + encodeStatement(SESSION_SETTINGS, [customNames]);
 }
 
 /** Reads the rows of {@linkcode encodeSettingsQuery}, and skips all others. */

@@ -37,10 +37,10 @@ const PLAIN_CONSTANT = /'[a-z_ ]{3,}'/gi;
 /** PostgreSQL keeps the whole query that held a PREPARE, and nothing else in it may run again. */
 const LONE_PREPARE = /^\s*prepare\s[^;]*(?:;\s*)?$/i;
 
-/** Timeouts for the rest of a request, so that the client waits for no lock, long query or JIT compilation. */
+/** Timeouts for the rest of a request, so that the client waits for no lock and no long query. */
 export const SET_TIMEOUTS: RawText = encodeStatement(
   `select where pg_catalog.concat(pg_catalog.set_config('lock_timeout', '200ms', true),
-  pg_catalog.set_config('statement_timeout', '3s', true), pg_catalog.set_config('jit', 'off', true)) is null`,
+  pg_catalog.set_config('statement_timeout', '3s', true)) is null`,
 );
 
 /** A prepared statement of a session. */
