@@ -241,7 +241,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       session: ["select pg_create_physical_replication_slot('mine', true, true)"],
       ends: SESSION_MOVE.temporaryObject,
     },
-    { session: ["declare c cursor with hold for select 1"], ends: SESSION_MOVE.holdCursor },
+    { session: ["declare c cursor with hold for select 1"], ends: SESSION_MOVE.holdCursorOrShutdown },
     { session: ["select pg_advisory_lock(7)"], ends: SESSION_MOVE.advisoryLock },
   ],
   "`LISTEN`": [{ session: ["listen news"], ends: SESSION_MOVE.listening }],

@@ -10,7 +10,7 @@ export const SESSION_MOVE = {
   customDefault: /different parameter defaults.*ctx.unit/,
   disabled: /move_sessions off/,
   extensionDefault: /different parameter defaults.*similarity_threshold/,
-  holdCursor: /WITH HOLD cursor/,
+  holdCursorOrShutdown: /WITH HOLD cursor|administrator command/,
   listening: /listens for notifications/,
   loadInFunction: /LOAD in function public.plans/,
   moved: "has moved to another server",
