@@ -22,7 +22,6 @@ const IDLE_POLL_MS = 500;
 const SLOW_POLL_MS = 250;
 /** The interval while the primary may have failed, or a failover waits for this node. */
 const ALARM_POLL_MS = 20;
-
 /** How long the fastest polling lasts after the upstream's agent becomes unreachable. */
 const ALARM_MS = 500;
 /** The interval while a change is expected, but is not urgent. */
@@ -112,7 +111,6 @@ function failoverIntervalMs(state: ClusterState, view: LocalView): number {
   }
 
   // While a job or a start is in progress, observations would only take CPU time from it.
-
   const canOnlyWait = job !== null || server.kind === "starting";
   return factor * (canOnlyWait ? FAST_POLL_MS : ALARM_POLL_MS);
 }
