@@ -103,7 +103,7 @@ async function listen(
       socket.once("close", () => inner.destroy());
       const startPiping = (): void => {
         inner.write(firstBytes);
-        socket.pipe(inner).pipe(socket);
+        socket.pipe(inner, { end: false }).pipe(socket);
       };
 
       // Any failure costs only this connection, and the peer reconnects.
@@ -157,9 +157,13 @@ function meteredHandler({ socket, connection, table, clock }: AcceptedConnection
 
 /**
  * Creates the socket to the inner server. The pipe pauses it while the peer is not reading, which reveals a stall.
+ *
+ * It is only ever destroyed, never half-closed. Deno leaks a Unix socket that is destroyed while its `end()` is pending,
+ * with everything that its listeners refer to.
  */
 function createInnerSocket(connection: HttpConnection, clock: Clock): net.Socket {
-  const inner = new net.Socket();
+  const inner = new net.Socket({ allowHalfOpen: true });
+  inner.once("end", () => inner.destroy());
   inner.on("pause", () => {
     connection.stalledSinceMs ??= clock.nowMs();
   });

@@ -1,5 +1,8 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
+import { Socket } from "node:net";
 import { setImmediate } from "node:timers/promises";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
 import { present, systemClock, writeAll } from "../../../base/mod.ts";
 import type { Message } from "../../../raft/mod.ts";
 import {
@@ -129,8 +132,8 @@ async function assertCarriesInOrder(options: NodeOptions): Promise<void> {
 
 Deno.test("two nodes keep one stream each way, which carries messages in order", () => assertCarriesInOrder({}));
 
-Deno.test("two nodes keep one stream each way over TLS", () =>
-  withCertificates(async (directory) => {
+function withTlsStore(run: (tls: TlsStore) => Promise<void>): Promise<void> {
+  return withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const files = await authority.issue("node");
     const tls = await openTlsStore({
@@ -139,11 +142,14 @@ Deno.test("two nodes keep one stream each way over TLS", () =>
       requiresClientCertificate: true,
     });
     try {
-      await assertCarriesInOrder({ tls });
+      await run(tls);
     } finally {
       await tls.stop();
     }
-  }));
+  });
+}
+
+Deno.test("two nodes keep one stream each way over TLS", () => withTlsStore((tls) => assertCarriesInOrder({ tls })));
 
 for (const id of [1, 2]) {
   Deno.test(`node ${id} is reported gone when it stops, and talks again when it is back`, async () => {
@@ -324,3 +330,37 @@ Deno.test("the peer port serves again after it has run out of files", async () =
   const [said, errors] = [stdout, stderr].map((bytes) => new TextDecoder().decode(bytes));
   assertEquals(said, "served\n".repeat(6), errors);
 });
+
+/** Records a weak reference to each socket that connects. */
+function trackSockets(stack: AsyncDisposableStack): WeakRef<Socket>[] {
+  const sockets: WeakRef<Socket>[] = [];
+  const { connect } = Socket.prototype;
+  Socket.prototype.connect = function (this: Socket, ...args: unknown[]): Socket {
+    sockets.push(new WeakRef(this));
+    return Reflect.apply(connect, this, args);
+  };
+  stack.defer(() => {
+    Socket.prototype.connect = connect;
+  });
+  return sockets;
+}
+
+Deno.test("a TLS connection that its peer has closed is garbage collected", () =>
+  withTlsStore(async (tls) => {
+    await using stack = new AsyncDisposableStack();
+    const { address } = await start(stack, 1, { tls });
+    const sockets = trackSockets(stack);
+    const { cert, key, ca } = tls.current();
+    for (let round = 0; round < 5; round++) {
+      using client = Deno.createHttpClient({ cert, key, caCerts: [present(ca, "the CA")], http2: false });
+      await (await fetch(`https://${address}${CHALLENGE_PATH}`, { client })).bytes();
+    }
+    assertEquals(sockets.length, 5);
+
+    setFlagsFromString("--expose-gc");
+    const collect = runInNewContext("gc");
+    await waitFor("the inner sockets are collected", () => {
+      collect();
+      return sockets.every((socket) => socket.deref() === undefined);
+    });
+  }));
