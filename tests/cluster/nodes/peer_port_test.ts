@@ -170,7 +170,7 @@ for (const id of [1, 2]) {
     await using stack = new AsyncDisposableStack();
     // Only the node that hears nothing may give up: a break during the cut would be for good.
     const limitsOf = (own: number): NodeOptions => ({
-      limits: own === id ? {} : { silenceMs: 1000, openTimeoutMs: 1000 },
+      limits: own === id ? {} : { silenceMs: 300, openTimeoutMs: 1000 },
     });
     const low = await start(stack, 1, limitsOf(1));
     const high = await start(stack, 2, limitsOf(2));
