@@ -7,8 +7,8 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 Deno.test("the command of docs/internals/comparison.md measures five faults, and pgraft loses no row", async () => {
   const script = docBlock("docs/internals/comparison.md#compare", {
     "deno": `'${Deno.execPath()}'`,
-    "--rounds 3": "--rounds 1",
-    ",patroni-tuned,pg_auto_failover-tuned": "",
+    "--rounds 5": "--rounds 1",
+    ",pgraft-tuned,patroni,patroni-tuned": "",
   });
   await using process = startProcess({
     name: "comparison",
