@@ -84,7 +84,9 @@ function hasSuccessor(ports: AgentPorts): boolean {
     const report = ports.reportOf(id);
     return !isRemote && report?.role === "standby" && !report.isStopping;
   });
-  if (!staying.some(isEligible)) return false;
+  // A standby without an upstream may have diverged. Waiting for it to take over would only delay the shutdown.
+  const following = staying.filter(({ id }) => ports.reportOf(id)?.following);
+  if (!following.some(isEligible)) return false;
 
   // The survivor of two nodes may commit alone (R6).
   if (state.mode === "quorum" && countLocalMembers(state) === 2) return true;

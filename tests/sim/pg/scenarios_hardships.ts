@@ -1,5 +1,6 @@
 import { present } from "../../../base/mod.ts";
 import { newestEpoch, NO_TAGS } from "../../../pg/cluster/mod.ts";
+import { stopSimAgent } from "./agent.ts";
 import { damageWal, loseDirectory, recycleWal, restartOf } from "./faults.ts";
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
@@ -237,6 +238,17 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
         [...promised.values()].every(({ record }) => hasWalRecord(b.disk.wal, record)),
         "The only copy of acknowledged rows was destroyed",
       );
+
+      // It cannot take over, so a primary that shuts down must not wait for it (R32).
+      const primary = cluster.primary();
+      const other = primary === a ? old : a;
+      cluster.propose({ type: "tags", id: other.id, tags: { ...NO_TAGS, nofailover: true } });
+      await cluster.wait(100);
+      let isStopped = false;
+      stopSimAgent(sim, primary, "stop", () => isStopped = true);
+      await cluster.until("the primary's node has stopped", () => isStopped, 10_000);
+      cluster.revive(primary);
+      await untilWritten(cluster, 10_000);
       loseDirectory(sim, b);
     },
   },
