@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import postgres from "postgres";
 import { messageOf } from "../../../base/mod.ts";
 import { print } from "../../kits/base/print.ts";
@@ -120,6 +120,23 @@ async function endsWithoutLongUnnamed(cluster: PgCluster): Promise<void> {
   }
   assertEquals(await session.ended(), REPLAN);
   await assertRejects(() => session.value("select 1"));
+}
+
+async function hidesGuessedParameters(cluster: PgCluster): Promise<void> {
+  await using session = await open(cluster);
+  await session.client.query("begin; declare numbers cursor for select 1");
+  await session.value({ text: "fetch 1 from numbers", queryMode: "extended" });
+  await session.client.query("commit");
+  await session.value({ text: "select $1::int", values: [2] });
+  await switchOverAndSettle(cluster);
+
+  const { connection } = session.client;
+  const descriptions: unknown[] = [];
+  connection.on("parameterDescription", (message: unknown) => descriptions.push(message));
+  connection.describe({ type: "S" });
+  connection.sync();
+  assertStringIncludes(await session.ended(), ROUTER.prepareFailed);
+  assertEquals(descriptions, []);
 }
 
 async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
@@ -310,6 +327,7 @@ Deno.test("in a switchover:", (t) =>
         endsOrServesLocalStatements,
       ],
       ["a session ends when it uses an unnamed statement that was too long to move", endsWithoutLongUnnamed],
+      ["the guessed parameter types of a stale statement never reach the client", hidesGuessedParameters],
       ["sessions that close their held cursors soon all move", waitsForShortCursors],
       ["a held cursor gets the time of a long transaction", waitsForLongCursor],
       ["a session that reads from a held cursor is asked only whether that is still open", asksOnlyForTheCursor],

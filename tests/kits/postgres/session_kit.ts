@@ -23,7 +23,8 @@ export interface NodePostgresClient {
     bind(message: { readonly values: readonly string[] }): void;
     execute(): void;
     sync(): void;
-    on(event: "commandComplete", listener: () => void): void;
+    describe(target: { type: "S" }): void;
+    on(event: "commandComplete" | "parameterDescription", listener: (message: unknown) => void): void;
   };
   readonly processID: number;
   readonly secretKey: number;

@@ -27,6 +27,10 @@ const LOST_STATEMENT: ClientRefusal = {
   hint: LOST_SEQUENCE_VALUE.hint,
 };
 
+/** A trailing ParameterDescription with only `bytea`, which statements.ts uses where it cannot know the real types. */
+// deno-lint-ignore no-control-regex -- This is the type's OID.
+const GUESSED_PARAMETERS = /t\0\0[^]{4}(?:\0\0\0\x11)+$/;
+
 /** Bounds the list of statements for which a session has had a recoverable error. */
 const MAX_STALE_ERRORS = 1000;
 
@@ -58,6 +62,8 @@ export function amendResponse(
     const statementId = stale?.[1];
     const isRecoverable = !!statementId && !staleErrors.includes(statementId) && staleErrors.length < MAX_STALE_ERRORS;
     if (!isRecoverable) {
+      const isDescription = message.startsWith("T");
+      if (isDescription) text = text.replace(GUESSED_PARAMETERS, "");
       const error = encodeClientRefusal(stale ? LOST_STATEMENT : LOST_SEQUENCE_VALUE);
       return { text: text + rawTextOf(error), isFatal: true };
     }
