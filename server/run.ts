@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { messageOf, releaseFreedMemory, systemClock } from "../base/mod.ts";
+import { messageOf, releaseFreedMemory, systemClock, unmapLargeBuffersOnFree } from "../base/mod.ts";
 import { refuseEjectedNode } from "./members/local/ejected.ts";
 import { refuseWipedNode } from "./members/local/wipe.ts";
 import { Node } from "./node.ts";
@@ -141,6 +141,7 @@ async function runOnce(
   setReloadHandler(createReloadHandler({ config, load, settings: node.local.settings }));
   resources.defer(() => setReloadHandler(NO_HOST.reloadConfig));
   releaseFreedMemory();
+  unmapLargeBuffersOnFree();
   service?.ready(() => node.describe());
 
   const event = await Promise.race([
