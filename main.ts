@@ -3,7 +3,10 @@
  *
  * @module
  */
-import { ownProgramName } from "./base/mod.ts";
+import { ignoreDebuggerSignal, ownProgramName } from "./base/mod.ts";
 import { main, systemIo } from "./cli/mod.ts";
 
-if (import.meta.main) Deno.exit(await main(Deno.args, systemIo(), ownProgramName()));
+if (import.meta.main) {
+  ignoreDebuggerSignal();
+  Deno.exit(await main(Deno.args, systemIo(), ownProgramName()));
+}

@@ -1,7 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
+
+/** Deno starts to listen for SIGUSR1 this long after the program has started. */
+const DEBUGGER_SIGNAL_DELAY_MS = 500;
 
 async function writes(node: ClusterNode, text: RegExp): Promise<void> {
   await until(() => text.test(node.output()) || null, { what: `the node writes ${text}` });
@@ -47,4 +51,15 @@ Deno.test("SIGHUP has a node open its log file again after a rotation", () =>
       what: "the new file gets lines",
     });
     assert(SERVE.apiReady.test(await Deno.readTextFile(`${path}.1`)));
+  }));
+
+Deno.test("SIGUSR1 does not open a debugger port", () =>
+  withCluster({ size: 1 }, async (cluster) => {
+    const node = cluster.node(1);
+    await delay(DEBUGGER_SIGNAL_DELAY_MS);
+    node.process().signal("SIGUSR1");
+    await node.ready();
+    node.process().signal("SIGHUP");
+    await writes(node, SERVE.reloadedUnchanged);
+    assertEquals(node.output().match(/.*(debugger|inspector).*/i), null);
   }));
