@@ -1,7 +1,7 @@
 /** Messages about the WAL archive. */
 export const ARCHIVE = {
   abandonedTimeline: (timeline: string): RegExp => new RegExp(`the abandoned timeline ${timeline} up to`),
-  abandonedTimelines: /abandoned timeline .* --time (\S+) or --timeline (\d+) /g,
+  abandonedTimelines: /abandoned timeline .* --time (\S+) or --timeline (\d+)$/gm,
   aheadOfSurvivor: /contains commits up to .*(is ahead of|unknown to).*pgraft restore.*--skip-archive/s,
   anythingSkipped: /continues without/,
   backlogExceeded: /Not healthy[^]*is missing WAL .* max_backlog/,
