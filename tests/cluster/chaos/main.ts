@@ -7,6 +7,7 @@
 import { parseArgs } from "@std/cli";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { StopListener } from "../../../cli/lab/stop_listener.ts";
+import { DEFAULT_FAILOVER_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { print, printText, say } from "../../kits/base/print.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
@@ -41,7 +42,7 @@ interface ChaosPlan {
 }
 
 /** During one fault, a second may be impossible, and an operator may be refused. */
-async function runRound(stand: Stand, { lines }: ChaosRound): Promise<void> {
+async function runLines(stand: Stand, lines: readonly string[]): Promise<void> {
   for (const line of lines) {
     await runStandLine(stand, line).catch((error) => {
       if (!(error instanceof StandRefusal) || / needs? /.test(error.message) && !line.startsWith("ctl")) throw error;
@@ -66,9 +67,11 @@ async function runRounds(stand: Stand, recorder: ChaosRecorder, plan: ChaosPlan)
       }, primary ${stand.roles?.primary?.id}, leader ${stand.roles?.leader_id}: ${round.lines.join("; ")}`;
       print(moment);
       recorder.beginRound(round.kind);
-      await runRound(stand, round);
+      await runLines(stand, round.lines);
       const gapMs = recorder.rounds.at(-1)?.longestGapMs ?? 0;
       print(`  the longest gap: ${Math.round(gapMs)} ms`);
+      // A run that passes prints no logs, so this is the only record of the cause.
+      if (gapMs >= DEFAULT_FAILOVER_TIMEOUT_MS) await runLines(stand, ["ctl history --limit 3"]);
       await pause(systemClock(), Math.max(0, startedMs + plan.everyMs - performance.now()), stand.signal);
     }
     recorder.end();
