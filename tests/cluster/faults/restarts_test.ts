@@ -65,7 +65,7 @@ Deno.test("a majority that is silent is reported as lost, with the way to recove
     assertEquals(JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active), [true, false, false]);
   }));
 
-Deno.test("T40: health fails on a subscription that a failover would cost rows, and its command mends it", () =>
+Deno.test("T40: health fails on a subscription that would lose rows in a failover, and its hint fixes it", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     await primary.query(
@@ -78,7 +78,7 @@ Deno.test("T40: health fails on a subscription that a failover would cost rows, 
     await runCtl(cluster, present(/pgraft ctl (sql query .*)/.exec(out)?.[1], "a command"));
     await until(async () => {
       const { findings } = await cluster.view();
-      return String(findings.map(({ title }) => title)) === "the subscription orders fails" || null;
+      return String(findings.map(({ title }) => title)) === HEALTH.ordersSubscriptionFails || null;
     }, { what: "all that is left is that its publisher does not answer", timeoutMs: CHANGE_TIMEOUT_MS });
     await primary.query("alter subscription orders disable");
     await runCtl(cluster, "health --wait");

@@ -31,6 +31,7 @@ export const HEALTH = {
   nodeUnreachable: (nodeId: number): string => `node${nodeId} is unreachable`,
   notWritable: /clients cannot write|not writable/i,
   ordersSubscription: /subscription "orders"/,
+  ordersSubscriptionFails: "the subscription orders is failing",
   postgresUnreachable: /Could not connect to PostgreSQL on node/,
   primaryStatus: "Primary, accepting connections",
   primaryUnreachable: /is unreachable.*Consequences: clients cannot write/,
