@@ -10,7 +10,7 @@ const COMMAND = [
   join(REPOSITORY_ROOT, "main.ts"),
 ];
 /** Features that are off or unused. */
-const UNUSED = /server\/(?:router|backup|kv|compat|page|sql\/extension|ha\/jobs)\S*/g;
+const UNUSED = /server\/(?:router|backup|kv|compat|web_ui|sql\/extension|ha\/requests\/jobs)\S*/g;
 
 Deno.test("a feature that is off has no timer and no thread", async () => {
   const flagsOf = (): Record<string, string> => ({ "router-read-write": "", "router-read-only": "" });
