@@ -3,7 +3,7 @@ import { dirname, join } from "node:path";
 import { cwdOf, listPids, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { type Binaries, findBinaries } from "../../../pg/instance/mod.ts";
 import { print } from "../../kits/base/print.ts";
-import { quoteForShell, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import { NODE_LAUNCHER, quoteForShell, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { type Ledger, LEDGER_TABLE } from "../../kits/postgres/mod.ts";
 import { PlainServer } from "../../kits/postgres/plain_server.ts";
 import { findProgram, tryTool } from "../../kits/programs.ts";
@@ -91,7 +91,8 @@ chown -R postgres ..`);
 
   /** Starts a node that `pgraft init` has written. */
   async serve(node: number): Promise<void> {
-    await this.run(`pgraft serve --config "$ROOT/node${node}/pgraft.conf" >node${node}/pgraft.log 2>&1 </dev/null &`);
+    const serve = `${NODE_LAUNCHER} pgraft serve --config "$ROOT/node${node}/pgraft.conf"`;
+    await this.run(`${serve} >node${node}/pgraft.log 2>&1 </dev/null &`);
   }
 
   /** Kills every process that works in a directory below the root, or names it. */

@@ -5,7 +5,7 @@ import { listNames, present, quoteShellWord } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { type ManagedProcess, NODE_LAUNCHER, PGRAFT_IN_SHELL, startProcess, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   flagsOfNode,
@@ -53,7 +53,7 @@ class Copy implements AsyncDisposable {
       this.setup,
       ...this.nodes.map(({ agent: { directory } }) => `mount --bind ${directory}c ${directory}`),
       ...this.nodes.map((node) =>
-        `${[Deno.execPath(), ...RUN_PGRAFT, ...words, ...flagsOfNode(node)].map(quoteShellWord).join(" ")} &`
+        `${NODE_LAUNCHER} ${PGRAFT_IN_SHELL} ${[...words, ...flagsOfNode(node)].map(quoteShellWord).join(" ")} &`
       ),
       "wait $!",
     ].join("\n");

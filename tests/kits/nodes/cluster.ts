@@ -19,10 +19,13 @@ const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 3000;
 const OUTPUT_BYTES = 65_536;
 /**
- * Linux shares the processors between sessions first. In one session with the test, nodes at their high priority would
- * starve it and each node that starts. The test runner ends what an interrupted test leaves.
+ * Under the test runner, each node gets its own session, because Linux divides CPU time between sessions first. A node
+ * in the test's session starves the test, and is itself starved by other tests' nodes, which raise the priority of
+ * their sessions. The runner terminates the nodes of an interrupted test.
  */
 const IS_IN_LANE = Deno.env.has(LANE_VARIABLE);
+/** The prefix that does the same for a node that a shell script starts. */
+export const NODE_LAUNCHER = IS_IN_LANE ? "setsid" : "";
 
 /** Options for {@linkcode startCluster}. */
 export interface ClusterOptions {

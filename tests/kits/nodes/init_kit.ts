@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { saveDocOutput } from "../doc_output.ts";
+import { NODE_LAUNCHER } from "./cluster.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { PGRAFT_IN_SHELL } from "./program.ts";
 import { until } from "./until.ts";
@@ -89,7 +90,7 @@ export async function openInitShell(): Promise<InitShell> {
     serve({ config }): ManagedProcess {
       // It runs after the node is killed, so that a primary does not switch over first.
       cleanup.defer(async () => void await run(`pgraft stop --postgres --config ${config} || true`));
-      const node = cleanup.use(start(`exec pgraft serve --config ${config}`));
+      const node = cleanup.use(start(`exec ${NODE_LAUNCHER} pgraft serve --config ${config}`));
       nodes.push(node);
       return node;
     },
