@@ -4,13 +4,13 @@ import { basename, dirname, join, resolve } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { LocalNode } from "../../../cli/lab/node.ts";
-import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
+import { allocatePorts } from "../base/ports.ts";
 import { tryTool } from "../programs.ts";
 import { NodeClient } from "./client.ts";
 import { joinTokensIn } from "./init_kit.ts";
 import type { Host } from "./network.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
-import { RUN_PGRAFT } from "./program.ts";
+import { IS_IN_LANE, RUN_PGRAFT } from "./program.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes, userVariable } from "./user.ts";
 import { INIT } from "../../wording/patterns/init.ts";
@@ -18,14 +18,6 @@ import { INIT } from "../../wording/patterns/init.ts";
 const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 3000;
 const OUTPUT_BYTES = 65_536;
-/**
- * Under the test runner, each node gets its own session, because Linux divides CPU time between sessions first. A node
- * in the test's session starves the test, and is itself starved by other tests' nodes, which raise the priority of
- * their sessions. The runner terminates the nodes of an interrupted test.
- */
-const IS_IN_LANE = Deno.env.has(LANE_VARIABLE);
-/** The prefix that does the same for a node that a shell script starts. */
-export const NODE_LAUNCHER = IS_IN_LANE ? "setsid" : "";
 
 /** Options for {@linkcode startCluster}. */
 export interface ClusterOptions {

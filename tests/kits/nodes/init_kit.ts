@@ -3,9 +3,8 @@ import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { saveDocOutput } from "../doc_output.ts";
-import { NODE_LAUNCHER } from "./cluster.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
-import { PGRAFT_IN_SHELL } from "./program.ts";
+import { NODE_LAUNCHER, PGRAFT_IN_SHELL } from "./program.ts";
 import { until } from "./until.ts";
 
 /** The directory and ports of a node that `pgraft init` sets up. */
