@@ -43,7 +43,7 @@ export function modelUpgrade(scheduler: Scheduler): UpgradePort {
           const sent = present(SENT.get(bytes), "a directory");
           if (sent.systemId !== systemId) throw new InstanceError("command_failed", "That is another database");
           checkLink(node, sent.wal);
-          beside.linked = { ...sent, wal: copyWal(sent.wal), mark: node.disk.mark };
+          beside.linked = { ...sent, mark: node.disk.mark };
           countSimEvent(sim, "standbys linked");
         });
       }
@@ -125,7 +125,8 @@ export async function* openSimUpgrade(scheduler: Scheduler, from: number): Async
       throw new InstanceError("no_connection", `Node ${from} does not send its new directory`);
     }
     const bytes = new Uint8Array();
-    SENT.set(bytes, source.beside.linked);
+    // The source's later writes must not reach a download in transit. The real sender fails if a swap overtakes it.
+    SENT.set(bytes, { ...source.beside.linked, wal: copyWal(source.beside.linked.wal) });
     return bytes;
   });
 }
