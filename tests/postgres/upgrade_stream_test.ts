@@ -1,0 +1,23 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { decodeBackup } from "../../pg/instance/mod.ts";
+import { upgradeFrames } from "../../pg/upgrade/stream.ts";
+import { withKit } from "../kits/pg/instance/instance_kit.ts";
+
+Deno.test("the transfer of an upgraded directory fails if the primary swaps it before the last frame (R44)", () =>
+  withKit(async (kit) => {
+    const { instance, dataDir } = await kit.primary("a");
+    await instance.stop("fast");
+    // No file is hard-linked, so the directory can serve as both the old and the new one.
+    const chunks = await Array.fromAsync(upgradeFrames(dataDir, dataDir));
+    const frames = await Array.fromAsync(decodeBackup(ReadableStream.from(chunks)));
+    assertEquals(frames.at(-1)?.frame.type, "end");
+
+    const swappedDir = `${dataDir}-swapped`;
+    for (const chunksBeforeSwap of [1, chunks.length - 2, chunks.length - 1]) {
+      const transfer = upgradeFrames(dataDir, dataDir);
+      for (let sent = 0; sent < chunksBeforeSwap; sent++) await transfer.next();
+      await Deno.rename(dataDir, swappedDir);
+      await assertRejects(() => Array.fromAsync(transfer));
+      await Deno.rename(swappedDir, dataDir);
+    }
+  }));
