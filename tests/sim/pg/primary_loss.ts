@@ -42,7 +42,7 @@ export async function losePrimary(
  * must be intact, or be under repair without ever having followed that epoch. At least one must be intact.
  */
 function mustSurviveLoss(sim: PgSim, victim: SimPgNode): boolean {
-  const { mode, phase, rules } = committedState(sim);
+  const { mode, phase, rules, systemId } = committedState(sim);
   if (mode !== "quorum" || sim.counts.has("promotions without a grant")) {
     return false;
   }
@@ -60,7 +60,13 @@ function mustSurviveLoss(sim: PgSim, victim: SimPgNode): boolean {
     rule.epoch < newest || (rule.required > 0 && [rule.primary, ...rule.standbys].every((copy) => isKept(copy, rule)));
   // An epoch that has not opened has acknowledged no commit.
   const opened = rules.filter(({ epoch }) => phase.kind !== "granted" || epoch !== phase.epoch);
-  return others.some(isIntact) && opened.every(counts);
+  // After an upgrade or its rollback, a copy of the other version's database cannot be promoted.
+  const hasCandidate = others.some((node) => isIntact(node) && holdsDatabase(node, systemId));
+  return hasCandidate && opened.every(counts);
+}
+
+function holdsDatabase({ disk, beside }: SimPgNode, systemId: string | null): boolean {
+  return disk.systemId === systemId || beside.linked?.systemId === systemId;
 }
 
 function isIntact(node: SimPgNode): boolean {
