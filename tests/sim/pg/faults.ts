@@ -159,6 +159,7 @@ export function loseDirectory(sim: PgSim, node: SimPgNode): void {
   const { disk } = node;
   killServer(sim, node);
   disk.kind = "empty";
+  disk.conninfo = null;
   disk.emptyTimeline = 0;
   disk.wiped = { wal: disk.wal, atMs: sim.world.nowMs };
   disk.wal = { records: [], tail: 0, history: [] };
