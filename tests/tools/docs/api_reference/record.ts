@@ -4,6 +4,7 @@ import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
 import { until } from "../../../kits/nodes/mod.ts";
 import { makeTestTarget, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
+import { untilResponse } from "../../../kits/postgres/foreign_api_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgres/mod.ts";
 import { withJoinNode } from "../../../kits/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
@@ -142,6 +143,10 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
 
 /** Sends every request to a running cluster, and returns the responses without secrets and local paths. */
 export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> {
+  // A new cluster reports its fault tolerance as unknown until the nodes have checked each other's ports.
+  const faultTolerant = v.object({ service: v.object({ code: v.literal("writable") }) });
+  for (const node of cluster.nodes) await untilResponse(node, "/v1/cluster", faultTolerant, () => {});
+
   const examples: ApiExample[] = [];
   let index = "";
   for (const [method, template, given] of REQUESTS) {
