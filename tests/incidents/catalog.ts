@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { Incident } from "./incident.ts";
+import { DOWNTIME, type Incident, stallOf } from "./incident.ts";
 
 const PATRONI = "https://github.com/patroni/patroni/blob/de6b22c800a4e5edb351482f0bf64415271003f6";
 
@@ -15,6 +15,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Azure VM maintenance", "https://docs.microsoft.com/en-us/azure/virtual-machines/maintenance-and-updates"],
     expected: "Writes resume on the same primary.",
     allowed: {},
+    maxDowntimeMs: stallOf(5000),
   },
   {
     id: "hosts/standby-missing-locale",
@@ -22,6 +23,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Zalando operator #1220", "https://github.com/zalando/postgres-operator/issues/1220"],
     expected: "The status names the database and the node. After its fix, the database is usable after a failover.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
     needsOperator: true,
   },
   {
@@ -33,6 +35,7 @@ export const INCIDENTS: readonly Incident[] = [
     ],
     expected: "Writes resume while the primary's host is down.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout + DOWNTIME.restart,
   },
   {
     id: "hosts/reused-postmaster-pid",
@@ -40,6 +43,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #549", "https://github.com/patroni/patroni/commit/7367b7c74a42"],
     expected: "The node rejoins, and the unrelated process keeps running.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout + DOWNTIME.restart,
   },
   {
     id: "hosts/frozen-raft-leader",
@@ -47,6 +51,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3407", "https://github.com/patroni/patroni/issues/3407"],
     expected: "Another leader is elected, and writes continue on the same primary.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "hosts/frozen-manager",
@@ -54,6 +59,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3453", "https://github.com/patroni/patroni/commit/bdfbd46398bd"],
     expected: "Writes resume while pgraft is frozen.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "hosts/heavy-logging",
@@ -61,6 +67,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1650", "https://github.com/patroni/patroni/issues/1650"],
     expected: "Writes continue, and log rotation limits the disk space used.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "hosts/blocked-log-output",
@@ -68,6 +75,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1080", "https://github.com/patroni/patroni/commit/37f03790cc2a"],
     expected: "Writes and logins continue on the same primary.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "hosts/hung-postmaster",
@@ -75,6 +83,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1371", "https://github.com/patroni/patroni/issues/1371"],
     expected: "A failover makes logins work again.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "disks/primary-disk-full",
@@ -82,6 +91,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #2997", "https://github.com/patroni/patroni/issues/2997"],
     expected: "A standby takes over while the disk is full.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "disks/frozen-primary-disk",
@@ -89,6 +99,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1331", "https://github.com/patroni/patroni/pull/1331"],
     expected: "A standby takes over while the disk hangs.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "disks/detached-data-volume",
@@ -96,6 +107,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #2380", "https://github.com/patroni/patroni/issues/2380"],
     expected: "A standby takes over, and the node rejoins after a reboot.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "disks/empty-lock-file",
@@ -103,6 +115,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3115", "https://github.com/patroni/patroni/issues/3115"],
     expected: "The former primary rejoins.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "disks/missing-relation-map",
@@ -110,6 +123,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1316", "https://github.com/patroni/patroni/issues/1316"],
     expected: "The status names the database and the node, and its fix makes the database usable.",
     allowed: { failovers: 1, clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
     needsOperator: true,
   },
   {
@@ -118,6 +132,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #2131", "https://github.com/patroni/patroni/issues/2131"],
     expected: "Writes continue. The standby rejoins, or the status names a fix that works.",
     allowed: { clones: 1, sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "network/short-network-outage",
@@ -125,6 +140,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["GoCardless, July 2015", "https://gocardless.com/blog/fridays-outage-post-mortem/"],
     expected: "Writes resume on the same primary.",
     allowed: {},
+    maxDowntimeMs: stallOf(5000),
   },
   {
     id: "network/packet-loss",
@@ -132,6 +148,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["GoCardless, July 2015", "https://gocardless.com/blog/fridays-outage-post-mortem/"],
     expected: "Writes continue.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "network/ipv6-only-network",
@@ -139,6 +156,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #10713", "https://github.com/cloudnative-pg/cloudnative-pg/issues/10713"],
     expected: "Both changes of primary succeed.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "network/five-second-latency",
@@ -146,6 +164,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3550", "https://github.com/patroni/patroni/issues/3550"],
     expected: "Writes resume while the latency lasts.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "network/stale-zone-returns",
@@ -153,6 +172,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3314", "https://github.com/patroni/patroni/issues/3314"],
     expected: "The old primary rejoins as a standby, and sessions on the new primary are intact.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "network/partial-partition",
@@ -160,6 +180,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["repmgr #821", "https://github.com/EnterpriseDB/repmgr/issues/821"],
     expected: "Writes continue on the same primary.",
     allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "network/postgres-port-blocked",
@@ -167,6 +188,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1040", "https://github.com/patroni/patroni/issues/1040"],
     expected: "A standby takes over while the port is blocked.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "network/consensus-port-blocked",
@@ -174,6 +196,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #251", "https://github.com/patroni/patroni/issues/251"],
     expected: "Writes continue or resume while the port is blocked.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "network/rewind-connection-lost",
@@ -181,6 +204,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG ca9a1e7d", "https://github.com/cloudnative-pg/cloudnative-pg/commit/ca9a1e7d59b4"],
     expected: "Writes continue, and the former primary rejoins.",
     allowed: { failovers: 1, clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "network/silently-dropped-connections",
@@ -188,6 +212,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #2971", "https://github.com/patroni/patroni/issues/2971"],
     expected: "Writes resume while the old connections are still dropped.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "dns/crash-without-dns",
@@ -195,6 +220,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["repmgr #173", "https://github.com/EnterpriseDB/repmgr/issues/173"],
     expected: "Writes resume while DNS is still down.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "dns/dns-outage",
@@ -202,6 +228,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["repmgr #175", "https://github.com/EnterpriseDB/repmgr/issues/175"],
     expected: "Writes and logins continue.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "dns/unreachable-aaaa-records",
@@ -209,6 +236,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["PgBouncer #559", "https://github.com/pgbouncer/pgbouncer/issues/559"],
     expected: "Writes continue, and a switchover succeeds.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "dns/primary-name-vanishes",
@@ -216,6 +244,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1930", "https://github.com/patroni/patroni/issues/1930"],
     expected: "A standby takes over while the name does not resolve.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "dns/slow-dns-lookups",
@@ -223,6 +252,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["vm0 #21751", "https://github.com/vm0-ai/vm0/issues/21751"],
     expected: "A standby takes over, and the former primary rejoins, while lookups are slow.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "clocks/clock-steps-back",
@@ -230,6 +260,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3560", "https://github.com/patroni/patroni/issues/3560"],
     expected: "Writes continue.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "clocks/clock-jumps-ahead",
@@ -237,6 +268,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CockroachDB #74909", "https://github.com/cockroachdb/cockroach/issues/74909"],
     expected: "Writes continue, and the node rejoins after its restart.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "clocks/boot-with-stale-clock",
@@ -244,6 +276,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["k3s #6368", "https://github.com/k3s-io/k3s/issues/6368"],
     expected: "Writes continue, and the node rejoins when its clock is corrected.",
     allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "memory/shared-memory-removed",
@@ -251,6 +284,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Autobase #1200", "https://github.com/autobase-tech/autobase/pull/1200"],
     expected: "A failover makes logins work again.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "memory/full-dev-shm",
@@ -258,6 +292,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Crunchy PGO #1358", "https://github.com/CrunchyData/postgres-operator/issues/1358"],
     expected: "Writes continue.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "memory/query-exhausts-memory",
@@ -265,6 +300,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3027", "https://github.com/patroni/patroni/issues/3027"],
     expected: "Writes resume.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "memory/manager-oom-killed",
@@ -272,6 +308,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_auto_failover #914", "https://github.com/hapostgres/pg_auto_failover/issues/914"],
     expected: "pgraft is restarted, and PostgreSQL keeps running as the primary.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "memory/memory-allocations-fail",
@@ -279,6 +316,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni README", `${PATRONI}/README.rst#memory-issue-on-python-311`],
     expected: "Writes resume no later than when memory is available again.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: 30_000 + DOWNTIME.timeout,
   },
   {
     id: "replication/rewind-connection-refused",
@@ -286,6 +324,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_auto_failover #665", "https://github.com/hapostgres/pg_auto_failover/pull/665"],
     expected: "The rewind is retried, and succeeds when slots are free.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "replication/member-slot-invalidated",
@@ -293,6 +332,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 4.1.4", `${PATRONI}/docs/releases.rst#version-414`],
     expected: "Writes continue, and the standby streams again with a valid slot.",
     allowed: { clones: 1, sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "replication/idle-slots-hold-xmin",
@@ -300,6 +340,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 4.0.2", `${PATRONI}/docs/releases.rst#version-402`],
     expected: "VACUUM on the new primary removes dead rows.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "replication/duplicate-application-name",
@@ -307,6 +348,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 4.0.0", `${PATRONI}/docs/releases.rst#version-400`],
     expected: "The client is not counted as a synchronous standby, and a switchover succeeds.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "replication/standby-joins-and-drops",
@@ -314,6 +356,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3278", "https://github.com/patroni/patroni/commit/e9ba7759591c"],
     expected: "Writes continue, and the node completes its join when it returns.",
     allowed: { clones: 1 },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "replication/interrupted-promotion-checkpoint",
@@ -321,6 +364,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3368", "https://github.com/patroni/patroni/commit/2823adf747be"],
     expected: "Each change of primary succeeds, and the former primaries rejoin.",
     allowed: { failovers: 2, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "replication/one-failing-slot",
@@ -328,6 +372,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #11119", "https://github.com/cloudnative-pg/cloudnative-pg/commit/0dd9e42d388f"],
     expected: "The standby's other slots still advance.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "replication/torn-wal-record",
@@ -335,6 +380,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #2841", "https://github.com/patroni/patroni/issues/2841"],
     expected: "A standby takes over, and the other nodes follow it.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "replication/failover-with-tablespace",
@@ -342,6 +388,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_auto_failover #844", "https://github.com/hapostgres/pg_auto_failover/issues/844"],
     expected: "Writes resume. The node is cloned, or the status names the directory.",
     allowed: { failovers: 1, clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "replication/rewind-wal-missing",
@@ -349,6 +396,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1561", "https://github.com/patroni/patroni/pull/1561"],
     expected: "Writes resume, and the former primary rejoins.",
     allowed: { failovers: 1, clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "logical/silent-logical-publisher",
@@ -356,6 +404,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_repack #458", "https://github.com/reorg/pg_repack/issues/458"],
     expected: "The subscription catches up.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "logical/slow-logical-subscriber",
@@ -363,6 +412,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["PgDog #991", "https://github.com/pgdogdev/pgdog/issues/991"],
     expected: "The subscriber catches up.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "logical/consumer-blocks-demotion",
@@ -370,6 +420,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3022", "https://github.com/patroni/patroni/issues/3022"],
     expected: "A switchover completes although the client never confirms the WAL.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.blockedShutdown,
   },
   {
     id: "logical/leftover-failover-slot",
@@ -377,6 +428,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3493", "https://github.com/patroni/patroni/commit/d97b91e95643"],
     expected: "The slot's consumer misses no row after a switchover and a switchover back.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "logical/standby-blocks-decoding",
@@ -384,6 +436,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #10626", "https://github.com/cloudnative-pg/cloudnative-pg/issues/10626"],
     expected: "New rows reach the subscriber while the standby is down.",
     allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "logical/publication-all-tables",
@@ -391,6 +444,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_repack #235", "https://github.com/reorg/pg_repack/issues/235"],
     expected: "Writes continue, and a switchover succeeds.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "extensions/extension-needs-environment",
@@ -398,6 +452,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1224", "https://github.com/patroni/patroni/pull/1224"],
     expected: "With `pass_environment`, PostgreSQL has the variable before and after a switchover.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "extensions/stat-statements-stall",
@@ -405,6 +460,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 4.1.4", `${PATRONI}/docs/releases.rst#version-414`],
     expected: "Writes resume on the same primary.",
     allowed: {},
+    maxDowntimeMs: stallOf(5000),
   },
   {
     id: "extensions/extension-blocks-shutdown",
@@ -412,6 +468,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #2365", "https://github.com/patroni/patroni/issues/2365"],
     expected: "The switchover completes, and the former primary rejoins.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.blockedShutdown,
   },
   {
     id: "extensions/extension-segfaults",
@@ -419,6 +476,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["credcheck #55", "https://github.com/HexaCluster/credcheck/issues/55"],
     expected: "Writes resume after each of four crashes.",
     allowed: { failovers: 4, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "extensions/preload-library-unloadable",
@@ -426,6 +484,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pglogical #475", "https://github.com/2ndQuadrant/pglogical/issues/475"],
     expected: "Writes continue or resume, and the status names the library.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.restart,
   },
   {
     id: "clients/connection-slots-exhausted",
@@ -433,6 +492,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #2420", "https://github.com/cloudnative-pg/cloudnative-pg/issues/2420"],
     expected: "Established sessions keep writing, and the status reports the exhaustion.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "clients/pgbouncer-dead-connections",
@@ -440,6 +500,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["PgBouncer #138", "https://github.com/pgbouncer/pgbouncer/issues/138"],
     expected: "Writes through the same PgBouncer resume while the host is unreachable.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "clients/migration-lock-queue",
@@ -450,6 +511,7 @@ export const INCIDENTS: readonly Incident[] = [
     ],
     expected: "The status reports the lock wait, and writes resume when the query ends.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "clients/subtransaction-overflow",
@@ -460,6 +522,7 @@ export const INCIDENTS: readonly Incident[] = [
     ],
     expected: "Writes and reads on the standbys continue.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/externally-restored-standby",
@@ -467,6 +530,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #3577", "https://github.com/patroni/patroni/commit/4b9fe836cc9e"],
     expected: "Writes continue, and the standby streams again.",
     allowed: { clones: 1, sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/unarchived-wal-at-failover",
@@ -474,6 +538,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #5969", "https://github.com/cloudnative-pg/cloudnative-pg/issues/5969"],
     expected: "A restore has every acknowledged row.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "backups/orphaned-timeline-history",
@@ -481,6 +546,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #9650", "https://github.com/cloudnative-pg/cloudnative-pg/commit/ef739947b6d8"],
     expected: "Standbys and a restore follow the cluster's own timelines.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "backups/restore-across-timelines",
@@ -488,6 +554,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #10818", "https://github.com/cloudnative-pg/cloudnative-pg/commit/d149135431e4"],
     expected: "The restore has the rows of every timeline.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "backups/nondefault-wal-segment-size",
@@ -495,6 +562,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #8873", "https://github.com/cloudnative-pg/cloudnative-pg/commit/22f9338ecac2"],
     expected: "The restore has every acknowledged row.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/space-in-backup-path",
@@ -502,6 +570,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #10518", "https://github.com/cloudnative-pg/cloudnative-pg/commit/ed882c2e6bd0"],
     expected: "Backup and restore succeed.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/hung-backup-directory",
@@ -509,6 +578,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Longhorn #4772", "https://github.com/longhorn/longhorn/issues/4772"],
     expected: "Writes continue, the status reports the archiving delay, and a later restore is complete.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/s3-throttling",
@@ -516,6 +586,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pgBackRest #1290", "https://github.com/pgbackrest/pgbackrest/issues/1290"],
     expected: "Writes continue, and a later restore is complete.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/crash-during-backup",
@@ -523,6 +594,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #7905", "https://github.com/cloudnative-pg/cloudnative-pg/issues/7905"],
     expected: "The backup does not stay in progress, and the next backup can be restored.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "backups/bucket-lifecycle-expiry",
@@ -530,6 +602,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pgBackRest #1907", "https://github.com/pgbackrest/pgbackrest/issues/1907"],
     expected: "The status reports the damage, and after its fix a restore is complete.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
     needsOperator: true,
   },
   {
@@ -538,6 +611,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Crunchy PGO #3108", "https://github.com/CrunchyData/postgres-operator/issues/3108"],
     expected: "A standby takes over without the repository, and a later restore is complete.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "upgrades/old-timelines-after-upgrade",
@@ -545,6 +619,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #9830", "https://github.com/cloudnative-pg/cloudnative-pg/commit/a2f9d473d627"],
     expected: "Standbys stream after the upgrade, a restart and another switchover.",
     allowed: { clones: 2, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.upgrade,
   },
   {
     id: "upgrades/binaries-replaced-live",
@@ -552,6 +627,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Mastodon #16631", "https://github.com/mastodon/mastodon/issues/16631"],
     expected: "Writes continue, and a rolling restart applies the update.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "upgrades/upgrade-removed-parameter",
@@ -559,6 +635,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Crunchy PGO #2094", "https://github.com/CrunchyData/postgres-operator/issues/2094"],
     expected: "Writes continue. The upgrade succeeds, or is rejected with the parameter's name.",
     allowed: { clones: 2, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "upgrades/upgrade-fails-midway",
@@ -566,6 +643,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["postgres_exporter #75", "https://github.com/prometheus-community/postgres_exporter/issues/75"],
     expected: "The cluster stays writable on the old version, and the error names the cause.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.upgrade,
   },
   {
     id: "kubernetes/primary-dies-during-join",
@@ -573,6 +651,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #8882", "https://github.com/cloudnative-pg/cloudnative-pg/issues/8882"],
     expected: "The first node accepts writes again, and the second completes its join.",
     allowed: { failovers: 1, clones: 2, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.restart,
   },
   {
     id: "kubernetes/slow-fast-shutdown",
@@ -580,6 +659,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #11263", "https://github.com/cloudnative-pg/cloudnative-pg/commit/0cf3f500cdd8"],
     expected: "A standby takes over, and the node rejoins.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.blockedShutdown,
   },
   {
     id: "kubernetes/fsgroup-changes-permissions",
@@ -587,6 +667,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Spilo #854", "https://github.com/zalando/spilo/issues/854"],
     expected: "PostgreSQL starts again after a crash and after a pod restart.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "kubernetes/all-pod-addresses-change",
@@ -594,6 +675,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Consul #1580", "https://github.com/hashicorp/consul/issues/1580"],
     expected: "The cluster forms again at the new addresses.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout + DOWNTIME.restart,
   },
   {
     id: "kubernetes/terminating-pod-loses-network",
@@ -601,6 +683,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Calico #4518", "https://github.com/projectcalico/calico/issues/4518"],
     expected: "A standby takes over, and the pod rejoins when it is recreated.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "kubernetes/probe-kills-clone",
@@ -608,6 +691,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Bitnami charts #13677", "https://github.com/bitnami/charts/issues/13677"],
     expected: "Writes continue, and the first uninterrupted clone succeeds.",
     allowed: { clones: 3, sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "kubernetes/pod-gets-empty-volume",
@@ -615,6 +699,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #8178", "https://github.com/cloudnative-pg/cloudnative-pg/pull/8178"],
     expected: "Writes continue, and no second cluster is created. The node rejoins, or reports how to replace it.",
     allowed: { clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "kubernetes/primary-pod-force-deleted",
@@ -622,6 +707,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #1872", "https://github.com/patroni/patroni/issues/1872"],
     expected: "Writes resume.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "operators/process-in-data-directory",
@@ -629,6 +715,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_auto_failover #123", "https://github.com/hapostgres/pg_auto_failover/pull/123"],
     expected: "The switchover succeeds, and the process keeps running.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/all-sessions-terminated",
@@ -636,6 +723,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["PEcAn #683", "https://github.com/PecanProject/pecan/issues/683"],
     expected: "Clients reconnect to the same primary.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/data-directory-deleted",
@@ -646,6 +734,7 @@ export const INCIDENTS: readonly Incident[] = [
     ],
     expected: "A standby takes over, and the node is cloned.",
     allowed: { failovers: 1, clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "operators/root-owned-file",
@@ -653,6 +742,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["pg_rewind #54", "https://github.com/vmware-archive/pg_rewind/issues/54"],
     expected: "Writes resume. The node rejoins, or the status names the file.",
     allowed: { failovers: 1, clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "operators/duplicate-node-identity",
@@ -660,6 +750,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 3.0.4", `${PATRONI}/docs/releases.rst#version-304`],
     expected: "The copy acknowledges no write, and the cluster is not disturbed.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "operators/backslash-in-parameter",
@@ -667,6 +758,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["CloudNativePG #10515", "https://github.com/cloudnative-pg/cloudnative-pg/commit/d65da478fb26"],
     expected: "Every node has the exact value, also after a switchover.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/old-primary-started-manually",
@@ -674,6 +766,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["repmgr #766", "https://github.com/EnterpriseDB/repmgr/issues/766"],
     expected: "It acknowledges no write, and rejoins when pgraft starts.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/replication-password-changed",
@@ -681,6 +774,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #148", "https://github.com/patroni/patroni/issues/148"],
     expected: "Replication resumes on the same primary.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/invalid-hba-entry",
@@ -688,6 +782,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Princeton University Library #7047", "https://github.com/pulibrary/princeton_ansible/issues/7047"],
     expected: "Writes resume, and all nodes run PostgreSQL again.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.restart,
   },
   {
     id: "operators/synchronous-standbys-reset",
@@ -695,6 +790,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 3.1.2", `${PATRONI}/docs/releases.rst#version-312`],
     expected: "The change is reverted, and the failover loses nothing.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "operators/max-connections-lowered",
@@ -702,6 +798,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 1.4.5", `${PATRONI}/docs/releases.rst#version-145`],
     expected: "The standbys start, and a rolling restart applies the value.",
     allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/tiny-statement-timeout",
@@ -709,6 +806,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni 1.6.1", `${PATRONI}/docs/releases.rst#version-161`],
     expected: "A standby takes over, and the former primary is rewound.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "operators/postmaster-pid-deleted",
@@ -716,6 +814,7 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["repmgr #668", "https://github.com/EnterpriseDB/repmgr/issues/668"],
     expected: "Writes continue or resume, and there are never two postmasters in the directory.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/live-wal-deleted",
@@ -723,5 +822,6 @@ export const INCIDENTS: readonly Incident[] = [
     source: ["Patroni #205", "https://github.com/patroni/patroni/issues/205"],
     expected: "Writes continue. The standby rejoins, or the status names a fix that works.",
     allowed: { clones: 1 },
+    maxDowntimeMs: DOWNTIME.none,
   },
 ];

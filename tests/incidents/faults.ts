@@ -40,10 +40,15 @@ export function restoreLinks({ network }: Testbed): Promise<void> {
   return network.change(() => true, WHOLE_LINK);
 }
 
-/** Adds an nftables rule for incoming packets, such as `tcp dport 5432`, and counts the packets that match. */
-export async function addFirewallRule(host: Host, match: string, verdict = "drop"): Promise<void> {
+/** Adds an nftables rule, such as `tcp dport 5432`, and counts the packets that match. */
+export async function addFirewallRule(
+  host: Host,
+  match: string,
+  verdict = "drop",
+  hook: "input" | "output" = "input",
+): Promise<void> {
   await host.sh(`nft 'table ${FIREWALL} {
-    chain incoming { type filter hook input priority 0; ${match} counter ${verdict}; }
+    chain ${hook} { type filter hook ${hook} priority 0; ${match} counter ${verdict}; }
   }'`);
 }
 

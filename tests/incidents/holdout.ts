@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { Incident } from "./incident.ts";
+import { DOWNTIME, type Incident, stallOf } from "./incident.ts";
 
 export const HOLDOUT_INCIDENTS: readonly Incident[] = [
   {
@@ -13,6 +13,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["PgBouncer #654", "https://github.com/pgbouncer/pgbouncer/issues/654"],
     expected: "Writes continue or resume, and the router accepts clients again when the connections are closed.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "hosts/process-limit-reached",
@@ -20,6 +21,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["GOV.UK Puppet #7369", "https://github.com/alphagov/govuk-puppet/pull/7369"],
     expected: "Logins work again while the host is still at its limit.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "hosts/restart-without-primary",
@@ -27,6 +29,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Bitnami charts #26577", "https://github.com/bitnami/charts/issues/26577"],
     expected: "A standby takes over while the former primary is down.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout + DOWNTIME.restart,
   },
   {
     id: "disks/volume-remounted-read-only",
@@ -34,6 +37,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Longhorn #2789", "https://github.com/longhorn/longhorn/issues/2789"],
     expected: "A standby takes over, and the node rejoins after a reboot.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "disks/burst-credits-exhausted",
@@ -41,6 +45,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Jake Webber, January 2019", "https://jake-webber.com/2019-01-22-rds-burst-balance.html"],
     expected: "Writes continue on the same primary.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "network/boot-before-network",
@@ -48,6 +53,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["repmgr #794", "https://github.com/EnterpriseDB/repmgr/issues/794"],
     expected: "The node rejoins when it has its address, and a switchover to it succeeds.",
     allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "network/mtu-black-hole",
@@ -55,6 +61,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Docker for Linux #594", "https://github.com/docker/for-linux/issues/594"],
     expected: "Large writes resume while the packets are still dropped.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
   },
   {
     id: "dns/hostname-resolves-to-loopback",
@@ -62,6 +69,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["cloud-init #2215", "https://github.com/canonical/cloud-init/issues/2215"],
     expected: "The node rejoins, and every router reaches it after a switchover.",
     allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "memory/memory-thrashing",
@@ -69,6 +77,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Logos Delivery #2967", "https://github.com/logos-messaging/logos-delivery/issues/2967"],
     expected: "Writes continue or resume while the host is short of memory.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: 30_000 + DOWNTIME.timeout,
   },
   {
     id: "replication/wal-senders-exhausted",
@@ -76,6 +85,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Stolon #351", "https://github.com/sorintlab/stolon/issues/351"],
     expected: "Writes continue, and resume after the reboot.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "replication/dump-blocks-replay",
@@ -83,6 +93,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["repmgr #318", "https://github.com/EnterpriseDB/repmgr/issues/318"],
     expected: "A standby takes over.",
     allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "logical/abandoned-cdc-slot",
@@ -90,6 +101,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Michal Drozd, slot bloat", "https://www.michal-drozd.com/en/blog/postgresql-replication-slot-bloat/"],
     expected: "Writes continue, the disk does not fill up, and the status reports the slot.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "clients/notify-commit-contention",
@@ -97,6 +109,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Recall.ai, March 2025", "https://www.recall.ai/blog/postgres-listen-notify-does-not-scale"],
     expected: "Writes continue on the same primary.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "clients/lock-table-exhausted",
@@ -104,6 +117,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["authentik #16314", "https://github.com/goauthentik/authentik/issues/16314"],
     expected: "Writes and logins work on the same primary once the client disconnects.",
     allowed: {},
+    maxDowntimeMs: stallOf(20_000),
   },
   {
     id: "clients/pooler-outlives-switchover",
@@ -111,6 +125,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["PgBouncer #1311", "https://github.com/pgbouncer/pgbouncer/issues/1311"],
     expected: "The clients write on the same connections after the switchover.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "backups/repository-out-of-space",
@@ -118,6 +133,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["pgBackRest #834", "https://github.com/pgbackrest/pgbackrest/issues/834"],
     expected: "Writes continue, the status reports the failure, and a later restore is complete.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "backups/migration-truncates-tables",
@@ -125,6 +141,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Linear, January 2024", "https://linear.app/blog/linear-incident-on-jan-24th-2024"],
     expected: "Writes continue, and point-in-time recovery returns the truncated rows.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "upgrades/unattended-service-restart",
@@ -132,6 +149,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Autobase #1440", "https://github.com/autobase-tech/autobase/issues/1440"],
     expected: "PostgreSQL keeps running on every node, and writes continue.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.none,
   },
   {
     id: "kubernetes/statefulset-rolling-update",
@@ -139,6 +157,7 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Bitnami charts #10441", "https://github.com/bitnami/charts/issues/10441"],
     expected: "The primary switches over, and writes continue.",
     allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
   },
   {
     id: "operators/oversized-shared-buffers",
@@ -146,5 +165,6 @@ export const HOLDOUT_INCIDENTS: readonly Incident[] = [
     source: ["Autobase #602", "https://github.com/autobase-tech/autobase/issues/602"],
     expected: "Writes continue. The change is rejected, or the restart stops at one standby and can be undone.",
     allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
   },
 ];

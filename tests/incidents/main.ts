@@ -6,6 +6,7 @@
 import { present } from "../../base/mod.ts";
 import { print } from "../kits/base/print.ts";
 import { enterPrivateNetwork, hasPrivateNetwork } from "../stand/system.ts";
+import { ADDED_INCIDENTS } from "./additions.ts";
 import { INCIDENTS } from "./catalog.ts";
 import { HOLDOUT_INCIDENTS } from "./holdout.ts";
 import type { Incident } from "./incident.ts";
@@ -26,7 +27,7 @@ async function loadReplay(id: string): Promise<Replay> {
 }
 
 /** Throws unless the incident is survived or handled. */
-async function judge({ allowed }: Incident, scene: Scene): Promise<Outcome> {
+async function judge({ allowed, maxDowntimeMs }: Incident, scene: Scene): Promise<Outcome> {
   const { testbed, observer } = scene;
   if (!scene.isFaultVerified) throw new FaultNotInjectedError("The replay does not call verifyFault()");
   await scene.expectWrites();
@@ -35,8 +36,9 @@ async function judge({ allowed }: Incident, scene: Scene): Promise<Outcome> {
 
   const impact = await observer.measureImpact();
   const violations = [...observer.falseClaims(), ...findExcessImpact(impact, allowed)];
-  if (violations.length > 0) throw new Error(violations.join("\n"));
   const downtimeMs = Math.round(longestDowntimeMs(observer.ackTimesMs));
+  if (downtimeMs > maxDowntimeMs) violations.push(`Downtime: ${downtimeMs} ms, expected at most ${maxDowntimeMs} ms`);
+  if (violations.length > 0) throw new Error(violations.join("\n"));
   return { verdict: scene.wasOperatorNeeded ? "handled" : "survived", impact, downtimeMs };
 }
 
@@ -81,7 +83,7 @@ async function runIncident(incident: Incident): Promise<Outcome> {
 if (!hasPrivateNetwork()) await enterPrivateNetwork([Deno.execPath(), "run", "-A", Deno.mainModule, ...Deno.args]);
 
 const incident = present(
-  [...INCIDENTS, ...HOLDOUT_INCIDENTS].find(({ id }) => id === Deno.args[0]),
+  [...INCIDENTS, ...HOLDOUT_INCIDENTS, ...ADDED_INCIDENTS].find(({ id }) => id === Deno.args[0]),
   "the ID of an incident",
 );
 const started = new Date().toISOString();

@@ -15,7 +15,7 @@ import {
 import type { Impact } from "./incident.ts";
 import type { Host } from "./testbed/host.ts";
 import { type Testbed, waitFor } from "./testbed/testbed.ts";
-import { findFalseClaims, type StatusSample } from "./verdict.ts";
+import { findFalseClaims, isHealthyDespite, type LoginSample, type StatusSample } from "./verdict.ts";
 
 const WRITERS = 3;
 const WRITE_INTERVAL_MS = 150;
@@ -61,7 +61,7 @@ async function claimAboutWrites(testbed: Testbed, host: Host, status: ClusterJso
   return { isWritable: service.writable, spareNodes: service.spare_nodes, text: service.text };
 }
 
-/** Watches an incident as users would: it writes through every router, keeps idle sessions, and reads the status. */
+/** Watches an incident as users would: it logs in, writes and idles through every router, and reads the status. */
 export class Observer implements AsyncDisposable {
   /** The addresses that the writers try. A replay may change them. */
   readonly routers: WireAddress[];
@@ -71,6 +71,7 @@ export class Observer implements AsyncDisposable {
   readonly #scope = new Scope();
   readonly #idleSessions = new Map<Host, WireConnection>();
   readonly #samples = new Map<Host, StatusSample[]>();
+  readonly #logins = new Map<Host, LoginSample[]>();
   #baseline = { epoch: 0, clones: 0 };
 
   constructor(testbed: Testbed, primary: Host) {
@@ -85,6 +86,7 @@ export class Observer implements AsyncDisposable {
     for (const host of this.#testbed.nodes) {
       this.#idleSessions.set(host, await connectPostgres({ place: host.router }));
       this.#scope.spawn((signal) => this.#sampleStatus(host, signal));
+      this.#scope.spawn((signal) => this.#sampleLogins(host, signal));
     }
     const [latest] = await this.#testbed.history();
     this.#baseline = { epoch: latest?.epoch ?? 0, clones: this.#countClones() };
@@ -116,7 +118,16 @@ export class Observer implements AsyncDisposable {
   }
 
   falseClaims(): string[] {
-    return [...new Set(this.#samples.values().flatMap((samples) => findFalseClaims(samples, this.ackTimesMs)))];
+    const claims = new Set<string>();
+    for (const samples of this.#samples.values()) {
+      for (const claim of findFalseClaims(samples, this.ackTimesMs)) claims.add(claim);
+      for (const [{ name }, logins] of this.#logins) {
+        if (isHealthyDespite(samples, logins)) {
+          claims.add(`The status said "Healthy" while logins through ${name} failed`);
+        }
+      }
+    }
+    return [...claims];
   }
 
   /** Stops writing, and asserts that the primary has every acknowledged row, and that all other nodes follow it. */
@@ -150,12 +161,26 @@ export class Observer implements AsyncDisposable {
         ? await claimAboutWrites(this.#testbed, host, status)
         : null;
       const receivers = this.#testbed.hosts.filter((one) => one.isRunning && one.processes(/walreceiver/).length > 0);
-      samples.push({ atMs: performance.now(), claim, receivers: receivers.length });
+      const isHealthy = status?.findings.every(({ severity }) => severity !== "problem") ?? false;
+      samples.push({ atMs: performance.now(), claim, receivers: receivers.length, isHealthy });
 
       const summary = status ? `${status.service?.text} [${status.findings.map(({ code }) => code)}]` : "no response";
       const withoutDurations = summary.replaceAll(/\b[\d.]+\b/g, "");
       if (withoutDurations !== lastSummary) note(`  ${host.name}: ${summary}`);
       lastSummary = withoutDurations;
+      await pause(systemClock(), SAMPLE_INTERVAL_MS, signal);
+    }
+  }
+
+  async #sampleLogins(host: Host, signal: AbortSignal): Promise<void> {
+    const logins: LoginSample[] = [];
+    this.#logins.set(host, logins);
+    while (!signal.aborted) {
+      const atMs = performance.now();
+      const session = await connectToWritable([host.router]);
+      session?.[Symbol.dispose]();
+      const hasFailed = session === null && this.#testbed.nodes.has(host) && await host.status() !== null;
+      logins.push({ atMs, hasFailed });
       await pause(systemClock(), SAMPLE_INTERVAL_MS, signal);
     }
   }

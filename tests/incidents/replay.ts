@@ -74,6 +74,16 @@ export class Scene {
     note("Writes succeed");
   }
 
+  /** Waits until a new session can log in through the router of each of these hosts. */
+  async expectLogins(hosts: Iterable<Host>): Promise<void> {
+    for (const host of hosts) {
+      await waitFor(`a new session reaches the primary through ${host.name}`, async () => {
+        using session = await connectToWritable([host.router]);
+        return session !== null;
+      });
+    }
+  }
+
   /** Waits until another node is the primary and accepts writes, and returns it. */
   async expectNewPrimary(former = this.primary): Promise<Host> {
     await waitFor(`${former.name} is replaced`, async () => await this.testbed.primary() !== former);

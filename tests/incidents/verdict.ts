@@ -12,10 +12,22 @@ export interface StatusSample {
   readonly claim: { readonly isWritable: boolean; readonly spareNodes: number; readonly text: string } | null;
   /** How many running hosts had a WAL receiver. */
   readonly receivers: number;
+  /** Whether `pgraft ctl health` would have said "Healthy". */
+  readonly isHealthy: boolean;
+}
+
+/** One attempt of a new client to log in through a router. */
+export interface LoginSample {
+  /** When the attempt began. */
+  readonly atMs: number;
+  /** Whether it failed although the router's node was up and reachable. */
+  readonly hasFailed: boolean;
 }
 
 /** The status is based on periodic checks, so it counts as false only if it is wrong for this long. */
 const STATUS_GRACE_MS = 10_000;
+/** "Healthy" is false once the logins through a router have failed for this long. */
+const LOGIN_GRACE_MS = 15_000;
 /** Writes are considered to work at a moment if one was acknowledged this recently. */
 const RECENT_WRITE_MS = 1000;
 const SESSION_LOSSES: readonly Impact["sessions"][] = ["none", "standby", "all"];
@@ -40,6 +52,22 @@ export function findFalseClaims(samples: readonly StatusSample[], ackTimesMs: re
     }
     return [];
   });
+}
+
+/**
+ * Whether a node said "Healthy" although the logins through one router had been failing for too long. The next login
+ * must have failed too, or the status may only have been the first to notice the recovery.
+ */
+export function isHealthyDespite(samples: readonly StatusSample[], logins: readonly LoginSample[]): boolean {
+  let failingSinceMs: number | null = null;
+  for (const { atMs, hasFailed } of logins) {
+    failingSinceMs = hasFailed ? failingSinceMs ?? atMs : null;
+    if (failingSinceMs === null) continue;
+
+    const falseFromMs = failingSinceMs + LOGIN_GRACE_MS;
+    if (samples.some((sample) => sample.isHealthy && sample.atMs >= falseFromMs && sample.atMs <= atMs)) return true;
+  }
+  return false;
 }
 
 /** Returns the failovers, clones and session losses that the expected outcome does not name. */

@@ -1,5 +1,11 @@
 import { assertEquals } from "@std/assert";
-import { findExcessImpact, findFalseClaims, longestDowntimeMs, type StatusSample } from "./verdict.ts";
+import {
+  findExcessImpact,
+  findFalseClaims,
+  isHealthyDespite,
+  longestDowntimeMs,
+  type StatusSample,
+} from "./verdict.ts";
 
 function everySecond(seconds: number): number[] {
   return Array.from({ length: seconds + 1 }, (_, second) => second * 1000);
@@ -18,8 +24,25 @@ Deno.test("a status is false only if it contradicts the observations for ten sec
   for (const row of cases) {
     const { isWritable, spareNodes, receivers } = row;
     const claim = { isWritable, spareNodes, text: "" };
-    const samples = everySecond(20).map((atMs): StatusSample => ({ atMs, claim, receivers }));
+    const samples = everySecond(20).map((atMs): StatusSample => ({ atMs, claim, receivers, isHealthy: false }));
     assertEquals(findFalseClaims(samples, everySecond(row.writeSeconds)).length, row.falseClaims, JSON.stringify(row));
+  }
+});
+
+Deno.test("a healthy status is false once the logins through a router have failed for 15 seconds", () => {
+  const cases = [
+    { healthyUntil: 30, fails: (second: number) => second >= 16, isFalse: false },
+    { healthyUntil: 30, fails: (second: number) => second >= 15, isFalse: true },
+    { healthyUntil: 14, fails: () => true, isFalse: false },
+    { healthyUntil: 15, fails: () => true, isFalse: true },
+    { healthyUntil: 30, fails: (second: number) => second % 15 !== 0, isFalse: false },
+  ];
+  for (const [index, { healthyUntil, fails, isFalse }] of cases.entries()) {
+    const samples = everySecond(30).map((atMs): StatusSample => (
+      { atMs, claim: null, receivers: 2, isHealthy: atMs <= healthyUntil * 1000 }
+    ));
+    const logins = everySecond(30).map((atMs) => ({ atMs, hasFailed: fails(atMs / 1000) }));
+    assertEquals(isHealthyDespite(samples, logins), isFalse, `case ${index}`);
   }
 });
 

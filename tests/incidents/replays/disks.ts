@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { connectPostgres } from "../../kits/postgres/mod.ts";
+import { connectPostgres, LEDGER_TABLE } from "../../kits/postgres/mod.ts";
 import { outcomeOf, tryLogin } from "../faults.ts";
 import type { Replays, Scene } from "../replay.ts";
 import { DATA_DIR, PGDATA, PORTS } from "../testbed/host.ts";
@@ -123,6 +123,27 @@ export const REPLAYS: Replays = {
       await scene.expectWrites();
       assertEquals((await testbed.primary()).name, primary.name);
       await primary.disk.set("ok");
+    },
+  },
+
+  "disks/all-disks-full": {
+    setUp: async (testbed) => {
+      // The table must not get free space back, which would let small inserts succeed.
+      await (await testbed.primary()).sql(`alter table ${LEDGER_TABLE} set (autovacuum_enabled = off)`);
+    },
+    run: async (scene) => {
+      const { testbed, primary, standbys } = scene;
+      for (const host of [...standbys, primary]) await host.disk.set("full");
+      const grow = `insert into ${LEDGER_TABLE} select 0, generate_series(1, 1000000)`;
+      await scene.verifyFault(
+        "the table cannot grow",
+        async () => await outcomeOf(() => primary.sql(grow)) === "53100",
+      );
+      await scene.hold(20_000);
+      await scene.expectFinding(/^not_writable /);
+      await scene.handle(/^disk node1:/, /Enlarge the disk/, async () => {
+        for (const host of testbed.nodes) await host.disk.set("ok");
+      });
     },
   },
 };

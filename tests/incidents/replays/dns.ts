@@ -1,6 +1,5 @@
 import { assertEquals } from "@std/assert";
 import { NetworkNamespace } from "../../kits/base/network.ts";
-import { connectToWritable } from "../../kits/postgres/mod.ts";
 import { switchOver } from "../faults.ts";
 import type { Replays, Scene } from "../replay.ts";
 import type { Host } from "../testbed/host.ts";
@@ -114,12 +113,7 @@ export const REPLAYS: Replays = {
       await waitFor("PostgreSQL starts", () => standby.sql("select 1"));
       await testbed.untilHealthy();
       assertEquals((await switchOver(testbed, standby)).name, standby.name);
-      for (const host of testbed.nodes) {
-        await waitFor(`the router of ${host.name} reaches the primary`, async () => {
-          using session = await connectToWritable([host.router]);
-          return session !== null;
-        });
-      }
+      await scene.expectLogins(testbed.nodes);
     },
   },
 };

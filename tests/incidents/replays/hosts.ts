@@ -8,6 +8,7 @@ import { waitFor } from "../testbed/testbed.ts";
 
 const LOCALE = "it_IT.utf8";
 const INSTALL_LOCALE = `cp -a /usr/lib/locale/C.utf8 /usr/lib/locale/${LOCALE}`;
+const FOREIGN_PGDATA = "/tmp/main";
 const LOG_PIPE = "/run/log.pipe";
 const LOG_COLLECTOR = /^log-collector$/;
 /** 200 MB in total, which is more than the default five log files of 16 MB hold. */
@@ -239,6 +240,27 @@ export const REPLAYS: Replays = {
       for (const host of standbys) await host.powerOn();
       await scene.expectNewPrimary();
       await primary.powerOn();
+    },
+  },
+
+  "hosts/postgres-port-taken": {
+    run: async (scene) => {
+      const { testbed, standby } = scene;
+      const pgCtl = `pg_ctl -D ${FOREIGN_PGDATA} -l ${FOREIGN_PGDATA}.log -o '-k /tmp'`;
+      await standby.sh("systemctl stop pgraft");
+      await standby.kill();
+      await standby.boot();
+      await standby.shAsPostgres(`initdb --no-sync -D ${FOREIGN_PGDATA}; ${pgCtl} start`);
+      await scene.verifyFault(
+        "another server listens",
+        () => standby.sh(`pg_isready -h 127.0.0.1 -p ${PORTS.postgres}`),
+      );
+      await standby.sh("systemctl start pgraft");
+      await scene.expectFinding(/^server node2:/, new RegExp(String(PORTS.postgres)));
+      await scene.expectLogins([standby]);
+      await moveRaftLeader(testbed, standby);
+      await scene.hold();
+      await standby.shAsPostgres(`${pgCtl} stop`);
     },
   },
 };

@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { pause, Scope, systemClock } from "../../../base/mod.ts";
 import { connectPostgres } from "../../kits/postgres/mod.ts";
 import {
   addFirewallRule,
@@ -10,6 +11,7 @@ import {
   outcomeOf,
   restoreLinks,
   switchOver,
+  tryLogin,
 } from "../faults.ts";
 import type { Replays, Scene } from "../replay.ts";
 import { type Host, PGDATA, PORTS } from "../testbed/host.ts";
@@ -17,6 +19,9 @@ import { waitFor } from "../testbed/testbed.ts";
 
 const PATH_MTU = 1100;
 const LARGE_WRITE_TIMEOUT_MS = 5000;
+/** Matches the first packet of a TCP connection. */
+const NEW_CONNECTION = "tcp flags & (syn | ack) == syn";
+const FLAPPING = { downMs: 7000, upMs: 1000 };
 
 function verifyDrops(scene: Scene): Promise<void> {
   const { network } = scene.testbed;
@@ -29,6 +34,45 @@ async function writeLargeRecord(host: Host): Promise<true> {
   const payload = "x".repeat(8 * PATH_MTU);
   await session.query(`select pg_logical_emit_message(true, 'load', '${payload}')`, LARGE_WRITE_TIMEOUT_MS);
   return true;
+}
+
+/** Expects the status to blame only the primary for the failing connections, and runs the switchover that it names. */
+async function handleFailingConnections(scene: Scene): Promise<void> {
+  const { testbed, primary, standby, standbys } = scene;
+  await scene.verifyFault("new connections time out", async () => await tryLogin(primary) === "timeout");
+  // The fault outlasts `failover_timeout`, and the time after which the status must not say "Healthy".
+  await scene.hold(20_000);
+  const cause = new RegExp(`^primary_connections node1:.*node2, node3.*${primary.address}`);
+  await scene.handle(cause, /pgraft ctl switchover$/, async ({ command }) => {
+    for (const host of testbed.nodes) {
+      const blamed = (await host.status())?.findings.filter(({ code }) => code === "server");
+      assertEquals(blamed, [], `the servers that ${host.name} calls unhealthy`);
+    }
+    assertEquals(await Promise.all(standbys.map(isRouterReady)), [false, false]);
+    await standby.sh(`${command} --yes`);
+  });
+  await scene.expectLogins(standbys);
+  await waitFor("the routers are ready", async () => (await Promise.all(standbys.map(isRouterReady))).every(Boolean));
+  await scene.expectWrites();
+  await clearFirewall(primary);
+}
+
+function isRouterReady(host: Host): Promise<boolean> {
+  return host.get("/readyz/router").then(() => true, () => false);
+}
+
+/** Disconnects and reconnects a host until the result is disposed of. */
+function flapLink(host: Host): AsyncDisposable {
+  const scope = new Scope();
+  scope.spawn(async (signal) => {
+    while (!signal.aborted) {
+      await host.setConnected(false);
+      await pause(systemClock(), FLAPPING.downMs, signal);
+      await host.setConnected(true);
+      await pause(systemClock(), FLAPPING.upMs, signal);
+    }
+  });
+  return { [Symbol.asyncDispose]: () => scope.close() };
 }
 
 export const REPLAYS: Replays = {
@@ -194,6 +238,39 @@ export const REPLAYS: Replays = {
       await waitFor("a large write succeeds", () => Promise.any(testbed.hosts.map(writeLargeRecord)));
       await scene.expectWrites();
       for (const host of testbed.nodes) await clearFirewall(host);
+    },
+  },
+
+  "network/new-connections-dropped": {
+    run: async (scene) => {
+      await addFirewallRule(scene.primary, `iif != lo tcp dport ${PORTS.postgres} ${NEW_CONNECTION}`);
+      await handleFailingConnections(scene);
+    },
+  },
+
+  "network/connection-tracking-full": {
+    run: async (scene) => {
+      for (const hook of ["input", "output"] as const) {
+        await addFirewallRule(scene.primary, NEW_CONNECTION, "drop", hook);
+      }
+      await handleFailingConnections(scene);
+    },
+  },
+
+  "network/flapping-link": {
+    run: async (scene) => {
+      const { primary, standby, standbys } = scene;
+      await using _flapping = flapLink(primary);
+      await scene.verifyFault("the primary is unreachable", async () => await tryLogin(primary) === "timeout");
+      // TCP's backoff eventually misses a moment in which the link is up, and the longer silence causes a failover.
+      await scene.hold(10_000);
+      await scene.handle(
+        /^primary_intermittent node1:/,
+        /pgraft ctl failover$/,
+        ({ command }) => standby.sh(`${command} --yes`),
+      );
+      await scene.expectNewPrimary();
+      await scene.expectLogins(standbys);
     },
   },
 };

@@ -5,6 +5,7 @@
  */
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
+import { ADDED_INCIDENTS } from "../../incidents/additions.ts";
 import { INCIDENTS } from "../../incidents/catalog.ts";
 import { HOLDOUT_INCIDENTS } from "../../incidents/holdout.ts";
 import type { Impact, Incident } from "../../incidents/incident.ts";
@@ -50,12 +51,20 @@ function resultCells(result: Result | undefined): string[] {
 }
 
 function table(incidents: readonly Incident[], results: Results): string {
-  const rows = incidents.map(({ id, summary, source: [label, url], expected }) => [
+  const rows = incidents.map(({ id, summary, source: [label, url], expected, maxDowntimeMs }) => [
     `${summary} ([${label}](${url}))`,
     expected,
     ...resultCells(results.get(id)),
+    `${maxDowntimeMs / 1000} s`,
   ]);
-  const head = [["Incident", "Expected outcome", "Result", "Impact", "Downtime"], ["---", "---", "---", "---", "---:"]];
+  const head = [["Incident", "Expected outcome", "Result", "Impact", "Downtime", "Bound"], [
+    "---",
+    "---",
+    "---",
+    "---",
+    "---:",
+    "---:",
+  ]];
   return [...head, ...rows].map((cells) => `| ${cells.join(" | ")} |`).join("\n");
 }
 
@@ -83,10 +92,12 @@ const sections = [
     "| --- | --- | --- |",
     scoreRow("in the catalog", INCIDENTS),
     scoreRow("chosen after the code freeze", HOLDOUT_INCIDENTS),
+    scoreRow("added later, for known defects", ADDED_INCIDENTS),
   ].join("\n"),
   "The tables below show the latest runs.",
   ...Array.from(areas, ([title, incidents]) => `### ${title}\n\n${table(incidents, latest)}`),
   `### Chosen after the code freeze\n\n${table(HOLDOUT_INCIDENTS, latest)}`,
+  `### Added later, for known defects\n\n${table(ADDED_INCIDENTS, latest)}`,
 ];
 const [written = ""] = (await Deno.readTextFile(PAGE)).split(MARKER);
 const generated = [MARKER, "<!-- deno-fmt-ignore-start -->", ...sections, "<!-- deno-fmt-ignore-end -->"];

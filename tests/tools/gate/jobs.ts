@@ -4,6 +4,7 @@
  * @module
  */
 import { join } from "node:path";
+import { ADDED_INCIDENTS } from "../../incidents/additions.ts";
 import { INCIDENTS } from "../../incidents/catalog.ts";
 import { HOLDOUT_INCIDENTS } from "../../incidents/holdout.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -101,7 +102,7 @@ export async function discoverJobs(): Promise<GateJob[]> {
   const jobs = [
     task("check", "check"),
     ...tests.flatMap(testJobs),
-    ...[...INCIDENTS, ...HOLDOUT_INCIDENTS].map(({ id }) => incidentJob(id)),
+    ...[...INCIDENTS, ...HOLDOUT_INCIDENTS, ...ADDED_INCIDENTS].map(({ id }) => incidentJob(id)),
     task("sim/fixed", "sim --ci"),
     task("sim/search", "sim --search"),
     ...shards(2, (shard) => task(`sim/raft/${shard}`, "sim --seeds=1500", "--from")),

@@ -1,0 +1,57 @@
+/**
+ * Incidents that were added after they had revealed a defect. Unlike the others, they say nothing about how pgraft does
+ * at the first try.
+ *
+ * @module
+ */
+import { DOWNTIME, type Incident } from "./incident.ts";
+
+/** The time that a replay leaves the full disks or the flapping link in place, before it acts as the operator. */
+const OPERATOR_DELAY_MS = 30_000;
+
+export const ADDED_INCIDENTS: readonly Incident[] = [
+  {
+    id: "network/new-connections-dropped",
+    summary: "A firewall reload drops new connections to the primary's PostgreSQL port, and keeps established ones.",
+    source: ["Patroni #1040", "https://github.com/patroni/patroni/issues/1040"],
+    expected: "The status names the primary and the nodes that cannot connect. Its switchover makes logins work again.",
+    allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
+    needsOperator: true,
+  },
+  {
+    id: "network/connection-tracking-full",
+    summary: "The primary's connection tracking table is full, so its host drops every new connection, in and out.",
+    source: ["Nixpkgs #12987", "https://github.com/NixOS/nixpkgs/issues/12987"],
+    expected: "The status blames the primary and no standby. Its switchover makes logins work again.",
+    allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
+    needsOperator: true,
+  },
+  {
+    id: "network/flapping-link",
+    summary: "The primary's link is down for 7 of every 8 seconds, so that no outage lasts `failover_timeout`.",
+    source: ["repmgr #173", "https://github.com/EnterpriseDB/repmgr/issues/173"],
+    expected: "The status reports the interruptions. Its failover restores service while the link is still flapping.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: OPERATOR_DELAY_MS + DOWNTIME.takeover + DOWNTIME.blockedShutdown,
+    needsOperator: true,
+  },
+  {
+    id: "disks/all-disks-full",
+    summary: "A growing table fills the data disks of all nodes.",
+    source: ["CloudNativePG #4521", "https://github.com/cloudnative-pg/cloudnative-pg/issues/4521"],
+    expected: "The status says that writes fail, and names the disk. Writes resume when the disks are enlarged.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: OPERATOR_DELAY_MS + DOWNTIME.takeover + DOWNTIME.restart,
+    needsOperator: true,
+  },
+  {
+    id: "hosts/postgres-port-taken",
+    summary: "After a standby's reboot, another PostgreSQL server holds its port.",
+    source: ["Patroni #1228", "https://github.com/patroni/patroni/issues/1228"],
+    expected: "The node votes and routes, the status names the port, and the node rejoins when the port is free.",
+    allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
+  },
+];
