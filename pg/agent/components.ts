@@ -12,6 +12,7 @@ import type { Machine } from "./core/machine.ts";
 import type { AgentOptions } from "./core/ports.ts";
 import { Reports } from "./core/reports.ts";
 import { Store } from "./core/stores.ts";
+import { Interruptions } from "./observe/interruptions.ts";
 import { LeaderContact } from "./observe/leader_contact.ts";
 import { Observer } from "./observe/observer.ts";
 import { Reachability } from "./observe/reachability.ts";
@@ -43,6 +44,7 @@ export interface Components extends ServerParts {
   readonly leader: LeaderContact;
   readonly rules: ClientRules;
   readonly reachability: Reachability;
+  readonly interruptions: Interruptions;
 
   // Starting, stopping and replication.
   readonly server: ServerControl;
@@ -102,6 +104,7 @@ export async function createComponents(options: AgentOptions, machine: Machine):
     leader: new LeaderContact(ctx),
     rules: new ClientRules(ctx, files),
     reachability: new Reachability(ctx, cpuWait),
+    interruptions: new Interruptions(ctx),
     server,
     streaming: new Streaming(parts),
     starter: new ServerStarter(parts, server),

@@ -10,6 +10,7 @@
  * @module
  */
 export * from "./availability/fault_tolerance.ts";
+export * from "./availability/primary_link.ts";
 export * from "./availability/writability.ts";
 export * from "./candidates.ts";
 export * from "./choose_winner.ts";

@@ -34,6 +34,8 @@ export interface GroupView {
   /** Whether a leader is known. */
   readonly hasLeader: boolean;
   readonly voters: readonly Voter[];
+  /** The node whose view this is. */
+  readonly localId: MemberId;
 }
 
 /** Whether the reachable voters, less those in `without`, are a majority of all voters. */

@@ -19,7 +19,7 @@ interface Case {
 function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
   const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)), ...seen };
   const voters = [1, 2, 3].map((id) => ({ id, isReached: !missing.includes(id) }));
-  const group = { hasLeader: missing.length < 2, voters };
+  const group = { hasLeader: missing.length < 2, voters, localId: 1 };
   const { observations } = policyInput(all);
   return whyNotRestart(
     { state: state ?? openState(), observations, group, nameOf: (id) => `node ${id}` },

@@ -1,12 +1,13 @@
 /**
- * Checks that this node can connect to the standbys of its site. A standby streams even if its port is blocked or its
- * address is wrong, which would otherwise show only when it becomes the primary.
+ * Checks that this node can open new connections to the other database nodes of its site. Replication shows nothing of
+ * that: a standby streams even if its own port is blocked, and an established stream outlives a firewall rule on the
+ * primary. The results for the primary feed only the status (R51 in docs/internals/rules.md).
  *
  * @module
  */
 import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
-import { type DatabaseNode, type MemberId, primaryId } from "../../cluster/mod.ts";
-import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../../policy/mod.ts";
+import { type DatabaseNode, type Draft, type Epoch, type MemberId, primaryId } from "../../cluster/mod.ts";
+import { MAX_CONNECTION_AGE_MS, type NetworkReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { CpuWait } from "../core/cpu_wait.ts";
 
@@ -16,32 +17,65 @@ const INTERVAL_MS = 2500;
 const TIMEOUT_MS = MAX_CONNECTION_AGE_MS - INTERVAL_MS;
 /** The interval on a primary with several standbys, which already check each other. */
 const PRIMARY_INTERVAL_MS = 5000;
-/** How long pings must fail before a standby is reported. A shorter failure may be a restart. */
+/** How long pings must fail before a node is reported. A shorter failure may be a restart. */
 const MIN_FAILING_MS = 4000;
 
-/** The state of the connection to one standby. */
+/** The state of the connection to one node. */
 type Link =
   /** The last ping, sent at `sinceMs`, succeeded. */
   | { readonly state: "connected"; readonly sinceMs: number }
   /** Every ping since `sinceMs` has failed. The link is `unreachable` once that has lasted long enough to report. */
   | { readonly state: "failing" | "unreachable"; readonly sinceMs: number; readonly error: unknown };
 
-/** Pings the standbys periodically, and keeps the state of each link. */
+/** Pings the standbys and the primary periodically, and keeps the state of each link. */
 export class Reachability {
+  /** The links to the standbys. */
   #links = new Map<MemberId, Link>();
+  /** The link to the primary of one epoch; null while this node checks none. */
+  #primary: { readonly id: MemberId; readonly epoch: Epoch; readonly link: Link } | null = null;
+  /** Whether the pings fail because of this node. It stays unchanged during a failover, when few nodes are pinged. */
+  #isAtFault = false;
 
   constructor(private readonly ctx: Context, private readonly cpuWait: Pick<CpuWait, "extraMs">) {}
 
-  /** The age of each successful ping, and the unreachable standbys. A link that is only `failing` is in neither. */
-  report(): Partial<AgentReport> {
-    const { nowMs } = this.ctx;
+  /** The age of each successful ping, and the unreachable nodes. A link that is only `failing` is in neither. */
+  report(): NetworkReport {
+    const { nowMs, state } = this.ctx;
+    if (state.phase.kind === "open") this.#isAtFault = this.#reachesNobody() && this.#isContradicted();
+
     const connectedMs: Record<MemberId, number> = {};
     const unreachable: MemberId[] = [];
     for (const [id, link] of this.#links) {
       if (link.state === "connected") connectedMs[id] = Math.round(nowMs - link.sinceMs);
       if (link.state === "unreachable") unreachable.push(id);
     }
-    return unreachable.length > 0 ? { connectedMs, unreachable } : { connectedMs };
+
+    const report: Draft<NetworkReport> = { connectedMs };
+    if (unreachable.length > 0 && !this.#isAtFault) report.unreachable = unreachable;
+    const primary = this.#primary;
+    if (primary?.link.state === "connected") connectedMs[primary.id] = Math.round(nowMs - primary.link.sinceMs);
+    if (primary?.link.state === "unreachable") report.unreachablePrimary = primary.epoch;
+    return report;
+  }
+
+  #reachesNobody(): boolean {
+    const links = this.#primary ? [...this.#links.values(), this.#primary.link] : [...this.#links.values()];
+    return links.every(({ state }) => state === "unreachable");
+  }
+
+  /**
+   * Whether the other nodes' reports clear the standbys. If no node can connect to any, as when a firewall rule was
+   * applied to all hosts, the standbys are unreachable indeed, and a switchover would stop replication.
+   */
+  #isContradicted(): boolean {
+    const { state, options, ports } = this.ctx;
+    const standbyIds = [...this.#links.keys()];
+    const reports = [...state.members.keys()].filter((id) => id !== options.id).map((id) => ports.reportOf(id));
+    const isAnyReached = reports.some((report) => standbyIds.some((id) => report?.connectedMs?.[id] !== undefined));
+    // Nobody else pings the only standby. If it can't connect to this primary either, the primary's host is suspect.
+    const isMutual = primaryId(state) === options.id && standbyIds.length === 1 &&
+      standbyIds.every((id) => ports.reportOf(id)?.unreachablePrimary !== undefined);
+    return isAnyReached || isMutual;
   }
 
   async checkUntilStopped(): Promise<void> {
@@ -54,32 +88,51 @@ export class Reachability {
       const standbys = this.#standbysToCheck();
       // Drop the results of members that are no longer checked, so that they are not reported.
       this.#links = new Map(this.#links.entries().filter(([id]) => standbys.some((standby) => standby.id === id)));
-      await Promise.all(standbys.map(async (member) => this.#links.set(member.id, await this.#check(member))));
+      await Promise.all([...standbys.map((standby) => this.#checkStandby(standby)), this.#checkPrimary()]);
     }
   }
 
-  #standbysToCheck(): DatabaseNode[] {
-    const { state, options, ports } = this.ctx;
+  /** The other database nodes of this node's site. */
+  #neighbors(): DatabaseNode[] {
+    const { state, options } = this.ctx;
     const self = state.members.get(options.id);
     if (!self) return [];
-
-    return [...state.members.values()].filter(({ id, site }) => {
-      if (id === self.id || site !== self.site) return false;
-      // An unreachable standby stays listed: none streams during a failover, which is when the result is needed.
-      return ports.reportOf(id)?.state === "streaming" || this.#links.get(id)?.state === "unreachable";
-    });
+    return [...state.members.values()].filter(({ id, site }) => id !== self.id && site === self.site);
   }
 
-  async #check(member: DatabaseNode): Promise<Link> {
+  #standbysToCheck(): DatabaseNode[] {
+    // An unreachable standby stays listed: none streams during a failover, which is when the result is needed.
+    return this.#neighbors().filter(({ id }) =>
+      this.ctx.ports.reportOf(id)?.state === "streaming" || this.#links.get(id)?.state === "unreachable"
+    );
+  }
+
+  async #checkStandby(standby: DatabaseNode): Promise<void> {
+    this.#links.set(standby.id, await this.#ping(standby, this.#links.get(standby.id)));
+  }
+
+  async #checkPrimary(): Promise<void> {
+    const { state } = this.ctx;
+    const primary = this.#neighbors().find(({ id }) => id === primaryId(state));
+    if (state.phase.kind !== "open" || !primary) {
+      this.#primary = null;
+      return;
+    }
+
+    const { epoch } = state.phase;
+    const before = this.#primary?.epoch === epoch ? this.#primary.link : undefined;
+    this.#primary = { id: primary.id, epoch, link: await this.#ping(primary, before) };
+  }
+
+  async #ping(member: DatabaseNode, before: Link | undefined): Promise<Link> {
     const { clock, scope, machine, nowMs } = this.ctx;
     try {
       await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));
       return { state: "connected", sinceMs: nowMs };
     } catch (error) {
       // Any error, from the name lookup to a timeout, would also keep this node from streaming from there.
-      const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
-      // A node that is starved of CPU may miss the timeout although the standby is reachable, so it waits longer.
+      // A node that is starved of CPU may miss the timeout although the other is reachable, so it waits longer.
       const isPersistent = nowMs - sinceMs >= MIN_FAILING_MS + this.cpuWait.extraMs;
       return { state: isPersistent ? "unreachable" : "failing", sinceMs, error };
     }

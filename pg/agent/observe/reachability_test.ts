@@ -1,7 +1,10 @@
 import { setImmediate } from "node:timers/promises";
 import { assertEquals } from "@std/assert";
 import { Scope, systemClock } from "../../../base/mod.ts";
+import { member, membersById, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { primaryReport, report } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { EMPTY_STATE } from "../../cluster/mod.ts";
+import type { AgentReport, NetworkReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import { Reachability } from "./reachability.ts";
 
@@ -61,4 +64,53 @@ Deno.test("a connection is reported while the try of another standby still hangs
   } as unknown as Context, { extraMs: 0 });
   await reachability.checkUntilStopped();
   assertEquals(meanwhile, { connectedMs: { 2: 0 } });
+});
+
+/** The report of a node after three rounds of pings, in which only the nodes in `reached` respond. Node 1 is the primary. */
+async function reportOf(
+  id: number,
+  reached: readonly number[],
+  others: readonly AgentReport[],
+): Promise<NetworkReport> {
+  const scope = new Scope();
+  let rounds = 0;
+  const reachability = new Reachability({
+    scope,
+    clock: systemClock(),
+    get nowMs(): number {
+      return 2500 * rounds;
+    },
+    options: { id },
+    state: openState({ members: membersById(member(id), ...others.map((other) => member(other.id))) }),
+    pause: () => ++rounds > 3 && scope.abort(),
+    ports: { reportOf: (wanted: number) => others.find((other) => other.id === wanted) },
+    machine: {
+      ping: (target: { readonly id: number }) =>
+        reached.includes(target.id) ? Promise.resolve() : Promise.reject(new Error("Timeout")),
+    },
+  } as unknown as Context, { extraMs: 0 });
+  await reachability.checkUntilStopped();
+  return reachability.report();
+}
+
+Deno.test("a standby reports failing pings of the primary separately from those of other standbys", async () => {
+  const others = [primaryReport(), report(3)];
+  const blocked = await reportOf(2, [3], others);
+  assertEquals([blocked.unreachablePrimary, blocked.unreachable], [1, undefined]);
+  assertEquals((await reportOf(2, [1, 3], others)).unreachablePrimary, undefined);
+});
+
+Deno.test("a node that reaches nobody blames no standby, unless no other node reaches them either", async () => {
+  const isolated = { connectedMs: {}, unreachablePrimary: 1 };
+  const cases = [
+    ["the standbys reach each other", 1, [], [report(2), report(3)], undefined],
+    ["a standby reaches nobody", 2, [], [primaryReport(), report(3)], undefined],
+    ["the primary reaches one standby", 1, [3], [report(2), report(3)], [2]],
+    ["every host drops new connections", 1, [], [report(2, isolated), report(3, isolated)], [2, 3]],
+    ["the only standby reaches the primary", 1, [], [report(2, { connectedMs: { 1: 0 } })], [2]],
+    ["the only standby does not reach it either", 1, [], [report(2, isolated)], undefined],
+  ] as const;
+  for (const [name, id, reached, others, expected] of cases) {
+    assertEquals((await reportOf(id, reached, others)).unreachable, expected, name);
+  }
 });

@@ -20,6 +20,7 @@ import { currentReport, type Observations } from "../decision.ts";
 import type { AgentReport } from "../report/agent_report.ts";
 import { confirmingStandbys } from "../streaming.ts";
 import { type GroupView, hasVoterQuorum } from "../voters.ts";
+import { cannotConnectToPrimary, findPrimaryLinkFault } from "./primary_link.ts";
 
 /** How long an acknowledged write probe is evidence that the primary is writable. There are two a second. */
 const MAX_COMMIT_AGE_MS = 3000;
@@ -50,6 +51,8 @@ export type Writability =
     readonly primary: MemberId;
   }
   | { readonly kind: "logins_refused" | "system_error"; readonly primary: MemberId; readonly detail: string }
+  /** The nodes in `from`, among them the one that asks, cannot open new connections to the primary. */
+  | { readonly kind: "no_new_connections"; readonly primary: MemberId; readonly from: readonly MemberId[] }
   | { readonly kind: "open_failed" | "stalled"; readonly primary: MemberId; readonly detail: EpochEndDetail }
   | {
     readonly kind: "commits_wait";
@@ -61,7 +64,8 @@ export type Writability =
 /**
  * Decides whether clients can write. That needs a Raft leader, an open epoch, and a current report of that epoch's
  * primary which says that it is open, admits clients, has not stalled, assigns transaction IDs, and has the standbys
- * that its commits wait for. A recent write probe must have been acknowledged.
+ * that its commits wait for. A recent write probe must have been acknowledged, and the node that asks must be able to
+ * connect to the primary, as its router would.
  */
 export function assessWritability(state: ClusterState, observations: Observations, group: GroupView): Writability {
   if (!group.hasLeader) return { kind: hasVoterQuorum(group.voters, []) ? "electing" : "no_quorum" };
@@ -74,11 +78,16 @@ export function assessWritability(state: ClusterState, observations: Observation
       .every((report) => report?.state === "failed" && report.position === null);
     return { kind: haveAllFailed ? "no_usable_data" : "choosing" };
   }
-  return assessPrimaryWritability(state, phase, observations);
+  return assessPrimaryWritability(state, phase, observations, group.localId);
 }
 
 /** Checks the epoch's primary. The order matters: a cause is reported in preference to its symptoms. */
-function assessPrimaryWritability(state: ClusterState, phase: ActivePhase, observations: Observations): Writability {
+function assessPrimaryWritability(
+  state: ClusterState,
+  phase: ActivePhase,
+  observations: Observations,
+  localId: MemberId,
+): Writability {
   const primary = primaryId(state);
   const report = currentReport(observations, primary);
   const failure = report?.failure?.epoch === phase.epoch ? report.failure : null;
@@ -100,12 +109,25 @@ function assessPrimaryWritability(state: ClusterState, phase: ActivePhase, obser
   if (failure) return { kind: "stalled", primary, detail: failure.detail };
   if (report.primary.lacksIds) return { kind: "wraparound", primary };
   if (streaming < required) return { kind: "commits_wait", primary, required, streaming };
+  const from = whoCannotConnect(state, observations, localId);
+  // A primary whose host drops all new connections gets no response to its own test login either.
+  const isLocalAffected = from.includes(localId) || (from.length > 0 && report.areLoginsUnknown);
+  if (isLocalAffected) return { kind: "no_new_connections", primary, from };
   if (report.areLoginsUnknown) return { kind: "logins_unknown", primary };
 
   // No problem is reported, but only a recent commit shows that writes work.
   const observation = observations.get(primary);
   const hasRecentCommit = observation !== undefined && observation.sinceCommitMs < MAX_COMMIT_AGE_MS;
   return { kind: hasRecentCommit ? "writable" : "no_commits", primary };
+}
+
+/** The nodes that are known to be unable to open a new connection to the primary. */
+function whoCannotConnect(state: ClusterState, observations: Observations, localId: MemberId): readonly MemberId[] {
+  const fault = findPrimaryLinkFault(state, observations);
+  const others = fault?.kind === "no_new_connections" ? fault.from : [];
+  return [...state.members.keys()].filter((id) =>
+    id === localId ? cannotConnectToPrimary(state, observations, id) : others.includes(id)
+  );
 }
 
 /** Whether a report shows the current primary accepting connections, without a failure. */

@@ -29,7 +29,7 @@ export interface Evidence {
 export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.status()): Evidence {
   const { node } = ha;
   const voters = members.filter(({ role }) => role !== "learner").map((member) => voterOf(ha, member));
-  const group = { hasLeader: leaderId !== 0, voters };
+  const group = { hasLeader: leaderId !== 0, voters, localId: node.id };
   const observations = ha.reports.observations();
   return {
     state: ha.state(),

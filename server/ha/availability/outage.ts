@@ -14,6 +14,10 @@ export const SERVICE_CODES = [
   "unprotected",
   /** Writable, and the evidence that it would survive the loss of a node is missing or old. */
   "protection_unknown",
+  /** Established connections to the primary work, but some nodes cannot open new ones. */
+  "connections_fail",
+  /** Writable at the moment, but the contact with the primary keeps breaking off. */
+  "intermittent",
   /** Commits wait for standbys that do not stream. */
   "commits_wait",
   /** PostgreSQL serves, and clients can't log in. */
@@ -106,6 +110,11 @@ export function describeOutage(
       return {
         code: "primary_silent",
         text: `Write availability is unknown: the primary ${name} has not responded to a test login`,
+      };
+    case "no_new_connections":
+      return {
+        code: "connections_fail",
+        text: `New connections to the primary ${name} fail from ${claim.from.map(nameOf).join(", ")}`,
       };
     case "closed":
       return { code: "no_primary", text: `Not writable: the primary ${name} is rejecting connections` };

@@ -4,7 +4,13 @@
  *
  * @module
  */
-import { assessFaultTolerance, assessWritability, countLocalMembers } from "../../../pg/policy/mod.ts";
+import {
+  assessFaultTolerance,
+  assessWritability,
+  countLocalMembers,
+  findPrimaryLinkFault,
+  type PrimaryLinkFault,
+} from "../../../pg/policy/mod.ts";
 import { ASYNCHRONOUS_SUMMARY } from "../messages/asynchronous_mode.ts";
 import type { ServiceJson } from "../schemas.ts";
 import type { Evidence } from "./evidence.ts";
@@ -20,7 +26,9 @@ export function describeService(evidence: Evidence): ServiceJson {
     return { code, writable: false, spare_nodes: 0, text };
   }
 
-  // This comes first because the assessment below misses such faults, and would report spare nodes despite them.
+  // These come first because the assessment below misses such faults, and would report spare nodes despite them.
+  const linkFault = findPrimaryLinkFault(state, observations);
+  if (linkFault) return describeLinkFault(linkFault, evidence);
   const risk = describeFailoverRisk(evidence);
   if (risk) {
     const text = `Writable on ${nameOf(writability.primary)}, but ${risk}`;
@@ -42,6 +50,17 @@ export function describeService(evidence: Evidence): ServiceJson {
     spare_nodes: spareNodes,
     text: `Writable on ${nameOf(writability.primary)}. ${tolerance}`,
   };
+}
+
+/** Describes a primary that is writable from this node at the moment, but not from everywhere or not all the time. */
+function describeLinkFault({ kind, primary, from }: PrimaryLinkFault, { nameOf }: Evidence): ServiceJson {
+  const service = { writable: true, spare_nodes: 0 };
+  const writable = `Writable on ${nameOf(primary)}`;
+  if (kind === "intermittent") {
+    return { ...service, code: "intermittent", text: `${writable} now, but that node is intermittently unreachable` };
+  }
+  const names = from.map(nameOf).join(", ");
+  return { ...service, code: "connections_fail", text: `${writable}, but new connections to it fail from ${names}` };
 }
 
 /** Describes what a writable cluster survives. A setting that disables automatic failover takes precedence. */

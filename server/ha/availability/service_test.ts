@@ -12,7 +12,14 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../../tes
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
-import { type GroupView, type Observation, type StandbyView, whyUnconfirmed } from "../../../pg/policy/mod.ts";
+import {
+  type AgentReport,
+  findPrimaryLinkFault,
+  type GroupView,
+  type Observation,
+  type StandbyView,
+  whyUnconfirmed,
+} from "../../../pg/policy/mod.ts";
 import { availabilityHint } from "../../health/rules/availability_hint.ts";
 import type { ServiceJson } from "../schemas.ts";
 import { whyNotRestart } from "./restart_check.ts";
@@ -25,7 +32,7 @@ function group(size: number, missing: readonly number[] = []): GroupView {
   const ids = Array.from({ length: size }, (_, at) => at + 1);
   const voters = ids.map((id) => ({ id, isReached: !missing.includes(id) }));
   const hasLeader = missing.length < size / 2;
-  return { hasLeader, voters };
+  return { hasLeader, voters, localId: 1 };
 }
 
 function streaming(...ids: readonly number[]): StandbyView[] {
@@ -222,7 +229,7 @@ Deno.test("a loss is not survived if the primary that is left does not reach the
 
 Deno.test("a voter that can't write its Raft log is not counted on for a majority", async (t) => {
   const voters = group(3).voters.map((one) => ({ ...one, isDiskFull: one.id === 3 }));
-  const view = { hasLeader: true, voters };
+  const view = { ...group(3), voters };
   const { code, spare_nodes: spareNodes, hint } = serviceOf(openState(), HEALTHY, view);
   assertEquals([code, spareNodes], ["unprotected", 0]);
   await assertWording(t, hint);
@@ -255,4 +262,51 @@ Deno.test("a cloning node adds fault tolerance only as a voter for two database 
   assertEquals(spareNodes(false, "quorum"), 1);
   assertEquals(spareNodes(false, "strict"), 0);
   assertEquals(spareNodes(true, "quorum"), 0);
+});
+
+Deno.test("failing new connections to the primary are reported on every node, and as an outage on those affected", async (t) => {
+  const seen = { ...HEALTHY, 2: alive(report(2, { unreachablePrimary: 1 })) };
+  const services = [1, 2, 3].map((localId) => serviceOf(openState(), seen, { ...group(3), localId }));
+  assertEquals(services.map(({ code }) => code), Array(3).fill("connections_fail"));
+  assertEquals(services.map(({ writable }) => writable), [true, false, true]);
+  await assertWording(t, services.map(({ text }) => text));
+});
+
+Deno.test("failed pings are not reported for an earlier primary, or while failure detection is running", () => {
+  const blocked = (epoch: number): Record<number, Observation> => ({
+    2: alive(report(2, { unreachablePrimary: epoch })),
+    3: alive(report(3, { unreachablePrimary: epoch })),
+  });
+  const cases = [
+    ["the pings fail", { ...HEALTHY, ...blocked(1) }, "no_new_connections"],
+    ["they failed in another epoch", { ...HEALTHY, ...blocked(0) }, undefined],
+    ["the postmaster hangs", { 1: alive(primaryReport({ isStalled: true })), ...blocked(1) }, undefined],
+    ["the streams are cut too", { 1: alive(primaryReport({ standbys: [] })), ...blocked(1) }, undefined],
+    ["the machine is lost", { 1: unheard("silent", 3000), ...blocked(1) }, undefined],
+  ] as const;
+  for (const [name, seen, expected] of cases) {
+    assertEquals(findPrimaryLinkFault(openState(), policyInput(seen).observations)?.kind, expected, name);
+  }
+});
+
+Deno.test("the primary is intermittent only if every standby has lost contact, and one of them twice", () => {
+  const cases = [[1, 2, "intermittent"], [1, 1, "writable"], [0, 9, "writable"]] as const;
+  for (const [second, third, expected] of cases) {
+    const standby = (id: number, count: number): Observation =>
+      alive(report(id, { interruptions: { epoch: 1, count } }));
+    const { code } = serviceOf(openState(), { ...HEALTHY, 2: standby(2, second), 3: standby(3, third) });
+    assertEquals(code, expected, `${second} and ${third}`);
+  }
+});
+
+Deno.test("the checks of the primary from outside neither cause nor prevent a failover (R51)", () => {
+  const checks = { unreachablePrimary: 1, interruptions: { epoch: 1, count: 9 } };
+  const stream = { epoch: 1, upstream: 1, streaming: false, silentMs: 6000, refused: false, unreachedMs: 6000 };
+  const commandOf = (primary: Observation, patch: Partial<AgentReport>): string | undefined => {
+    const seen = { 1: primary, 2: alive(report(2, patch)), 3: alive(report(3, patch)) };
+    return decide(openState(), policyInput(seen)).command?.type;
+  };
+  assertEquals(commandOf(HEALTHY[1], checks), undefined);
+  // The default report has a recent successful ping of the primary.
+  assertEquals(commandOf(unheard("silent", 6000), { following: stream }), "attempt");
 });

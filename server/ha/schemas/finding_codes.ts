@@ -13,6 +13,8 @@ type StatusCode =
   // Availability
   | "no_quorum"
   | "not_writable"
+  | "primary_connections" // Established connections to the primary work, but new ones fail.
+  | "primary_intermittent" // The primary is often unreachable, but never for `failover_timeout`.
   | "degraded" // Commits wait for no standby, although the mode asks for one.
   | "no_candidate" // No standby may be promoted.
   | "unprotected" // All nodes are healthy, but none may fail.

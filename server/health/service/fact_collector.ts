@@ -7,6 +7,7 @@
 import { ipBytes, PEER_ADDRESSES } from "../../../base/mod.ts";
 import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
+import { findPrimaryLinkFault, hasReachableSuccessor } from "../../../pg/policy/mod.ts";
 import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
@@ -57,6 +58,7 @@ export class FactCollector {
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
       serviceHint: view.service?.code === "writable" ? null : availabilityHint(evidenceOf(ha)),
+      primaryLink: this.#primaryLink(),
       work: workOf(ha.state(), Date.now(), node.uptimeMs),
       candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
       upgrade: activeUpgrade(ha.state()),
@@ -73,6 +75,13 @@ export class FactCollector {
       isRemoved: node.stage === "removed",
       secondSite: secondSiteOf(ha, node.status().members),
     };
+  }
+
+  #primaryLink(): Facts["primaryLink"] {
+    const state = this.ha.state();
+    const observations = this.ha.reports.observations();
+    const fault = findPrimaryLinkFault(state, observations);
+    return fault && { ...fault, hasSuccessor: hasReachableSuccessor(state, observations) };
   }
 
   #memberFacts(member: MemberJson): MemberFacts {

@@ -179,6 +179,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     keys: { bytes: 0, quotaBytes: 100 },
     work: { isForAll: false, joining: [] },
     serviceHint: null,
+    primaryLink: null,
     isSecretExposed: false,
     expiringTokens: [],
     unroutable: [],

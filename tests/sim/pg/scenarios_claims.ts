@@ -1,4 +1,4 @@
-import { NO_TAGS } from "../../../pg/cluster/mod.ts";
+import { NO_TAGS, primaryId } from "../../../pg/cluster/mod.ts";
 import { assessWritability, MAX_CONNECTION_AGE_MS, whyLossStops } from "../../../pg/policy/mod.ts";
 import { placedSimNodes } from "./consensus.ts";
 import { committedState, type SimPgNode } from "./node.ts";
@@ -26,7 +26,8 @@ function isClaimed(cluster: ScenarioCluster, lost: readonly SimPgNode[]): boolea
   const state = committedState(cluster.sim);
   const observations = cluster.primary().agent?.reports.observations() ?? new Map();
   const voters = placedSimNodes(cluster.sim).filter(({ isVoter }) => isVoter);
-  return assessWritability(state, observations, { hasLeader: true, voters }).kind === "writable" &&
+  return assessWritability(state, observations, { hasLeader: true, voters, localId: primaryId(state) }).kind ===
+      "writable" &&
     whyLossStops(state, observations, voters, lost.map(({ id }) => id)) === null;
 }
 

@@ -1,22 +1,23 @@
 /**
- * Health rules for the cluster as a whole: whether it accepts writes, and whether it would survive the loss of a node,
- * a zone or a site.
+ * Health rules for the cluster as a whole: whether it accepts writes, whether its primary can be reached, and whether
+ * it would survive the loss of a node, a zone or a site.
  *
  * @module
  */
-import { nodeArgument } from "../../../../base/mod.ts";
+import { formatHostPort, nodeArgument } from "../../../../base/mod.ts";
 import { recoveryCommand } from "../../../ha/availability/outage.ts";
 import { isNodeUnreachable, type LayoutJson } from "../../../ha/schemas.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import { EXPLAIN } from "../suggested_commands.ts";
 import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
 import type { Cause, Draft, Drafts, Rule } from "../rule.ts";
-import { outageOf } from "./causes.ts";
+import { linkFaultsOf, outageOf } from "./causes.ts";
 
 const MAX_SITE_LAG_SECONDS = 30;
 
 export const AVAILABILITY_RULES: readonly Rule[] = [
   { check: "nodes", cluster: checkAvailability },
+  { check: "reachability", member: checkPrimaryLink },
   { check: "nodes", cluster: checkFailureDomains },
 ];
 
@@ -71,6 +72,37 @@ function notWritableFinding(facts: Facts): Draft {
     text: [facts.service?.text ?? "The database is not initialized yet", facts.serviceHint].filter(Boolean).join(". "),
     command: EXPLAIN,
     causes,
+  };
+}
+
+/** Reports a primary that keeps running although clients cannot rely on reaching it. Only an operator can move it. */
+function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink: fault, nameOf }: Facts): Drafts {
+  if (fault?.primary !== id) return;
+
+  const from = fault.from.map(nameOf).join(", ");
+  const address = host && port ? formatHostPort({ host, port }) : name;
+  if (fault.kind === "intermittent") {
+    yield {
+      severity: "problem",
+      code: "primary_intermittent",
+      title: `the primary ${name} is intermittently unreachable`,
+      text: `${from} lost contact with ${address} up to ${fault.count} times in the last minute. ` +
+        "No failover follows while each interruption is shorter than failover_timeout. " +
+        "Check that host and its network, or move the primary with this command on another node",
+      command: fault.hasSuccessor ? "pgraft ctl failover" : EXPLAIN,
+    };
+    return;
+  }
+
+  const remedy = fault.hasSuccessor ? ", or move the primary" : "";
+  yield {
+    severity: "problem",
+    code: "primary_connections",
+    title: `new connections to the primary ${name} are failing`,
+    text: `${from} cannot connect to PostgreSQL at ${address}, so their routers cannot serve new clients. ` +
+      "Established connections still work, and no failover follows. " +
+      `Check the firewall, the connection tracking table and the load on that host${remedy}`,
+    command: fault.hasSuccessor ? "pgraft ctl switchover" : EXPLAIN,
   };
 }
 
@@ -209,6 +241,6 @@ function whyNotWritable(facts: Facts): Cause[] {
       return isAtLimit ? [{ code: "connections", memberId: primary.id }] : [];
     }
     default:
-      return outageOf(primary);
+      return primary ? [...linkFaultsOf(primary), ...outageOf(primary)] : [];
   }
 }

@@ -1,5 +1,6 @@
 /**
- * The causes that several rules name for their findings: a full disk, and a node that is down.
+ * The causes that several rules name for their findings: a full disk, a node that is down, and a primary
+ * that is hard to reach.
  *
  * @module
  */
@@ -32,6 +33,11 @@ export function outageOf(member: MemberFacts | undefined): Cause[] {
     { code: "upgrade_kept", memberId },
     ...fullDiskOf(member),
   ];
+}
+
+/** The findings that say that a primary runs, but cannot always be reached. */
+export function linkFaultsOf({ id: memberId }: MemberFacts): Cause[] {
+  return [{ code: "primary_intermittent", memberId }, { code: "primary_connections", memberId }];
 }
 
 /** The findings that say that a standby does not receive WAL in time. */

@@ -21,7 +21,7 @@ import {
 import { isStartingNormally } from "../planned_work.ts";
 import { type Cause, type Draft, type Drafts, type Rule, WRITES_STOP } from "../rule.ts";
 import { FINISH_UPGRADE, serverLog } from "../suggested_commands.ts";
-import { fullDiskOf, outageOf } from "./causes.ts";
+import { fullDiskOf, linkFaultsOf, outageOf } from "./causes.ts";
 
 const NOT_STREAMING = "A standby cannot be promoted until it is streaming";
 
@@ -74,6 +74,7 @@ function unreachableDraft(member: MemberFacts): Draft {
     title: `pgraft on ${name} is unreachable`,
     text: `${detail}. If the node is permanently lost, replace it: see docs/runbooks/replace-node.md`,
     command: commandsFor(member).start,
+    causes: [{ code: "primary_intermittent", memberId: member.id }],
   };
 }
 
@@ -151,6 +152,7 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
     { code: "disk_unknown", memberId: id },
     { code: "cpu", memberId: id },
     ...fullDiskOf(member),
+    ...linkFaultsOf(member),
   ];
   if (id === primary?.id) causes.push(...WRITES_STOP);
 
