@@ -43,6 +43,8 @@ export type Writability =
       | "not_serving"
       /** The agent keeps clients out through pg_hba.conf. */
       | "closed"
+      /** The data or WAL disk is full. */
+      | "disk_full"
       /** All connection slots are taken. */
       | "full"
       | "logins_unknown"
@@ -63,7 +65,7 @@ export type Writability =
 
 /**
  * Decides whether clients can write. That needs a Raft leader, an open epoch, and a current report of that epoch's
- * primary which says that it is open, admits clients, has not stalled, assigns transaction IDs, and has the standbys
+ * primary which says that it is open, has disk space, admits clients, has not stalled, assigns transaction IDs, and has the standbys
  * that its commits wait for. A recent write probe must have been acknowledged, and the node that asks must be able to
  * connect to the primary, as its router would.
  */
@@ -102,6 +104,7 @@ function assessPrimaryWritability(
   if (!report) return { kind: "unheard", primary };
   if (report.primary?.epoch !== phase.epoch) return { kind: "not_serving", primary };
   if (!report.primary.open) return { kind: "closed", primary };
+  if (report.primary.isDiskFull) return { kind: "disk_full", primary };
   if (report.loginsRefused !== undefined) {
     return { kind: report.hasSystemError ? "system_error" : "logins_refused", primary, detail: report.loginsRefused };
   }

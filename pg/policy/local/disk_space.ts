@@ -14,6 +14,11 @@ const SEGMENT_BYTES = 16 << 20;
 /** The space that a successor needs. A standby with less would be full again right after it took over. */
 export const TAKEOVER_FREE_BYTES = 256 << 20;
 
+/** Whether inserts fail for lack of space. `freeBytes` is null if unknown. */
+export function isDiskFull(freeBytes: number | null): boolean {
+  return freeBytes !== null && freeBytes < FULL_BELOW_BYTES;
+}
+
 /** Whether a standby can receive no more WAL, however well it reaches its primary. */
 export function lacksSpaceForWal({ health }: LocalView): boolean {
   return health.freeBytes < SEGMENT_BYTES;
@@ -32,8 +37,7 @@ export function yieldsForFullDisk(
   isStreamingWithSpace: (id: MemberId) => boolean,
 ): boolean {
   const rule = newestRule(state);
-  const isFull = freeBytes !== null && freeBytes < FULL_BELOW_BYTES;
-  if (!isFull || state.paused) return false;
+  if (!isDiskFull(freeBytes) || state.paused) return false;
   // Without synchronous standbys, no other node is known to have every commit.
   if (!rule || rule.required === 0) return false;
   // One standby becomes the primary. Mode `strict` never lowers the quorum, so the rest must still meet it.

@@ -20,7 +20,7 @@ import {
 import type { InstanceState, ReportPart, UnnumberedReport } from "../report/agent_report.ts";
 import type { NodeCondition } from "../report/node_condition.ts";
 import type { FollowReport, PrimaryReport } from "../report/replication.ts";
-import { lacksSpaceForWal } from "./disk_space.ts";
+import { isDiskFull, lacksSpaceForWal } from "./disk_space.ts";
 import { hasData, isShutDown, isUngrantedTimeline, knownPosition } from "./local_data.ts";
 import { primaryFailureOf } from "./local_failure.ts";
 import { nextStep } from "./plan.ts";
@@ -177,7 +177,7 @@ function replayOf({ server }: LocalView): number {
 }
 
 function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport | null {
-  const { server, saved, rendered, checkpoints } = view;
+  const { server, saved, rendered, checkpoints, health } = view;
   if (server.kind !== "primary") return null;
   const { flushLsn, confirmedLsn, probeLsn, standbys, absent, syncWaiters } = server;
   const report: Draft<PrimaryReport> = {
@@ -196,6 +196,7 @@ function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport 
   if (server.unanswered !== null) report.isUnresponsive = true;
   if (server.isStalled) report.isStalled = true;
   if (server.lacksIds) report.lacksIds = true;
+  if (isDiskFull(health.freeBytes)) report.isDiskFull = true;
   return report;
 }
 

@@ -33,6 +33,8 @@ export interface PrimaryReport {
   readonly isStalled?: true;
   /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
   readonly lacksIds?: true;
+  /** Set while the data or WAL disk is full. The write probe may still succeed, in a reused WAL segment. */
+  readonly isDiskFull?: true;
   readonly standbys: readonly StandbyView[];
   /**
    * How long each standby of the sync rule has not been streaming. For one never seen, the time counts from the start.

@@ -24,6 +24,8 @@ export const SERVICE_CODES = [
   "logins_refused",
   /** PostgreSQL refuses writes until a vacuum. */
   "wraparound",
+  /** The primary's data or WAL disk is full. */
+  "disk_full",
   /** There is a primary, but no recent evidence that it accepts writes. */
   "primary_silent",
   /** No primary accepts clients, as during a failover or a major upgrade. */
@@ -127,6 +129,8 @@ export function describeOutage(
         code: "logins_refused",
         text: `New clients cannot log in to the primary ${name}: all connection slots are in use`,
       };
+    case "disk_full":
+      return { code: "disk_full", text: `Not writable: a disk of the primary ${name} is full` };
     case "wraparound":
       return {
         code: "wraparound",

@@ -8,7 +8,15 @@ import {
   rule,
   sealingState,
 } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { alive, policyInput, primaryReport, report, unheard } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import {
+  alive,
+  policyInput,
+  primaryReport,
+  primaryServer,
+  primaryTestView,
+  report,
+  unheard,
+} from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
@@ -17,6 +25,7 @@ import {
   findPrimaryLinkFault,
   type GroupView,
   type Observation,
+  reportOf,
   type StandbyView,
   whyUnconfirmed,
 } from "../../../pg/policy/mod.ts";
@@ -309,4 +318,14 @@ Deno.test("the checks of the primary from outside neither cause nor prevent a fa
   assertEquals(commandOf(HEALTHY[1], checks), undefined);
   // The default report has a recent successful ping of the primary.
   assertEquals(commandOf(unheard("silent", 6000), { following: stream }), "attempt");
+});
+
+Deno.test("a primary whose disk is full is not writable, although its test commits succeed", () => {
+  const serviceAt = (freeBytes: number): ServiceJson => {
+    const view = primaryTestView({ server: primaryServer({ standbys: streaming(2, 3) }) });
+    const primary = reportOf(openState(), { ...view, health: { ...view.health, freeBytes } });
+    return serviceOf(openState(), { ...HEALTHY, 1: alive({ ...primary, boot: "b", sequence: 1 }) });
+  };
+  assertEquals([serviceAt(0).code, serviceAt(0).writable], ["disk_full", false]);
+  assertEquals(serviceAt(2 ** 21).writable, true);
 });
