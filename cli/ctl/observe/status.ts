@@ -87,7 +87,9 @@ function assessHealth({ service, findings }: ClusterJson): keyof typeof VERDICTS
 
 function describeService(cluster: ClusterJson): string {
   if (cluster.service) return cluster.service.text;
-  return cluster.has_quorum ? "The key-value store is writable" : "Not writable: no Raft leader";
+  return cluster.has_quorum
+    ? "The key-value store is writable"
+    : "The cluster state is unknown: there is no Raft leader";
 }
 
 /** Formats the first line: whether the cluster is healthy, and whether clients can write. */

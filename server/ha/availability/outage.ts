@@ -44,8 +44,9 @@ export type ServiceCode = typeof SERVICE_CODES[number];
  * Formats a result of `assessWritability`. Several kinds of result share one API code.
  *
  * The text must say no more than is known:
- * - "Not writable" needs evidence that no primary accepts writes.
- * - "Unreachable" and "Not known to be writable" leave open that the primary still serves some clients.
+ * - "Not writable" needs evidence that no primary accepts writes. A node without a Raft leader has none: established
+ *   sessions may still write, and the other nodes may have a leader.
+ * - "Unreachable" and "unknown" leave open that the primary still serves some clients.
  * - "Reads work" means that only writes are affected.
  */
 export function describeOutage(
@@ -59,15 +60,16 @@ export function describeOutage(
     case "writable":
       return { code: "writable", text: `Writable on ${name}` };
     case "electing":
-      return { code: "no_leader", text: "Not writable: a Raft leader election is in progress" };
+      return { code: "no_leader", text: "The cluster state is unknown: a Raft leader election is in progress" };
     case "no_quorum": {
       const { voters } = evidence.group;
       const missing = voters.filter(({ isReached }) => !isReached).map(({ id }) => nameOf(id));
       const names = missing.join(", ");
       return {
         code: "no_quorum",
-        text: `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reachable and a ` +
-          `quorum requires ${quorumSize(voters)}; ${names} ${missing.length === 1 ? "is" : "are"} unreachable`,
+        text:
+          `The cluster state is unknown: ${voters.length - missing.length} of ${voters.length} nodes are reachable ` +
+          `and a quorum requires ${quorumSize(voters)}; ${names} ${missing.length === 1 ? "is" : "are"} unreachable`,
       };
     }
     case "no_database":

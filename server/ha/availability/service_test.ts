@@ -90,9 +90,11 @@ Deno.test("a missing majority is named first, with the nodes that are missing", 
   await assertWording(t, service.text);
 });
 
-Deno.test("an election is no missing majority", () => {
+Deno.test("during an election the state is unknown, and no quorum is missing", async (t) => {
   const view = { ...group(3, [1]), hasLeader: false };
-  assertEquals(serviceOf(openState(), HEALTHY, view).code, "no_leader");
+  const service = serviceOf(openState(), HEALTHY, view);
+  assertEquals(service.code, "no_leader");
+  await assertWording(t, service.text);
 });
 
 Deno.test("without an open primary nothing is called writable", () => {

@@ -244,7 +244,9 @@ Deno.test(
         await makePrimary(two, "node2");
         await commitRow(machines, 2);
         for (const lost of [two, three]) await lost.run("ip link set eth0 down");
-        await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reachable and a quorum requires 2'");
+        await one.retry(
+          "pgraft ctl status | grep '^The cluster state is unknown: 1 of 3 nodes are reachable and a quorum requires 2'",
+        );
         for (const lost of [two, three]) await lost.run(docBlock("docs/runbooks/lost-quorum.md#bar"));
         // The command asks only in a terminal.
         await one.run(

@@ -46,7 +46,7 @@ export const WEB_UI = {
   noNodeReachable: /All nodes are unreachable. This data is out of date[^]*\d+ s ago/,
   noQuorumDetails: /since [^]*Start node\d, node\d[^]*Run on each unreachable node[^]*pgraft serve/,
   noQuorumHeadline:
-    /^Not writable: 1 of 3 nodes are reachable and a quorum requires 2; node\d, node\d are unreachable\.$/,
+    /^The cluster state is unknown: 1 of 3 nodes are reachable and a quorum requires 2; node\d, node\d are unreachable\.$/,
   nodeLossTolerated: "Survives the loss of one node.",
   openStep: "Open",
   overviewAfterFailover: /[1-9] clients?[^]*lag[^]*is unreachable[^]*There was a failover/,
@@ -78,7 +78,7 @@ export const WEB_UI = {
   signOutButton: "Sign out",
   slotDetails: /Slot reporting is inactive and retains \d\d+ MB[^]*pg_drop_replication_slot/,
   slotHeadline: /^Writable, but a replication slot on node\d/,
-  staleWithoutQuorum: /Not writable: 1 of 3 nodes[^]*may be out of date/,
+  staleWithoutQuorum: /The cluster state is unknown: 1 of 3 nodes[^]*may be out of date/,
   standbyDetails: /Standby, streaming[^]*free[^]*Replication slots/,
   switchoverButton: "Switch over",
   switchoverDone: (nodeId: number): string => `node${nodeId} is the primary.`,

@@ -68,7 +68,8 @@ function notWritableFinding(facts: Facts): Draft {
   return {
     severity: "problem",
     code: "not_writable",
-    title: "clients cannot write",
+    // Without a leader this node does not know the primary, but its router admits no read-write sessions.
+    title: facts.service?.code === "no_leader" ? "this node has no Raft leader" : "clients cannot write",
     text: [facts.service?.text ?? "The database is not initialized yet", facts.serviceHint].filter(Boolean).join(". "),
     command: EXPLAIN,
     causes,
