@@ -174,6 +174,11 @@ export function currentReport(observations: Observations, id: MemberId): AgentRe
   return observation?.agent === "alive" ? observation.report : null;
 }
 
+/** The {@linkcode currentReport} of each member that has one. */
+export function liveReports(observations: Observations): AgentReport[] {
+  return [...observations.keys()].map((id) => currentReport(observations, id)).filter((report) => report !== null);
+}
+
 /** The current primary's report; null if it has not reported in this epoch. */
 export function reportOfPrimary(state: ClusterState, { observations }: PolicyInput): PrimaryReport | null {
   const dataDir = currentPrimary(state);

@@ -9,6 +9,7 @@
  *
  * @module
  */
+export * from "./availability/failover_outlook.ts";
 export * from "./availability/fault_tolerance.ts";
 export * from "./availability/primary_link.ts";
 export * from "./availability/writability.ts";

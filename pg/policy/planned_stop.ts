@@ -14,8 +14,7 @@
  */
 import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./candidates.ts";
-import { currentReport, type Observations, type PolicyFinding, type PolicyInput } from "./decision.ts";
-import type { AgentReport } from "./report/agent_report.ts";
+import { liveReports, type Observations, type PolicyFinding, type PolicyInput } from "./decision.ts";
 import type { RouterReport } from "./report/planned_stop.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
@@ -60,10 +59,6 @@ function plannedRestartsOf({ members }: ClusterState, observations: Observations
   }
   if (stops.size === 0) return null;
   return { id: `stop ${[...stops.values()].toSorted()}`, members: [...stops.keys()] };
-}
-
-function liveReports(observations: Observations): AgentReport[] {
-  return [...observations.keys()].map((id) => currentReport(observations, id)).filter((report) => report !== null);
 }
 
 /** The router reports of all reachable nodes. */

@@ -117,7 +117,7 @@ function isSwitchStuck(state: ClusterState, winner: DataDirId, input: PolicyInpu
  * How long the standbys that try to stream have been unable to, if commits wait for that reason; else 0. Their own
  * reports decide, because the primary may be unable to tell (R40).
  */
-function unreachedMs(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): number {
+export function unreachedMs(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): number {
   const rule = newestRule(state);
   if (!rule?.required || !newestGrant(state)?.promoted) return 0;
   const waitsMs: number[] = [];

@@ -48,7 +48,7 @@ export class PolicyLoop {
   readonly #waker: Waker;
   /** The last term in which this leader applied an entry of that term; 0 for none. See `#mayDecide`. */
   #confirmedTerm: Term = 0;
-  /** Identifies the current phase, and when this node first saw it. The policy's timeouts count from then. */
+  /** Identifies the current phase, and when this node first saw it as the leader. The policy's timeouts count from then. */
   #phase = { name: "", sinceMs: 0 };
   /** The last decision logged, so that one which is retried is logged once. */
   #lastLogged = "";
@@ -80,14 +80,12 @@ export class PolicyLoop {
     unsubscribe();
   }
 
-  /** Evaluates the policy on this node's view, without proposing anything. Restarts the timer if the phase is new. */
+  /** Evaluates the policy on this node's view. It changes nothing, so a status request cannot start a timeout. */
   evaluate(): { readonly input: PolicyInput; readonly decision: Decision } {
     const { raft, clock, config, electionTimeoutMs } = this.node;
     const state = this.node.state(CLUSTER);
     const observations = this.reports.observations();
-    const name = phaseKey(state, observations);
-    const nowMs = clock.nowMs();
-    if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
+    const isKnownPhase = phaseKey(state, observations) === this.#phase.name;
 
     // A node that is being replaced leaves Raft for a moment. Forgetting it then would lower the number of required
     // standbys until its clone is done (R6).
@@ -100,7 +98,7 @@ export class PolicyLoop {
         ...failoverDeadlines(electionTimeoutMs, failoverTimeoutMs(state)),
         adopts: config.cluster.adopt,
       },
-      phaseMs: nowMs - this.#phase.sinceMs,
+      phaseMs: isKnownPhase ? clock.nowMs() - this.#phase.sinceMs : 0,
       raftMembers: [...raft.status().members, ...replaced].map(({ id }) => id),
       wallMs: Date.now(),
     };
@@ -154,6 +152,8 @@ export class PolicyLoop {
   }
 
   async #decide(): Promise<void> {
+    const name = phaseKey(this.node.state(CLUSTER), this.reports.observations());
+    if (name !== this.#phase.name) this.#phase = { name, sinceMs: this.node.clock.nowMs() };
     const { input, decision: { command, findings } } = this.evaluate();
     if (!command) return await this.#transferLeadershipIfCutOff(input);
 

@@ -102,6 +102,7 @@ export class Observer {
     const report = this.cache.report(server);
     const { status } = this.system;
     if (status.kind !== "unchecked") report.hasSystemError = status.kind === "failing";
+    if (status.kind === "failing") report.systemErrorMs = Math.round(this.ctx.nowMs - status.sinceMs);
     if (this.disk.hasSpace) report.hasRoom = true;
     return report;
   }

@@ -39,6 +39,8 @@ export type Writability =
       | "unheard"
       /** No recent write probe was acknowledged. */
       | "no_commits"
+      /** PostgreSQL has exited. */
+      | "stopped"
       /** PostgreSQL does not run as the primary of this epoch. */
       | "not_serving"
       /** The agent keeps clients out through pg_hba.conf. */
@@ -102,6 +104,7 @@ function assessPrimaryWritability(
   }
 
   if (!report) return { kind: "unheard", primary };
+  if (failure?.reason === "postmaster_exited") return { kind: "stopped", primary };
   if (report.primary?.epoch !== phase.epoch) return { kind: "not_serving", primary };
   if (!report.primary.open) return { kind: "closed", primary };
   if (report.primary.isDiskFull) return { kind: "disk_full", primary };

@@ -30,6 +30,8 @@ export interface HealthReport {
   readonly isUnanswered?: true;
   /** Whether the node has a local system error; absent until its PostgreSQL has been checked. */
   readonly hasSystemError?: boolean;
+  /** How long that error has lasted. */
+  readonly systemErrorMs?: number;
   /** Whether a database cannot be opened on this node. It affects status, but not failover. */
   readonly hasFailedDatabase?: boolean;
   /** The agent's or the postmaster's longest recent wait for the CPU; absent for none. */

@@ -6,7 +6,13 @@
  */
 import type { NameOf } from "../../../base/mod.ts";
 import { type ClusterState, type Locality, type MemberId, siteOf } from "../../../pg/cluster/mod.ts";
-import type { GroupView, Observations, Voter } from "../../../pg/policy/mod.ts";
+import {
+  type FailoverOutlook,
+  type GroupView,
+  type Observations,
+  predictFailover,
+  type Voter,
+} from "../../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import type { Ha } from "../ha.ts";
@@ -19,6 +25,8 @@ export interface Evidence {
   /** The Raft group: its voters, and whether it has a leader. */
   readonly group: GroupView;
   readonly nameOf: NameOf;
+  /** Whether a failover would end an outage now. */
+  readonly outlook?: FailoverOutlook | null;
   /** A voter whose certificate for peers or for PostgreSQL has expired. */
   readonly expiredMember?: MemberId | undefined;
   /** This node's site, if another site has voters. Normally only the primary's site does. */
@@ -30,11 +38,13 @@ export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.s
   const { node } = ha;
   const voters = members.filter(({ role }) => role !== "learner").map((member) => voterOf(ha, member));
   const group = { hasLeader: leaderId !== 0, voters, localId: node.id };
-  const observations = ha.reports.observations();
+  const state = ha.state();
+  const { input, decision } = ha.policy.evaluate();
   return {
-    state: ha.state(),
-    observations,
+    state,
+    observations: input.observations,
     group,
+    outlook: predictFailover(state, input, decision, group),
     nameOf: node.nameOf,
     expiredMember: voters.find(({ id }) => node.providers.hasExpiredCertificate(id))?.id,
     secondSite: secondSiteOf(ha, members),

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { Writability } from "../../../pg/policy/mod.ts";
+import type { FailoverOutlook, NoFailoverReason, Writability } from "../../../pg/policy/mod.ts";
 import { describeEpochEnd } from "../messages/history.ts";
 import { type Evidence, quorumSize } from "./evidence.ts";
 
@@ -100,10 +100,12 @@ export function describeOutage(
         code: "primary_silent",
         text: `The primary ${name} is unreachable for writes: no recent test commit has succeeded`,
       };
+    case "stopped":
+      return { code: "primary_silent", text: `Not writable: PostgreSQL on the primary ${name} has stopped` };
     case "not_serving":
       return {
         code: "primary_silent",
-        text: `Write availability is unknown: PostgreSQL on the primary ${name} is not running as a primary`,
+        text: `Write availability is unknown: ${name} has not confirmed that it is the primary`,
       };
     case "stalled":
       return {
@@ -145,6 +147,39 @@ export function describeOutage(
           `${claim.streaming} streaming`,
       };
   }
+}
+
+/** Each completes "No failover will start, because". */
+const NO_FAILOVER_REASONS: Readonly<Record<NoFailoverReason, string>> = {
+  paused: "failover is paused",
+  uncovered: "acknowledged commits could be lost",
+  no_successor: "no standby can take over",
+  others_failed: "an earlier one did not fix the problem",
+  away: "pgraft was stopped intentionally",
+  reached_by_others: "other nodes still reach the primary",
+  degrades: "the primary will continue without its standby",
+  not_failed: "the primary is still running",
+};
+
+/** Says whether a failover will start, and when, in a sentence without a period. */
+export function describeOutlook(outlook: FailoverOutlook): string {
+  switch (outlook.kind) {
+    case "starting":
+      return "A failover is starting";
+    case "due":
+      return `${describeDelay(outlook.inMs)}, unless the primary recovers`;
+    case "due_unless_reconnected":
+      return `${describeDelay(outlook.inMs)} if the standbys still cannot reach the primary`;
+    case "blocked":
+      return "The failover is waiting for a node that is known to have every acknowledged commit";
+    case "none":
+      return `No failover will start, because ${NO_FAILOVER_REASONS[outlook.why]}`;
+  }
+}
+
+/** A deadline may have just passed without the leader having acted yet. */
+function describeDelay(remainingMs: number): string {
+  return `A failover starts in about ${Math.max(1, Math.ceil(remainingMs / 1000))} s`;
 }
 
 /** The command that recovers from a permanent loss of the quorum. In a second site, it keeps all nodes of that site. */

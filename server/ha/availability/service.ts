@@ -15,15 +15,15 @@ import { ASYNCHRONOUS_SUMMARY } from "../messages/asynchronous_mode.ts";
 import type { ServiceJson } from "../schemas.ts";
 import type { Evidence } from "./evidence.ts";
 import { describeFailoverRisk, describeSpareNodes } from "./fault_tolerance.ts";
-import { describeOutage, type ServiceCode } from "./outage.ts";
+import { describeOutage, describeOutlook, type ServiceCode } from "./outage.ts";
 
 /** Describes the cluster's availability to clients. What to do about it is left to the health findings. */
 export function describeService(evidence: Evidence): ServiceJson {
-  const { state, observations, group, nameOf } = evidence;
+  const { state, observations, group, nameOf, outlook } = evidence;
   const writability = assessWritability(state, observations, group);
   if (writability.kind !== "writable") {
     const { code, text } = describeOutage(writability, evidence);
-    return { code, writable: false, spare_nodes: 0, text };
+    return { code, writable: false, spare_nodes: 0, text: outlook ? `${text}. ${describeOutlook(outlook)}` : text };
   }
 
   // These come first because the assessment below misses such faults, and would report spare nodes despite them.

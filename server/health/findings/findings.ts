@@ -24,6 +24,8 @@ import { groupByCause, symptomsOf, worstFirst } from "./symptoms.ts";
 const MAX_PER_RULE_AND_MEMBER = 5;
 /** A finding that reappears within this time keeps its start time. A failover, for example, interrupts measurements. */
 const SAME_FINDING_MS = 15_000;
+/** A number in a title, as opposed to the digits in a name. */
+const FIGURE = /\b\d+\b/g;
 
 /** Combines a node's current state with its last measurements, and drops those that the state shows to be outdated. */
 export function withMeasurements(member: MemberFacts, measured: Partial<Examination> = {}): MemberFacts {
@@ -46,7 +48,7 @@ export function withFindings(view: ClusterView, findings: FindingJson[]): Cluste
 
 /** Evaluates the rules, and remembers when each symptom was first seen. */
 export class Findings {
-  /** Keyed by code, node and severity. */
+  /** Keyed by code, node, severity and title. */
   readonly #seen = new Map<string, { firstMs: number; lastMs: number }>();
 
   /** Returns the current findings, most severe first. */
@@ -96,7 +98,8 @@ export class Findings {
   #toSymptom(draft: Omit<Draft, "causes">, { check }: Rule, facts: Facts, member?: MemberJson): SymptomJson {
     const { nowMs, work, members } = facts;
     const memberId = member?.id ?? null;
-    const key = `${draft.code} ${memberId} ${draft.severity}`;
+    // One code can stand for different conditions, which the title tells apart. The figures in it may change.
+    const key = `${draft.code} ${memberId} ${draft.severity} ${draft.title.replaceAll(FIGURE, "")}`;
     const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
     this.#seen.set(key, { firstMs, lastMs: nowMs });
 

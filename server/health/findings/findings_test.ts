@@ -786,3 +786,28 @@ Deno.test("a node without a current report is not described as starting", () => 
   const { findings } = clusterWith({ each: { 2: { state: "starting", trouble: "no status", trouble_code: "fault" } } });
   assertEquals(findings[0]?.title, "PostgreSQL on n2 is not known to be ready");
 });
+
+Deno.test("during an outage, an earlier failover is shown only if it may have lost commits", () => {
+  const codesOf = (possibleLoss: HistoryRecord["possibleLoss"], cluster: Partial<ClusterJson>): string[] =>
+    clusterWith({ history: [failover(HOUR_MS, { possibleLoss })], cluster }).findings.map(({ code }) => code);
+  assertEquals(codesOf(null, {}), ["failover"]);
+  assertEquals(codesOf(null, stopped("primary_silent")), ["not_writable"]);
+  assertEquals(codesOf({ kind: "forced" }, stopped("primary_silent")), ["not_writable", "failover"]);
+});
+
+Deno.test("a crash does not inherit the start time of an earlier condition of the same server", () => {
+  const findings = new Findings();
+  findings.of(factsWith({ nowMs: 1000, each: { 2: HUNG } }));
+  const [crash] = findings.of(factsWith({ nowMs: 6000, each: { 2: { ...HUNG, state: "failed" } } }));
+  assertEquals([crash?.code, crash?.since_ms], ["server", 6000]);
+});
+
+Deno.test("standbys that wait for the new primary are consequences of the outage, and not unhealthy", async (t) => {
+  const waiting = { state: "running", trouble: "Waiting", trouble_code: "fault", awaitsPrimary: true } as const;
+  const { findings } = clusterWith({
+    each: { 2: waiting, 3: waiting },
+    cluster: stopped("no_primary", { primary: null }),
+  });
+  assertEquals(findings.map(({ code }) => code), ["not_writable"]);
+  await assertWording(t, findings[0]?.consequences.map(({ title }) => title));
+});

@@ -26,6 +26,8 @@ export const BUSY_SHARE = 0.8;
 export type MemberFacts = MemberJson & Partial<Examination> & {
   /** The upstream to which an otherwise healthy standby cannot connect. */
   readonly unreachableUpstream?: number | null;
+  /** Whether it is a standby that only waits for a change of primary to complete. */
+  readonly awaitsPrimary?: boolean;
   /** Whether `ctl node stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
   /** How long its agent or its postmaster has recently waited for a CPU. */

@@ -7,7 +7,7 @@
 import { ipBytes, PEER_ADDRESSES } from "../../../base/mod.ts";
 import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
-import { findPrimaryLinkFault, hasReachableSuccessor } from "../../../pg/policy/mod.ts";
+import { findPrimaryLinkFault, hasReachableSuccessor, type NodeCondition } from "../../../pg/policy/mod.ts";
 import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
@@ -29,6 +29,8 @@ import type { Facts, MemberFacts } from "../rules/facts.ts";
 import { workOf } from "../rules/planned_work.ts";
 import type { ClusterView } from "../status.ts";
 import type { Webhook } from "../webhook/webhook.ts";
+
+const AWAITS_PRIMARY: readonly NodeCondition["kind"][] = ["awaits_last_wal", "awaits_promotion", "awaits_opening"];
 
 /** Reads the components that the health rules depend on. */
 export class FactCollector {
@@ -92,6 +94,7 @@ export class FactCollector {
     return {
       ...member,
       unreachableUpstream,
+      awaitsPrimary: AWAITS_PRIMARY.some((kind) => kind === report?.trouble?.kind),
       isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
       cpuWaitMs: report?.cpuWaitMs ?? 0,
       runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,

@@ -68,6 +68,8 @@ function* checkRecentFailover(facts: Facts): Drafts {
   const finding = { code: "failover", command: SHOW_HISTORY, since_ms: lostAtMs } as const;
   const summary = summarizeFailover(record, facts);
   if (possibleLoss === null) {
+    // During an outage, the notice would be mistaken for the present event.
+    if (facts.service?.writable === false) return;
     yield {
       ...finding,
       severity: "notice",

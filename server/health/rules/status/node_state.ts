@@ -113,6 +113,7 @@ function outOfServiceDraft(member: MemberFacts, facts: Facts): Draft {
 function describeServerState(member: MemberFacts): string {
   if (isServing(member)) {
     if (isStartingNormally(member)) return "is starting";
+    if (member.awaitsPrimary) return "is waiting for the new primary";
     return member.unreachableUpstream ? "cannot reach its upstream server" : "is unhealthy";
   }
   if (member.state === "sealed") return "has stopped receiving WAL";
@@ -136,7 +137,7 @@ function whyNotServing(member: MemberFacts, facts: Facts): Cause[] {
   const isClusterDown = facts.primary === null || lacksQuorum(facts);
   const isClosedPrimary = role === "primary" && state === "running" && !open;
   // A sealed server has stopped streaming for a failover, and waits until the next primary is chosen.
-  const awaitsFailover = state === "sealed";
+  const awaitsFailover = state === "sealed" || member.awaitsPrimary;
   const isWaiting = unreachableUpstream || !trouble || awaitsFailover || isClosedPrimary;
   if (isClusterDown && isWaiting) causes.push(...WRITES_STOP);
 
