@@ -17,6 +17,12 @@ import type { AgentReport, Observation, Observations, PrimaryReport } from "../p
 import type { AgentOptions } from "./core/ports.ts";
 import { PositionHistory } from "./position_history.ts";
 
+/**
+ * A standby that has neither reported nor received a message for this many election timeouts may have been frozen. For
+ * as long again, the WAL that it reports may have been waiting in its socket.
+ */
+const FROZEN_TIMEOUTS = 2;
+
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
   report: AgentReport | null;
@@ -27,6 +33,8 @@ interface AgentRecord {
   heardAtMs: number;
   /** When the last evidence arrived that a commit could succeed on it. */
   committedAtMs: number;
+  /** When it last reported after it or its stream had been silent for long. */
+  resumedAtMs: number;
   /** When a process was last found at the member's address. */
   presentAtMs: number;
   /** When its process was found to be down; null if it has reported since. */
@@ -79,7 +87,7 @@ export class AgentReports {
     this.counts.all += 1;
     if (!isPostgresRunning(report)) this.counts.down += 1;
 
-    this.#recordStreamedWal(report, agent.report);
+    this.#recordStreamedWal(report, agent);
     agent.report = report;
     agent.heardAtMs = this.node.clock.nowMs();
     agent.goneSinceMs = null;
@@ -98,16 +106,23 @@ export class AgentReports {
   /**
    * Treats new WAL on a standby as evidence that its upstream still commits. Normally the primary's agent provides that
    * evidence with periodic test commits (the write probe). WAL replaces it only if that agent is lost, and its probes
-   * succeeded until then.
+   * succeeded until then. WAL that a standby processes late says nothing about the present.
    */
-  #recordStreamedWal({ following, position }: AgentReport, previous: AgentReport | null): void {
+  #recordStreamedWal({ following, position }: AgentReport, standby: AgentRecord): void {
+    const { report: previous } = standby;
+    const nowMs = this.node.clock.nowMs();
+    const frozenMs = FROZEN_TIMEOUTS * this.node.electionTimeoutMs;
+    const silentMs = nowMs - standby.heardAtMs + (previous?.following?.silentMs ?? 0);
+    if (silentMs >= frozenMs) standby.resumedAtMs = nowMs;
+    if (nowMs - standby.resumedAtMs < frozenMs) return;
+
     const hasAdvanced = position && previous?.position && position.lsn > previous.position.lsn;
     if (!hasAdvanced || !following?.streaming) return;
     if (!this.isLost(following.upstream)) return;
 
     const upstream = this.#agentOf(following.upstream);
     const wasCommitting = upstream.heardAtMs - upstream.committedAtMs < this.node.electionTimeoutMs;
-    if (wasCommitting) upstream.committedAtMs = this.node.clock.nowMs();
+    if (wasCommitting) upstream.committedAtMs = nowMs;
   }
 
   /** A member's replication lag: the time since the primary was last at or below its position. Null if unknown. */
@@ -150,7 +165,15 @@ export class AgentReports {
   #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.node.clock.nowMs();
     const agent = this.#agents.get(id) ??
-      { report: null, fingerprint: "", heardAtMs: atMs, committedAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
+      {
+        report: null,
+        fingerprint: "",
+        heardAtMs: atMs,
+        committedAtMs: atMs,
+        resumedAtMs: -Infinity,
+        presentAtMs: atMs,
+        goneSinceMs: null,
+      };
     if (this.isStarted) this.#agents.set(id, agent);
     return agent;
   }

@@ -155,3 +155,38 @@ Deno.test("without the primary's agent, new WAL on a standby is evidence of a co
   });
   assertEquals(ages, [1000, 2000, 0, 1000]);
 });
+
+Deno.test("WAL that a frozen standby processes when it resumes is no evidence of a commit", () => {
+  const following = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
+  const cases = {
+    "the whole node was frozen": [],
+    "only its WAL receiver was": [5000, 10_000, 15_000],
+  };
+  for (const [name, silencesMs] of Object.entries(cases)) {
+    const { clock, watch } = watching();
+    let sequence = 0;
+    const record = (lsn: number, silentMs = 0): boolean =>
+      watch.record(
+        report(2, { sequence: ++sequence, following: { ...following, silentMs }, position: { epoch: 1, lsn } }),
+      );
+    watch.record(primaryReport());
+    record(100);
+    for (const silentMs of silencesMs) {
+      clock.pass(5000);
+      record(100, silentMs);
+    }
+    clock.pass(20_000 - 5000 * silencesMs.length);
+    // The backlog shows in more than one report.
+    for (const lsn of [100, 200, 300]) {
+      record(lsn);
+      clock.pass(250);
+    }
+    assertEquals(watch.observations().get(1)?.sinceCommitMs, 20_750, name);
+
+    for (let step = 0; step < 8; step++) {
+      clock.pass(250);
+      record(400 + step);
+    }
+    assertEquals(watch.observations().get(1)?.sinceCommitMs, 0, `${name}, and WAL keeps arriving`);
+  }
+});
