@@ -87,11 +87,9 @@ export function selectCandidates(
 
   const failed = failedPrimaryOf(state, phase);
   const healthy = alive.filter(({ member }) => member.id !== failed);
-  const openFailures = failuresSinceOpening(state).filter(({ reason }) => reason === "open_failed");
   const likelyToOpen = healthy.filter(({ member, isUnreachable }) => {
     if (member.id === targetOf(phase)) return true;
-    const hasFailedToOpen = openFailures.some((record) => record.from === member.id);
-    return !isUnreachable && !hasFailedToOpen;
+    return !isUnreachable && !hasFailedToOpen(state, member.id);
   });
 
   // Each set is contained in the next. Try the smallest first, and each first without the nodes that need recovery.
@@ -117,6 +115,11 @@ export function selectCandidates(
 export function failuresSinceOpening({ history }: ClusterState): HistoryRecord[] {
   const lastOpened = history.findLastIndex(({ openedAtMs }) => openedAtMs !== null);
   return history.slice(lastOpened + 2);
+}
+
+/** Whether a member was a winner that could not open, since the last one that did. */
+export function hasFailedToOpen(state: ClusterState, id: MemberId): boolean {
+  return failuresSinceOpening(state).some(({ reason, from }) => reason === "open_failed" && from === id);
 }
 
 /** Whether a member can take over without a recovery first. */

@@ -19,7 +19,7 @@ import {
   type SealingPhase,
   type Shortcoming,
 } from "../cluster/mod.ts";
-import { failedPrimaryOf, isEligibleNow, isReady, type SealedMember, targetOf } from "./candidates.ts";
+import { failedPrimaryOf, hasFailedToOpen, isEligibleNow, isReady, type SealedMember, targetOf } from "./candidates.ts";
 
 /** A replay backlog up to this size takes negligible time. */
 const NEGLIGIBLE_BACKLOG_BYTES = 16 * 1024 * 1024;
@@ -97,4 +97,19 @@ export function whyNotChosen(
   if (!isReady(candidate)) return "needs_recovery";
   const decisive = preferences(state, phase).find(({ score }) => score(candidate) < score(winner));
   return decisive?.lacks ?? "no_candidate";
+}
+
+/** Says why `selectCandidates()` has left a sealed member out, for the history. It may have more WAL than the winner. */
+export function whyNoCandidate(
+  state: ClusterState,
+  phase: SealingPhase,
+  winner: SealedMember,
+  other: SealedMember,
+): Shortcoming {
+  const { id } = other.member;
+  if (comparePositions(other.position, winner.position) < 0) return "behind";
+  if (!other.isAlive) return "unheard";
+  if (id === failedPrimaryOf(state, phase) || hasFailedToOpen(state, id)) return "just_failed";
+  if (other.isUnreachable) return "unreachable";
+  return isReady(other) ? "no_candidate" : "needs_recovery";
 }

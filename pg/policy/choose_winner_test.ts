@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { describeWinner } from "../../server/ha/messages/history.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
@@ -115,4 +115,12 @@ Deno.test("a grant says why each other member was not chosen", async (t) => {
 Deno.test("among equals a member to which another can't connect does not win", () => {
   const cutOff = alive(sealedReport(3, 100, { unreachable: [2] }));
   assertEquals(outcome({ ...membersSealedAt({ 2: 100 }), 3: cutOff }), ["grant", 3]);
+});
+
+Deno.test("the history explains why a sealed node with more WAL was no candidate (R16)", async (t) => {
+  const state = applyAccepted(openState(), attemptCommand({ reason: "postmaster_hung" }));
+  const { command } = decide(state, policyInput(membersSealedAt({ 1: 200, 2: 90, 3: 100 })));
+  assert(command?.type === "grant" && command.why?.kind === "highest");
+  assertEquals(command.why.others.map(({ id, lacks }) => [id, lacks]), [[1, "just_failed"], [2, "behind"]]);
+  await assertWording(t, describeWinner(command.why, (id) => `node${id}`));
 });

@@ -30,7 +30,7 @@ import {
   withActiveSite,
 } from "../cluster/mod.ts";
 import { mostAdvanced, type SealedMember, toSealedAt } from "./candidates.ts";
-import { whyNotChosen } from "./choose_winner.ts";
+import { whyNoCandidate, whyNotChosen } from "./choose_winner.ts";
 import type { Decision, PolicyInput } from "./decision.ts";
 import { damageFindings } from "./lost_wal.ts";
 import { firstRuleOf } from "./sync_rule.ts";
@@ -47,6 +47,8 @@ const NO_TIMELINE = 0;
 export interface GrantEvidence {
   /** The candidates. The winner must be one of these objects, because it is compared by identity. */
   readonly sealed: readonly SealedMember[];
+  /** All sealed members with a position, including those that are no candidates. They appear in the history. */
+  readonly all: readonly SealedMember[];
   /** The members that cover rules, and can't win. */
   readonly others: readonly SealedAt[];
   /** `forced` if commits may be lost, which an operator has accepted. */
@@ -77,7 +79,7 @@ export function decideGrant(
   const archivedTimeline = archive?.timeline ?? NO_TIMELINE;
   const timeline = timelineFor(state, winner, evidence, archivedTimeline) + offset;
 
-  const why = { ...whyChosen(state, phase, winner, sealed), archive };
+  const why = { ...whyChosen(state, phase, winner, evidence), archive };
   return {
     command: {
       type: "grant",
@@ -137,20 +139,22 @@ function timelineFor(
   return Math.max(1, archived, ...reported, ...granted) + TIMELINE_STEP;
 }
 
-/** Explains the choice for the history: what each other candidate lacked. */
+/** Explains the choice for the history: what each other sealed member lacked. */
 function whyChosen(
   state: ClusterState,
   phase: SealingPhase,
   winner: SealedMember,
-  sealed: readonly SealedMember[],
+  { sealed, all }: GrantEvidence,
 ): WinnerReason {
   const best = mostAdvanced(sealed) ?? winner;
   return {
     kind: comparePositions(winner.position, best.position) === 0 ? "highest" : "named",
     winner: toSealedAt(winner),
-    others: sealed.filter((candidate) => candidate !== winner).map((candidate) => ({
-      ...toSealedAt(candidate),
-      lacks: whyNotChosen(state, phase, winner, candidate),
+    others: all.filter((other) => other !== winner).map((other) => ({
+      ...toSealedAt(other),
+      lacks: sealed.includes(other)
+        ? whyNotChosen(state, phase, winner, other)
+        : whyNoCandidate(state, phase, winner, other),
     })),
   };
 }

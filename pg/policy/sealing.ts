@@ -73,7 +73,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const awaited = isForced ? [] : awaitedEvidence(state, phase, intact, others, input);
   if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
 
-  const evidence = { sealed: usable, others, coverage, uncovered, damage, input };
+  const evidence = { sealed: usable, all, others, coverage, uncovered, damage, input };
   // The operator has chosen to return to WAL that the cluster had lost, which abandons everything written since.
   const preserved = targetWithLostWal(state, phase, usable);
   if (preserved) return decideGrant(state, phase, preserved, { ...evidence, coverage: "forced" });

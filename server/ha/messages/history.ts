@@ -9,16 +9,17 @@
  * @module
  */
 import { formatLsn, type NameOf } from "../../../base/mod.ts";
-import type {
-  ArchiveComparison,
-  ArchiveFinding,
-  Damage,
-  EpochEndDetail,
-  Position,
-  PossibleLoss,
-  Shortcoming,
-  SyncRule,
-  WinnerReason,
+import {
+  type ArchiveComparison,
+  type ArchiveFinding,
+  comparePositions,
+  type Damage,
+  type EpochEndDetail,
+  type Position,
+  type PossibleLoss,
+  type Shortcoming,
+  type SyncRule,
+  type WinnerReason,
 } from "../../../pg/cluster/mod.ts";
 import { describeRollback, describeUpgradeFailure } from "./upgrade.ts";
 
@@ -130,7 +131,9 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
     case "highest":
     case "named": {
       const { kind, winner, others, archive } = why;
-      const reason = kind === "highest" ? "has the most recent WAL" : "was selected by an operator";
+      const isAnyAhead = others.some(({ position }) => comparePositions(position, winner.position) > 0);
+      const mostRecent = isAnyAhead ? "has the most recent WAL of the candidates" : "has the most recent WAL";
+      const reason = kind === "highest" ? mostRecent : "was selected by an operator";
       // LSNs of one epoch are directly comparable, so the epoch is shown only if they differ in it.
       const isOneEpoch = others.every(({ position }) => position.epoch === winner.position.epoch);
       const format = isOneEpoch ? ({ lsn }: Position) => `LSN ${formatLsn(lsn)}` : formatPosition;
