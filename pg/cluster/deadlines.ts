@@ -106,6 +106,8 @@ export function failoverDeadlines(electionMs: number, failoverMs: number): Failo
 
 /** A switchover's waits, in their order (R32). They detect no failure, so they depend on no setting. */
 export const SWITCHOVER = {
+  /** How long a request waits for a standby that is reconnecting, as after a change of timeline. */
+  reconnectMs: 5000,
   /** The query timeout of the primary's preparatory checkpoint. */
   checkpointMs: 120_000,
   /** How long the leader waits for the checkpoint, and again for the target, before it cancels the switchover. */

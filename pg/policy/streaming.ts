@@ -6,6 +6,7 @@
  */
 import { type ClusterState, type MemberId, newestRule, primaryId } from "../cluster/mod.ts";
 import { currentReport, type Observations } from "./decision.ts";
+import type { AgentReport } from "./report/agent_report.ts";
 
 /**
  * How long the primary must list a standby as not streaming before that overrides the standby's own report. A shorter
@@ -21,6 +22,11 @@ export const MIN_STALLED_MS = 5000;
 /** Whether a standby says that it streams, and its upstream does not contradict. */
 export function isStreaming(observations: Observations, id: MemberId): boolean {
   return currentReport(observations, id)?.state === "streaming" && whyUnconfirmed(observations, id) === null;
+}
+
+/** Whether a node does not stream, but usually would within seconds, as after a restart or a change of primary. */
+export function isAboutToStream({ state, role }: AgentReport): boolean {
+  return role !== "primary" && (state === "running" || state === "starting" || state === "sealed");
 }
 
 /**

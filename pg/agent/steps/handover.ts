@@ -20,7 +20,7 @@ import {
   SWITCHOVER,
   zoneSidesOf,
 } from "../../cluster/mod.ts";
-import { countLocalMembers, isEligible } from "../../policy/mod.ts";
+import { type AgentReport, countLocalMembers, isAboutToStream, isEligible } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { AgentPorts } from "../core/ports.ts";
 
@@ -32,6 +32,11 @@ const LEAVE_POLL_MS = 10;
 /** Moves the primary role to another node, unless the other nodes are shutting down too (R32). */
 export async function handOverPrimaryRole({ ports, clock, options }: Context): Promise<void> {
   const { id } = options;
+  const waitUntil = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
+    pollUntil(() => holds() ? true : null, { clock, timeoutMs, everyMs: LEAVE_POLL_MS });
+
+  // Just after a change of primary, the standbys may not have reconnected yet.
+  await waitUntil(SWITCHOVER.reconnectMs, () => hasSuccessor(ports) || !hasSuccessor(ports, { mayReconnect: true }));
   if (!hasSuccessor(ports)) return;
   // The whole cluster may be stopping. Wait for the reports of the other nodes, then check again.
   await pause(clock, OTHERS_STOP_MS);
@@ -40,8 +45,6 @@ export async function handOverPrimaryRole({ ports, clock, options }: Context): P
   if (!hasSuccessor(ports)) return;
 
   const { epoch } = phase;
-  const waitUntil = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
-    pollUntil(() => holds() ? true : null, { clock, timeoutMs, everyMs: LEAVE_POLL_MS });
   const hasEpochEnded = (): boolean => newestEpoch(ports.state()) > epoch;
 
   // Request an ordinary switchover first. The state shows whether a proposal took effect, so results are not checked.
@@ -77,15 +80,21 @@ export async function handOverPrimaryRole({ ports, clock, options }: Context): P
   await waitUntil(SWITCHOVER.openAtStopMs, () => ports.state().phase.kind === "open");
 }
 
-/** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
-function hasSuccessor(ports: AgentPorts): boolean {
+/**
+ * Whether a standby that stays could take over, and enough others stay to confirm its commits.
+ *
+ * @param mayReconnect Whether to count on the nodes that are about to stream too.
+ */
+function hasSuccessor(ports: AgentPorts, { mayReconnect = false } = {}): boolean {
   const state = ports.state();
+  const isExpected = (report: AgentReport | null): boolean =>
+    mayReconnect && report !== null && isAboutToStream(report);
   const staying = [...state.members.values()].filter(({ id, isRemote }) => {
     const report = ports.reportOf(id);
-    return !isRemote && report?.role === "standby" && !report.isStopping;
+    return !isRemote && (report?.role === "standby" || isExpected(report)) && !report?.isStopping;
   });
   // A standby without an upstream may have diverged. Waiting for it to take over would only delay the shutdown.
-  const following = staying.filter(({ id }) => ports.reportOf(id)?.following);
+  const following = staying.filter(({ id }) => ports.reportOf(id)?.following || isExpected(ports.reportOf(id)));
   if (!following.some(isEligible)) return false;
 
   // The survivor of two nodes may commit alone (R6).

@@ -12,7 +12,8 @@ import type { Context } from "../core/context.ts";
 import { handOverPrimaryRole } from "./handover.ts";
 
 /** The sum of a handover's waits. */
-const HANDOVER_TIMEOUT_MS = SWITCHOVER.prepareAtStopMs + SWITCHOVER.sealAtStopMs + SWITCHOVER.openAtStopMs;
+const HANDOVER_TIMEOUT_MS = SWITCHOVER.reconnectMs + SWITCHOVER.prepareAtStopMs + SWITCHOVER.sealAtStopMs +
+  SWITCHOVER.openAtStopMs;
 
 /** Proposes this node's registration, and announces its shutdown. */
 export class Membership {

@@ -13,7 +13,7 @@ import {
   relationTo,
   siteOf,
 } from "../../../pg/cluster/mod.ts";
-import { whyUnconfirmed } from "../../../pg/policy/mod.ts";
+import { isAboutToStream, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import { whyUnreachable } from "../availability/fault_tolerance.ts";
 import type { Ha } from "../ha.ts";
 
@@ -47,6 +47,12 @@ export function whyIneligible(ha: Ha, id: MemberId): string | null {
   const observation = ha.reports.observations().get(id);
   if (observation?.agent !== "alive") return `pgraft on ${name} is not responding`;
   return observation.report === null || !dataDirIdOf(state, id) ? `${name} has no data yet` : null;
+}
+
+/** Whether a member could become primary, but does not stream although its PostgreSQL is running or starting. */
+export function isReconnecting(ha: Ha, id: MemberId): boolean {
+  const report = ha.reports.report(id);
+  return whyIneligible(ha, id) === null && report !== null && isAboutToStream(report);
 }
 
 /** Why a member can't be switched over to; null when it can. */

@@ -26,7 +26,7 @@ import { refuseUnfitLayout } from "../availability/layout.ts";
 import { whyNotSettled } from "../checks/settled.ts";
 import { wouldStopWrites } from "../checks/write_availability.ts";
 import type { Ha } from "../ha.ts";
-import { checkSwitchover, switchOver } from "./switchover.ts";
+import { checkSwitchover, switchOver, waitForReconnection } from "./switchover.ts";
 import { memberOf, proposeRequest } from "./propose.ts";
 
 const ALLOW_DOWNTIME = "accept the downtime with allow_downtime (ctl: --allow-downtime)";
@@ -88,8 +88,10 @@ export interface MemberTaskRequest {
 export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Promise<number> {
   const { id, kind, inPlace = false, discards } = request;
   await ha.confirm();
+  const needsSwitchover = (): boolean => kind === "restart" && !inPlace && primaryId(ha.state()) === id;
+  if (needsSwitchover()) await waitForReconnection(ha, null);
   checkMemberTask(ha, request);
-  if (kind === "restart" && !inPlace && primaryId(ha.state()) === id) await switchOver(ha, null);
+  if (needsSwitchover()) await switchOver(ha, null);
 
   const options: { discards?: true; checkedAfter?: number } = {};
   if (discards) options.discards = true;
@@ -186,6 +188,7 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
 /** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
 export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
   await ha.confirm();
+  if (primaryId(ha.state()) === id) await waitForReconnection(ha, null);
   checkMemberStop(ha, id);
   if (primaryId(ha.state()) === id) await switchOver(ha, null, id);
   await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });

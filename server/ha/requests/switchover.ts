@@ -8,12 +8,15 @@
  *
  * @module
  */
-import { type Epoch, type MemberId, primaryId } from "../../../pg/cluster/mod.ts";
+import { pollUntil } from "../../../base/mod.ts";
+import { type Epoch, type MemberId, primaryId, SWITCHOVER } from "../../../pg/cluster/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { Ha } from "../ha.ts";
-import { whyNoSwitchoverTo } from "./eligibility.ts";
+import { isReconnecting, whyNoSwitchoverTo } from "./eligibility.ts";
 import { type PrimaryChangeResult, refuseSamePrimary, waitForNewPrimary } from "./primary_change.ts";
 import { proposeRequest } from "./propose.ts";
+
+const RECONNECT_POLL_MS = 50;
 
 /**
  * Switches over to the given member, or to the best standby.
@@ -25,6 +28,7 @@ import { proposeRequest } from "./propose.ts";
 export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberId): Promise<PrimaryChangeResult> {
   // Catch up with the Raft log first, so that the checks do not run on stale state.
   await ha.confirm();
+  await waitForReconnection(ha, target);
   const epoch = checkSwitchover(ha, target, from);
   await proposeRequest(ha, { type: "switchover", epoch, target });
   const result = await waitForNewPrimary(ha, epoch, target);
@@ -32,6 +36,19 @@ export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberI
   // must not look like a success.
   refuseSamePrimary(ha.state(), epoch, result);
   return result;
+}
+
+/** Waits briefly if no standby could take over now, but one is reconnecting. The check that follows has the verdict. */
+export async function waitForReconnection(ha: Ha, target: MemberId | null): Promise<void> {
+  const isWorthWaiting = (): boolean => {
+    const { phase, members } = ha.state();
+    const candidates = target === null ? [...members.keys()] : [target];
+    if (phase.kind !== "open" || candidates.some((id) => whyNoSwitchoverTo(ha, id) === null)) return false;
+    return candidates.some((id) => isReconnecting(ha, id));
+  };
+  const { clock, signal } = ha.node;
+  const limits = { clock, signal, timeoutMs: SWITCHOVER.reconnectMs, everyMs: RECONNECT_POLL_MS };
+  await pollUntil(() => isWorthWaiting() ? null : true, limits);
 }
 
 /**

@@ -58,6 +58,25 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       assert(await switchTo(cluster, primary, {}) !== primary.id);
     },
   ],
+  ["a switchover waits for a target that is reconnecting", async ({ cluster, before: { primary } }) => {
+    const [target] = await cluster.standbys();
+    assert(target);
+    // The standby reconnects only when its startup process runs again.
+    const { rows } = await target.queryLocally("select pid from pg_stat_activity where backend_type = 'startup'");
+    const startupPid = Number(rows[0]?.[0]);
+    sendSignal(startupPid, "SIGSTOP");
+    await target.queryLocally("select pg_terminate_backend(pid) from pg_stat_wal_receiver");
+    await until(async () => {
+      const answer = await post(primary, "/v1/dry-run", { kind: "switchover", target: target.id });
+      return answer.kind !== "ok" || null;
+    }, { what: "the target does not stream" });
+
+    const switching = switchTo(cluster, primary, { target: target.id });
+    // This request takes the same path, so the switchover is being checked when it returns.
+    await refusal(primary, "/v1/dry-run", { kind: "switchover", target: target.id });
+    sendSignal(startupPid, "SIGCONT");
+    assertEquals(await switching, target.id);
+  }],
   [
     "a switchover that could lose something is refused before anything is changed",
     async (scenario) => {
