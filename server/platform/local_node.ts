@@ -54,8 +54,8 @@ export interface LocalNodeOptions {
 interface StatusProviders {
   /** Describes the commits that only this node has, after another site was recovered without it; null if none. */
   readonly divergence: () => string | null;
-  /** Whether a member has an expired certificate that a failover needs. */
-  readonly hasExpiredCertificate: (id: NodeId) => boolean;
+  /** Whether a member has an expired certificate that a failover needs: for peers or PostgreSQL, or for the one named. */
+  readonly hasExpiredCertificate: (id: NodeId, server?: "postgresql") => boolean;
   /** The connection statistics of the API's port; null until it is open. */
   readonly apiStats: () => HttpListenerStats | null;
 }

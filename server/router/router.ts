@@ -13,7 +13,7 @@ import { isIP } from "node:net";
 import { type Clock, every, type HostPort, messageOf, nullIf, pause, Scope } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { readUsableCertificates, watchCertificates } from "./certificate_watch.ts";
+import { expiryMsOf, readUsableCertificates, watchCertificates } from "./certificate_watch.ts";
 import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import type { RouterCertificates } from "./data_path/io/openssl.ts";
 import type { ListeningPorts, LoopSettings, RouterSettings, ThreadEvent } from "./data_path/ipc/messages.ts";
@@ -98,7 +98,8 @@ export class Router {
   ports: ListeningPorts = { read_write: null, read_only: null };
   #table = EMPTY_ROUTING_TABLE;
   #isDrained = false;
-  #hasCertificates = false;
+  /** When the loaded certificates expire; null if none are loaded. */
+  #certificateExpiryMs: number | null = null;
   /** The last collected statistics. Only this class writes the field. */
   lastStats: RouterJson | null = null;
 
@@ -138,7 +139,8 @@ export class Router {
       },
     });
     // The certificates must be loaded before the first clients arrive, or those would be rejected.
-    router.#hasCertificates = certificates !== null && await readUsableCertificates(certificates) !== null;
+    const contents = certificates && await readUsableCertificates(certificates);
+    router.#certificateExpiryMs = contents && expiryMsOf(contents);
     await router.#startThreads();
     router.#startBackgroundWork();
     return router;
@@ -150,11 +152,13 @@ export class Router {
 
   /** Whether the router is configured to terminate TLS, but has no usable certificate yet. */
   get lacksCertificate(): boolean {
-    return !this.#hasCertificates && this.options.settings().tls === "terminate";
+    return this.#certificateExpiryMs === null && this.options.settings().tls === "terminate";
   }
 
-  /** Whether it accepts sessions, and has contact with a quorum. */
+  /** Whether it accepts sessions, has contact with a quorum, and has no expired certificate. */
   async isReady(): Promise<boolean> {
+    const hasExpired = (this.#certificateExpiryMs ?? Infinity) <= Date.now();
+    if (hasExpired && this.options.settings().tls === "terminate") return false;
     const stats = await this.stats().catch(nullIf(RouterUnavailableError));
     return stats !== null && stats.has_quorum && !stats.drained;
   }
@@ -238,8 +242,8 @@ export class Router {
     scope.spawn((signal) => this.#keepRunning(signal));
     if (certificates) {
       scope.spawn((signal) =>
-        watchCertificates(certificates, clock, signal, () => {
-          this.#hasCertificates = true;
+        watchCertificates(certificates, clock, signal, (contents) => {
+          this.#certificateExpiryMs = expiryMsOf(contents);
           this.#sendCertificates();
         })
       );
@@ -297,7 +301,7 @@ export class Router {
 
   #sendCertificates(): void {
     const files = this.options.certificates;
-    if (files && this.#hasCertificates) this.#pool?.send({ kind: "certificates", files });
+    if (files && this.#certificateExpiryMs !== null) this.#pool?.send({ kind: "certificates", files });
   }
 
   /** Handles a loop's event. Answers go to the `pool` that asked, even if the threads have been restarted since. */

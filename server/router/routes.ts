@@ -18,6 +18,7 @@ import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import { PROOF_REJECTED } from "./data_path/questions.ts";
 import { alternateFailureDomains } from "./dsn.ts";
+import { whyRouterNotReady } from "./readiness.ts";
 import type { Router } from "./router.ts";
 import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas.ts";
 import type { Routing } from "./service.ts";
@@ -47,11 +48,11 @@ export function routerRoutes(routing: Routing): Route[] {
     }),
     defineRoute("GET /readyz/router", {
       access: "open",
-      summary: "Check that this node's router accepts connections and can reach a quorum",
+      summary: "Check that clients can log in through this node's router",
       response: READY_RESPONSE,
     }, async () => {
-      const isReady = await routing.router?.isReady();
-      return isReady ? { ready: true } : { ready: false, reason: "See pgraft ctl node router status" };
+      const reason = await whyRouterNotReady(routing);
+      return reason === null ? { ready: true } : { ready: false, reason };
     }, ({ ready }) => ready),
     ...standaloneRouterRoutes(routing),
   ];

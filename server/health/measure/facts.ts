@@ -67,13 +67,12 @@ export interface CertificateFacts {
   readonly expiresAtMs: number;
 }
 
-/** Whether an expired certificate prevents the new connections that a failover needs. */
-export function hasExpiredCertificate({ certificates = [], nowMs }: Partial<Measured>): boolean {
+/** Whether an expired certificate prevents the new connections that a failover needs, or those to one server. */
+export function hasExpiredCertificate({ certificates = [], nowMs }: Partial<Measured>, only?: "postgresql"): boolean {
   // A node that has not been measured has reported no certificates.
   if (nowMs === undefined) return false;
-  return certificates.some(({ server, expiresAtMs }) =>
-    ["peers", "postgresql"].includes(server) && expiresAtMs <= nowMs
-  );
+  const servers: readonly CertificateFacts["server"][] = only ? [only] : ["peers", "postgresql"];
+  return certificates.some(({ server, expiresAtMs }) => servers.includes(server) && expiresAtMs <= nowMs);
 }
 
 export interface Disk {

@@ -74,7 +74,9 @@ export class Health {
     });
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
-    node.provide({ hasExpiredCertificate: (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {}) });
+    node.provide({
+      hasExpiredCertificate: (id, server) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {}, server),
+    });
 
     // Creating a call also registers its handler, through which the other nodes query this one.
     this.#calls = {

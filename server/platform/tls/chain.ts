@@ -56,6 +56,12 @@ export function firstExpiry(material: Certificates): CertificateExpiry | null {
   return first ? { file: first.file, expiresAtMs: expiryOf(first) } : null;
 }
 
-function expiryOf({ certificate }: PathEntry): number {
+/** When the last CA of a file expires. No peer can be verified after that. */
+export function lastExpiryMs(ca: string): number {
+  const expiries = parseCertificates(ca).map((certificate) => expiryOf({ certificate }));
+  return expiries.length > 0 ? Math.max(...expiries) : Infinity;
+}
+
+function expiryOf({ certificate }: Pick<PathEntry, "certificate">): number {
   return Date.parse(certificate.validTo);
 }
