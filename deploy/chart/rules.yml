@@ -12,6 +12,15 @@ groups:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: No node reports a primary that accepts connections and writes"
           description: "Run `pgraft ctl status` for the reason, and `pgraft ctl failover status` to see what is blocking a failover."
 
+      - alert: PgraftPrimaryPartlyReachable
+        expr: max by (job, node) (pgraft_findings{code=~"primary_connections|primary_intermittent"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: New connections to the primary fail, or it is intermittently unreachable, and no failover follows"
+          description: "`pgraft ctl status` names the affected nodes, and the command that moves the primary."
+
       - alert: PgraftNoLeader
         expr: count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1
         for: 30s
@@ -328,7 +337,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

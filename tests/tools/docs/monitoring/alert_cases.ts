@@ -124,6 +124,7 @@ export const ALERT_CASES: readonly AlertCase[] = [
     fires: { 'pgraft_node_info{version="1"}': 1, 'pgraft_node_info{instance="b",version="2"}': 1 },
     quiet: [{ 'pgraft_node_info{instance="b",version="2"}': "_x", 'pgraft_node_info{instance="b",version="1"}': 1 }],
   },
+  memberCase("PgraftPrimaryPartlyReachable", "primary_connections"),
   clusterCase("PgraftNoFailoverCandidate", "no_candidate"),
   clusterCase("PgraftDegraded", "degraded"),
   clusterCase("PgraftFailoverPaused", "paused"),

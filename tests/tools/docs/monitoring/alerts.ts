@@ -48,6 +48,14 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "Run `pgraft ctl status` for the reason, and `pgraft ctl failover status` to see what is blocking a failover.",
   },
   {
+    name: "PgraftPrimaryPartlyReachable",
+    severity: "critical",
+    expr: ofMember("primary_connections", "primary_intermittent"),
+    after: "1m",
+    summary: "New connections to the primary fail, or it is intermittently unreachable, and no failover follows",
+    advice: "`pgraft ctl status` names the affected nodes, and the command that moves the primary.",
+  },
+  {
     name: "PgraftNoLeader",
     severity: "critical",
     expr: "count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1",
