@@ -17,6 +17,7 @@ import { SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
 import {
   type Binaries,
   CLOCK,
+  inspectFiles,
   listBackup,
   parseMountPoints,
   syncRaceFixedIn,
@@ -178,6 +179,19 @@ export async function checkNestedStorage({ data }: UpgradeContext): Promise<void
   throw new Error(
     `"${nested}" is a tablespace, mount point or linked WAL directory inside the data directory, which the ` +
       "upgrade replaces. Move it outside the data directory",
+  );
+}
+
+/**
+ * Rejects links to PostgreSQL's data, other than tablespaces and `pg_wal`. pg_upgrade cannot hard-link files from
+ * another disk, and would copy some links as links, so that both versions would share their targets.
+ */
+export async function checkLinkedStorage({ data }: Pick<UpgradeContext, "data">): Promise<void> {
+  const { linkedStorage } = await inspectFiles(data);
+  if (linkedStorage === null) return;
+  throw new Error(
+    `"${linkedStorage}" is a symbolic link, which pg_upgrade does not support. Stop PostgreSQL and move the target ` +
+      "into its place, or rebuild this node as a standby with pgraft ctl node reinit",
   );
 }
 

@@ -39,6 +39,7 @@ import {
   checkConsumersKeepUp,
   checkDiskSpace,
   checkHardLinks,
+  checkLinkedStorage,
   checkNestedStorage,
   checkPrograms,
   checkSlotsAreActive,
@@ -109,6 +110,7 @@ export class MajorUpgrade {
     const inventory = await readInventory(this.connections);
     this.#relationNames = inventory.relations;
     await checkTablespaces(context);
+    await checkLinkedStorage(context);
     await checkDiskSpace(context, inventory);
     await checkSubscriptions(context);
     await checkUpgradeRequest(context, request);

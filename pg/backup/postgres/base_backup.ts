@@ -43,6 +43,8 @@ interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" |
   readonly id: string;
   readonly store: ObjectStore;
   readonly dataDir: string;
+  /** What must not be copied through a symbolic link. */
+  readonly secretPaths: readonly string[];
   /** A time before the checkpoint at which the backup starts. */
   readonly requestedAtMs: number;
   /** PostgreSQL aborts the backup when this session ends. */
@@ -204,7 +206,7 @@ export async function copyBaseBackup(
     ? comparableFiles(parentManifest, databases)
     : new Map();
 
-  const listing = await listBackup(dataDir);
+  const listing = await listBackup(dataDir, options.secretPaths);
   const hasStandardPages = databaseRows.length > 0;
   const checkedLsn = hasChecksums && hasStandardPages ? backup.startLsn : null;
   const { files, parts, badPage } = await storeParts(options, listing.files, parentSizes, checkedLsn);

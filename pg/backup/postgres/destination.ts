@@ -4,7 +4,7 @@
  * @module
  */
 import { dirname } from "node:path";
-import { type Binaries, freeBytesAt, listBackup, totalBytesOf } from "../../instance/mod.ts";
+import { type Binaries, freeBytesAt, listPartialRestore, totalBytesOf } from "../../instance/mod.ts";
 import type { BackupManifest } from "./manifest.ts";
 import type { BackupProgress } from "./progress.ts";
 
@@ -66,6 +66,6 @@ export async function checkDestination(
   const bytesHere = (all: BackupManifest["files"]): number =>
     totalBytesOf(all.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/")));
   // Files of an earlier restore are either reused or removed, so their space counts as free.
-  const existing = await listBackup(destination.dataDir);
-  await requireRestoreSpace(destination, bytesHere(files) - bytesHere(existing.files));
+  const existing = await listPartialRestore(destination.dataDir);
+  await requireRestoreSpace(destination, bytesHere(files) - bytesHere(existing));
 }

@@ -54,7 +54,7 @@ export async function* sendBackup(
   const backup = yield* keepAlive(beginBackup(data, session));
   const sender = new BackupSender(data, session, backup);
 
-  const { files, ...layout } = await listBackup(data.path);
+  const { files, ...layout } = await listBackup(data.path, data.options.secretPaths);
   yield encodeBackup({
     type: "begin",
     systemId: backup.systemId,

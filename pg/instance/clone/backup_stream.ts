@@ -1,5 +1,6 @@
 /**
- * The sending side of a clone between agents, used when pg_basebackup is missing or a tablespace must be relocated.
+ * The sending side of a clone between agents, used when pg_basebackup is missing, would skip a symbolic link, or cannot
+ * relocate a tablespace.
  *
  * This file owns the backup's session, and closes it if the receiver cancels or stalls. backup_sender.ts produces the
  * frames.

@@ -5,7 +5,7 @@
  * @module
  */
 import { join } from "node:path";
-import { destroyPath, type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
+import { type HostPort, messageOf, readTextFileIfExists } from "../../../base/mod.ts";
 import { libpqParameters, type ReplicationLogin, writePassFile } from "../config/replication_login.ts";
 import { conninfo } from "../config/syntax.ts";
 import { commandFailed } from "../host/command_errors.ts";
@@ -14,6 +14,7 @@ import type { DataDir } from "../host/data_dir.ts";
 import { dataMajor } from "../host/data_state.ts";
 import { createPrivateDir } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
+import { clientEnvironment } from "../host/session_settings.ts";
 import type { SubprocessResult } from "../host/subprocess.ts";
 import { findDamagedDatabase } from "../wal/database_copies.ts";
 import { backupLabelStartLsn } from "../wal/wal.ts";
@@ -27,6 +28,12 @@ const KIB = 1024;
 /** Captures the kilobytes copied, the total, and the number of tablespaces. */
 const PROGRESS = /(\d+)\/(\d+) kB \(.*?\), \d+\/(\d+) tablespace/g;
 const DIRECTORY_IN_USE = /directory ".*" exists but is not empty/;
+/** A message of the server, in any language: libpq puts two spaces after the severity. */
+const SERVER_MESSAGE = /^[^:\n]+: {2}.*\n/m;
+/** The first progress report or error, which ends the output of the size estimate. */
+const END_OF_ESTIMATE = /\d+\/\d+ kB|^pg_basebackup: error/m;
+/** Only this much of the output is searched for a warning. */
+const MAX_EARLY_CHARS = 8192;
 
 export interface CloneOptions extends ReplicationLogin {
   /** Where to copy from. */
@@ -57,7 +64,8 @@ export async function fetchClone(data: DataDir, options: CloneOptions): Promise<
 }
 
 /**
- * Copies with pg_basebackup. Uses the agent instead if that program is missing or a tablespace location is occupied.
+ * Copies with pg_basebackup. Uses the agent instead if that program is missing, would skip a file, or finds a
+ * tablespace's location occupied.
  */
 async function copyFromSource(data: DataDir, options: CloneOptions): Promise<void> {
   const { openBackup, source } = options;
@@ -69,12 +77,13 @@ async function copyFromSource(data: DataDir, options: CloneOptions): Promise<voi
     const result = await runBaseBackup(data, options);
     if (result.code === 0) return;
 
-    // The old data may occupy a tablespace's directory. Only a backup from the agent can relocate it.
-    const canRetryFromAgent = openBackup !== undefined && DIRECTORY_IN_USE.test(result.stderr);
+    // Only a backup from the agent follows links, or relocates a tablespace whose directory the old data occupies.
+    const needsAgent = findEarlyWarning(result.stderr) !== null || DIRECTORY_IN_USE.test(result.stderr);
+    const canRetryFromAgent = openBackup !== undefined && needsAgent;
     if (!canRetryFromAgent) {
       throw commandFailed(`Cloning from ${from}`, result, "The data directory was not replaced");
     }
-    await destroyPath(staging, { kind: "scratch" });
+    await data.clearStaging();
     await createPrivateDir(staging);
   }
 
@@ -111,7 +120,19 @@ async function copyFromAgent(
   }
 }
 
-/** Runs pg_basebackup and reports its progress. It is stopped as soon as it announces more data than fits. */
+/**
+ * Finds a warning that the server has sent while it estimated the backup's size. That is how it announces a symbolic
+ * link or special file, which it skips without failing. Later warnings, such as those of checksums, have other causes.
+ */
+function findEarlyWarning(output: string): string | null {
+  const [estimate = ""] = output.split(END_OF_ESTIMATE, 1);
+  return SERVER_MESSAGE.exec(estimate)?.[0] ?? null;
+}
+
+/**
+ * Runs pg_basebackup and reports its progress. It is stopped as soon as it announces more data than fits, which throws,
+ * or at an early warning, which is returned as a failure.
+ */
 async function runBaseBackup(
   data: DataDir,
   { source, replicationUser, slotName, signal, onProgress }: CloneOptions,
@@ -140,19 +161,33 @@ async function runBaseBackup(
     }
   };
 
+  const warned = new AbortController();
+  let earlyOutput = "";
+  const readOutput = (text: string): void => {
+    if (earlyOutput.length < MAX_EARLY_CHARS) earlyOutput += text;
+    if (findEarlyWarning(earlyOutput) !== null) warned.abort();
+    readProgress(text);
+  };
+  const stops = [diskTooSmall.signal, warned.signal];
+  const { PGOPTIONS } = clientEnvironment(data.options.binaries.major, "member");
+
   try {
-    return await data.run("pg_basebackup", args, {
+    const result = await data.run("pg_basebackup", args, {
+      // The server's configuration may hide warnings, or send debug messages.
+      env: { PGOPTIONS: `${PGOPTIONS} -c client_min_messages=warning` },
       // Its WAL streamer outlives a dead agent and holds the slot. The next clone finds it by this directory.
       directory: data.staging,
       timeoutMs: CLONE_TIMEOUT_MS,
-      signal: signal ? AbortSignal.any([diskTooSmall.signal, signal]) : diskTooSmall.signal,
-      onStderr: readProgress,
+      signal: AbortSignal.any(signal ? [...stops, signal] : stops),
+      onStderr: readOutput,
     });
+    if (!warned.signal.aborted) return result;
   } catch (error) {
     // Report the lack of space instead of the generic abort that it has caused.
     diskTooSmall.signal.throwIfAborted();
-    throw error;
+    if (!warned.signal.aborted || signal?.aborted) throw error;
   }
+  return { code: 1, stdout: "", stderr: findEarlyWarning(earlyOutput) ?? "" };
 }
 
 /** Checks the backup's major version and system identifier. */

@@ -19,6 +19,8 @@ export interface InstanceOptions {
   readonly walDir?: string | null;
   /** pgraft's private directory for the socket, the server log and certificates. It is created if missing. */
   readonly runDir: string;
+  /** pgraft's directory and secret files, which a backup or clone must not reach through a symbolic link. */
+  readonly secretPaths?: readonly string[];
   /** Whether to add a socket in the system's directory, if this user may write there. */
   readonly hasPublicSocket?: boolean;
   readonly listen: HostPort;

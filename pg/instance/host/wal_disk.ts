@@ -166,12 +166,13 @@ export class WalDisk {
   }
 }
 
-function isWithin(path: string, directory: string): boolean {
+/** Whether a path is a directory, or is below it. */
+export function isWithin(path: string, directory: string): boolean {
   return `${path}/`.startsWith(join(directory, "/"));
 }
 
 /** Resolves symlinks. A missing or inaccessible path is only made absolute. */
-async function realPathOf(path: string): Promise<string> {
+export async function realPathOf(path: string): Promise<string> {
   return await Deno.realPath(path).catch(nullIfSystemError) ?? resolve(path);
 }
 

@@ -84,6 +84,7 @@ export async function takeBackup(
     id,
     store,
     dataDir,
+    secretPaths: member.local.instance.data.options.secretPaths ?? [],
     session,
     superuser,
     maxRate,

@@ -5,6 +5,7 @@
  */
 import { join } from "node:path";
 import { messageOf, nullIfSystemError } from "../../../base/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import {
   checkPostgresConfig,
   dataMajor,
@@ -13,7 +14,8 @@ import {
   InstanceError,
   type InstanceOptions,
 } from "../../../pg/instance/mod.ts";
-import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
+import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
 
 /** Builds the options of a node's PostgreSQL instance. */
 export function instanceOptions(
@@ -27,6 +29,7 @@ export function instanceOptions(
     dataDir: postgresql.dataDir,
     walDir: postgresql.walDir,
     runDir: join(node.dataDir, "run"),
+    secretPaths: secretPathsOf(config),
     listen: postgresql.listen,
     hasPublicSocket: postgresql.publicSocket,
     clusterName: cluster.name,
@@ -34,6 +37,16 @@ export function instanceOptions(
     serverLog: { maxBytes: postgresql.serverLogSize, files: postgresql.serverLogFiles },
     parameters: postgresql.parameters,
   };
+}
+
+/** The node's directory, its backup keys, and the files that its settings name as secrets. */
+function secretPathsOf(config: NodeConfig): string[] {
+  const { dataDir } = config.node;
+  const configured = KNOWN_SETTINGS
+    .filter(({ definition }) => definition.isSecretPath)
+    .map(({ section, property }) => configValue(config, section, property))
+    .filter((path) => typeof path === "string");
+  return [dataDir, join(dataDir, BACKUP_KEYS_FILE), ...configured];
 }
 
 /** Extracts the settings that determine pg_hba.conf. */

@@ -51,6 +51,7 @@ type StatusCode =
   | "unmeasured"
   | "extension"
   | "database_unavailable"
+  | "uncopyable_file" // A backup or clone of the node would fail.
   | "collation"
   | "alter_system_disabled"
   | "config"

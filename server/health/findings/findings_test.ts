@@ -212,6 +212,15 @@ const CASES: readonly OverviewCase[] = [
     "warning",
     "token_expiry",
   ],
+  [
+    "a link that a backup cannot follow",
+    {
+      each: { 2: { uncopyable: [{ path: "/data/base/16384", reason: "the directory is missing or not readable" }] } },
+    },
+    "warning",
+    "uncopyable_file",
+    /base\/16384/,
+  ],
   ["a secret that stays valid after a removal", { isSecretExposed: true }, "warning", "secret_exposed"],
   [
     "archiving that stands still",

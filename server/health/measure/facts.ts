@@ -5,6 +5,7 @@
  * @module
  */
 import type { ProbeTotals } from "../../../pg/agent/mod.ts";
+import type { CopyObstacle } from "../../../pg/instance/mod.ts";
 import type { MissingExtension } from "../../catalog/extension_watch.ts";
 import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
 import type { Machine } from "../../ha/postgres/tuning.ts";
@@ -30,6 +31,8 @@ export interface Measured {
   readonly server: ServerFacts | null;
   readonly lackingExtensions?: readonly MissingExtension[];
   readonly failedDatabases?: readonly DatabaseFailure[];
+  /** What would fail a backup or a clone of its data directory. */
+  readonly uncopyable?: readonly CopyObstacle[];
   readonly failingSubscriptions?: readonly SubscriptionFacts[];
   /** Null unless a session has been waiting for a lock for several seconds. */
   readonly locks: LockWaits | null;

@@ -18,6 +18,7 @@ import { defineListenerMetrics } from "../../platform/node_metrics.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import type { Routing } from "../../router/service.ts";
 import { type CommitCounters, commitRateBetween, type Examination, type Measured, type Vitals } from "./facts.ts";
+import { FileWatch } from "./file_watch.ts";
 import { HostMeter } from "./host_meter.ts";
 import { probeLinks } from "./links.ts";
 import { MEASURE_TIMEOUT_MS, Measurement } from "./measurement.ts";
@@ -28,8 +29,8 @@ import { SubscriptionWatch } from "./subscriptions.ts";
 
 /** How long vitals are reused: long enough for all polls of one sample, but not for the next sample. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
-/** How long the doctor waits for the scan of extensions. After that it shows the previous scan's result. */
-const EXTENSIONS_TIMEOUT_MS = 2000;
+/** How long the doctor waits for the scans of extensions and files. After that it shows their previous results. */
+const SCAN_TIMEOUT_MS = 2000;
 
 /** Takes measurements on demand. It has no timer of its own. */
 export class Meter {
@@ -40,6 +41,7 @@ export class Meter {
   readonly #server: Measurement<ServerFacts>;
 
   readonly #extensions: ExtensionWatch;
+  readonly #files: FileWatch;
   readonly #subscriptions = new SubscriptionWatch();
   /** The commit counters from the latest query. */
   #counters: CommitCounters | null = null;
@@ -54,6 +56,7 @@ export class Meter {
     this.#host = new HostMeter(members.ha, routing);
     this.#server = new Measurement(clock, () => this.#sampleServer());
     this.#extensions = new ExtensionWatch(this.#ha);
+    this.#files = new FileWatch(clock, () => this.#ha.servingInstance()?.data ?? null);
     this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
     collectors.read(
       () => ({ disks: this.#host.diskUsage(), isRaftDiskFull: node.isDiskFull, server: this.#server.value }),
@@ -85,8 +88,9 @@ export class Meter {
       probeLinks(this.members),
       this.#host.measure(),
       this.#examineDatabase(),
-      // The result of this scan is read through `#backgroundResults` below.
-      withTimeout(this.#extensions.refresh(), { clock, timeoutMs: EXTENSIONS_TIMEOUT_MS }),
+      // The results of these scans are read through `#backgroundResults` below.
+      withTimeout(this.#extensions.refresh(), { clock, timeoutMs: SCAN_TIMEOUT_MS }),
+      withTimeout(this.#files.refresh(), { clock, timeoutMs: SCAN_TIMEOUT_MS }),
     ]);
 
     const { os, arch } = Deno.build;
@@ -110,6 +114,7 @@ export class Meter {
   async measure(): Promise<Measured> {
     const [host, server] = await Promise.all([this.#host.measure(), this.serverFacts()]);
     if (server) this.#extensions.tick();
+    this.#files.tick();
     const measured = { ...host, server, failure: this.#server.failure, ...this.#backgroundResults() };
     if (!server?.mayWaitForLock) return measured;
 
@@ -136,8 +141,12 @@ export class Meter {
   }
 
   /** The latest results of the checks that span several measurements. */
-  #backgroundResults(): Pick<Measured, "lackingExtensions" | "failedDatabases" | "failingSubscriptions"> {
+  #backgroundResults(): Pick<
+    Measured,
+    "lackingExtensions" | "failedDatabases" | "failingSubscriptions" | "uncopyable"
+  > {
     return {
+      uncopyable: this.#files.obstacles,
       lackingExtensions: this.#extensions.lacking,
       failedDatabases: this.#ha.agent.databases.failures,
       failingSubscriptions: this.#subscriptions.failing,

@@ -4,6 +4,7 @@
  * @module
  */
 import { nodeArgument, quoteShellWord } from "../../../../base/mod.ts";
+import { describeObstacle } from "../../../../pg/instance/mod.ts";
 import type { Facts, MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { asSuperuser, queryOn, serverLog } from "../suggested_commands.ts";
@@ -14,6 +15,7 @@ export const NODE_SETUP_RULES: readonly Rule[] = [
 
 function* checkNodeSetup(member: MemberFacts, facts: Facts): Drafts {
   yield* checkInstallation(member);
+  yield* checkFiles(member);
   yield* checkCollations(member);
   yield* checkConfiguration(member, facts);
   yield* checkRoleHook(member);
@@ -47,6 +49,19 @@ function* checkInstallation(member: MemberFacts): Drafts {
       command: serverLog(member),
     };
   }
+}
+
+/** Reports the first file that a backup or clone could not copy. A standby counts too, since it may be promoted. */
+function* checkFiles({ name, uncopyable = [] }: MemberFacts): Drafts {
+  const [obstacle] = uncopyable;
+  if (!obstacle) return;
+  yield {
+    severity: "problem",
+    code: "uncopyable_file",
+    title: `${name} cannot be backed up or cloned`,
+    text: describeObstacle(obstacle),
+    command: `namei -l ${quoteShellWord(obstacle.path)}`,
+  };
 }
 
 /** Reports databases whose recorded collation version differs from the one that the node's libraries provide. */

@@ -1,0 +1,225 @@
+import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { join } from "node:path";
+import { pathExists, present } from "../../base/mod.ts";
+import { type CloneOptions, inspectFiles, InstanceError, listBackup } from "../../pg/instance/mod.ts";
+import { checkLinkedStorage } from "../../pg/upgrade/preflight.ts";
+import {
+  backupSentBy,
+  following,
+  hasReplayedAll,
+  type InstanceKit,
+  LIMIT_MS,
+  LOGIN,
+  PROGRAMS,
+  readRows,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
+  withKit,
+  writeRow,
+} from "../kits/pg/instance/instance_kit.ts";
+import { runTool } from "../kits/programs.ts";
+
+const LIMIT = { timeoutMs: LIMIT_MS };
+const WRITE_ONLY = 0o200;
+
+/** Moves a file or directory out of the data directory, and leaves a link to it. */
+async function moveAndLink(kit: InstanceKit, { dataDir }: TestInstance, path: string): Promise<void> {
+  const target = join(await Deno.makeTempDir({ dir: kit.root }), "moved");
+  await Deno.rename(join(dataDir, path), target);
+  await Deno.symlink(target, join(dataDir, path));
+}
+
+/** The file of the test table, after a checkpoint that leaves none of its rows to WAL replay. */
+async function tableFile({ instance }: TestInstance): Promise<string> {
+  await instance.checkpoint(LIMIT);
+  const [row] = await instance.query<{ path: string }>("select pg_catalog.pg_relation_filepath('public.t') as path");
+  return present(row, "a row").path;
+}
+
+async function createTablespace(kit: InstanceKit, { instance }: TestInstance): Promise<void> {
+  const location = join(kit.root, "space");
+  await Deno.mkdir(location);
+  await instance.query(`create tablespace space location '${location}'`);
+  await instance.query("create table public.t (id int) tablespace space");
+}
+
+function cloneOptions(source: TestInstance): CloneOptions {
+  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null };
+}
+
+/** The first components of a path. */
+function prefixOf(path: string, components: number): string {
+  return path.split("/").slice(0, components).join("/");
+}
+
+for (const hasBaseBackup of new Set([false, PROGRAMS.hasBaseBackup])) {
+  const binaries = { ...PROGRAMS, hasBaseBackup };
+  const method = hasBaseBackup ? "with pg_basebackup" : "without pg_basebackup";
+
+  Deno.test(`a clone ${method} has the files and directories that PostgreSQL reaches through links`, () =>
+    withKit(async (kit) => {
+      const source = await kit.primary("a");
+      await writeRow(source, 1);
+      const table = await tableFile(source);
+      const file = (path: string): string => join(source.dataDir, path);
+      for (const directory of ["tuning", "log"]) await Deno.mkdir(file(directory));
+      await Deno.writeTextFile(file("tuning/memory.conf"), "maintenance_work_mem = 77MB\n");
+      await Deno.writeTextFile(file("postgresql.conf"), "include_dir 'tuning'\n", { append: true });
+      const linked = [table, prefixOf(table, 2), "base", "global", "pg_xact", "postgresql.conf", "tuning", "log"];
+      for (const path of linked) await moveAndLink(kit, source, path);
+      await runTool(["mkfifo", file("pipe")]);
+
+      const clone = await kit.standby("b", source, { binaries });
+      assertEquals(await readRows(clone), [1]);
+      assertEquals(await clone.instance.query("show maintenance_work_mem"), [{ maintenance_work_mem: "77MB" }]);
+      assertEquals((await inspectFiles(clone.instance.data)).linkedStorage, null);
+      for (const name of ["log", "pipe"]) assert(!await pathExists(join(clone.dataDir, name)), name);
+    }));
+}
+
+for (const [what, components] of [["database", 4], ["table", 5]] as const) {
+  Deno.test(`a clone has the linked ${what} of a tablespace`, () =>
+    withKit(async (kit) => {
+      const source = await kit.primary("a");
+      await createTablespace(kit, source);
+      await writeRow(source, 1);
+      await moveAndLink(kit, source, prefixOf(await tableFile(source), components));
+      assertEquals(await readRows(await kit.standby("b", source)), [1]);
+    }));
+}
+
+Deno.test("a linked pg_control or version directory of a tablespace is an obstacle", () =>
+  withKit(async (kit) => {
+    const source = await kit.primary("a");
+    await createTablespace(kit, source);
+    const paths = [prefixOf(await tableFile(source), 3), "global/pg_control"];
+    for (const path of paths) await moveAndLink(kit, source, path);
+    const { obstacles } = await inspectFiles(source.instance.data);
+    assertEquals(new Set(obstacles.map(({ path }) => path)), new Set(paths.map((path) => join(source.dataDir, path))));
+  }));
+
+Deno.test({
+  name: "a clone that only pg_basebackup could make fails at a link, and names it",
+  ignore: !PROGRAMS.hasBaseBackup,
+  fn: () =>
+    withKit(async (kit) => {
+      const source = await kit.primary("a");
+      await moveAndLink(kit, source, "base/1");
+      const { instance } = await kit.make("b");
+      const error = await assertRejects(() => instance.rejoin.clone(cloneOptions(source)), InstanceError);
+      assertStringIncludes(error.message, "base/1");
+      assertEquals((await instance.data.inspect()).kind, "empty");
+    }),
+});
+
+Deno.test("what cannot be copied is found in advance, and fails a listing and a clone by name", () =>
+  withKit(async (kit) => {
+    const secret = join(kit.root, "secret");
+    await Deno.writeTextFile(secret, "secret");
+    const source = await kit.primary("a", { secretPaths: [secret] });
+    const { instance: { data }, dataDir } = source;
+    const clone = await kit.make("b");
+    await Deno.mkdir(join(kit.root, "unmounted"));
+    const unreadable = join(kit.root, "unreadable");
+    await Deno.writeTextFile(unreadable, "", { mode: WRITE_ONLY });
+
+    const linkTo = (target: string) => (path: string) => Deno.symlink(target, path);
+    const cases: Record<string, (path: string) => Promise<void>> = {
+      "base/90001": linkTo(join(kit.root, "missing")),
+      "base/90002": linkTo("90002"),
+      "base/90003": linkTo(".."),
+      "base/1/90004": linkTo("/dev/null"),
+      "base/1/90005": linkTo(secret),
+      "pg_tblspc/90006": linkTo(join(kit.root, "missing")),
+      "pg_tblspc/90007": linkTo(join(kit.root, "unmounted")),
+      "extra.conf": linkTo(unreadable),
+      "base/1/1259.saved": (path) => Deno.writeTextFile(path, "", { mode: WRITE_ONLY }),
+      "lost+found": (path) => Deno.mkdir(path, { mode: WRITE_ONLY }),
+    };
+    for (const [name, create] of Object.entries(cases)) {
+      const path = join(dataDir, name);
+      await create(path);
+      assertEquals((await inspectFiles(data)).obstacles.map((obstacle) => obstacle.path), [path]);
+      await assertRejects(() => listBackup(dataDir, [secret]), InstanceError, path);
+      // pg_basebackup hands over to the agent only after a warning, and words its other failures itself.
+      const { instance } = name.startsWith("base/9")
+        ? clone
+        : await kit.make("c", { binaries: { ...PROGRAMS, hasBaseBackup: false } });
+      const options = { ...cloneOptions(source), openBackup: () => backupSentBy(source) };
+      await assertRejects(() => instance.rejoin.clone(options), InstanceError, path);
+      await Deno.remove(path);
+    }
+    assertEquals((await inspectFiles(data)).obstacles, []);
+  }));
+
+Deno.test("a link that PostgreSQL does not use is followed only to a readable file that is no secret", () =>
+  withKit(async (kit) => {
+    const { dataDir } = await kit.initialized("a");
+    const secrets = join(kit.root, "node");
+    await Deno.mkdir(secrets);
+    await Deno.writeTextFile(join(secrets, "key"), "secret");
+    await Deno.writeTextFile(join(kit.root, "notes"), "kept");
+    await Deno.writeTextFile(join(kit.root, "unreadable"), "", { mode: WRITE_ONLY });
+    const targets = ["notes", "node/key", "node", "unreadable", "missing", "."];
+    for (const [index, target] of targets.entries()) {
+      await Deno.symlink(join(kit.root, target), join(dataDir, `link${index}`));
+    }
+    const { files, directories } = await listBackup(dataDir, [secrets]);
+    assertEquals(files.filter(({ path }) => path.startsWith("link")), [{ path: "link0", bytes: 4 }]);
+    assertEquals(directories.filter((path) => path.startsWith("link")), []);
+  }));
+
+Deno.test("a major upgrade accepts linked configuration files, but no linked data", () =>
+  withKit(async (kit) => {
+    const made = await kit.initialized("a");
+    for (const path of ["postgresql.conf", "pg_wal", "pg_stat_tmp"]) await moveAndLink(kit, made, path);
+    await checkLinkedStorage(made.instance);
+    for (const path of ["base/1/1259", "base/1", "pg_xact"]) {
+      const other = await kit.initialized(path.replaceAll("/", "_"));
+      await moveAndLink(kit, other, path);
+      await assertRejects(() => checkLinkedStorage(other.instance), Error, join(other.dataDir, path));
+    }
+  }));
+
+for (const side of ["source", "target"] as const) {
+  Deno.test({
+    name: `a rewind with a linked database in its ${side} is complete, or changes nothing`,
+    ignore: !PROGRAMS.hasRewind,
+    fn: () =>
+      withKit(async (kit) => {
+        const target = await kit.primary("a");
+        await writeRow(target, 1);
+        const database = prefixOf(await tableFile(target), 2);
+        const source = await kit.standby("b", target);
+        await untilInstance("b has the row", () => hasReplayedAll(source, target));
+        await target.instance.stop("fast");
+        await source.instance.files.render(STANDALONE);
+        await source.instance.reload();
+        await source.instance.slots.setSlots(["pgraft_a"]);
+        await source.instance.wal.createFillerHistory(6);
+        await source.instance.promote(LIMIT);
+        await writeRow(source, 2);
+        await source.instance.checkpoint(LIMIT);
+        await target.instance.start();
+        await target.instance.promote(LIMIT);
+        await writeRow(target, 3);
+        await target.instance.stop("fast");
+        await moveAndLink(kit, { source, target }[side], database);
+
+        const result = await target.instance.rejoin.rewind({
+          source: cloneOptions(source).source,
+          ...LOGIN,
+          ...LIMIT,
+          reason: { kind: "scratch" },
+        });
+        assertEquals(result.kind, side === "source" ? "done" : "failed", JSON.stringify(result));
+        assertEquals((await target.instance.data.inspect()).kind, "present");
+        if (result.kind !== "done") return;
+        await target.instance.files.render(following(source, "a"));
+        await target.instance.start();
+        await untilInstance("a has caught up", () => hasReplayedAll(target, source));
+        assertEquals(await readRows(target), [1, 2]);
+      }),
+  });
+}
