@@ -3,11 +3,11 @@
  *
  * @module
  */
-import { formatLsn, type Lsn, readMemoryLimit } from "../../../base/mod.ts";
+import { formatLsn, type Lsn, messageOf, readMemoryLimit } from "../../../base/mod.ts";
 import { requireLsn } from "../../instance/mod.ts";
 import { headOfHistory, type RecoveryStop, type RestorePlan } from "../archive/mod.ts";
 import type { RestoreDestination } from "./destination.ts";
-import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
+import { startTemporaryServer, type TemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
 import { ReplayFailure, type WalFeed } from "./wal_feed.ts";
 
 const STATEMENT_TIMEOUT_MS = 60_000;
@@ -26,6 +26,9 @@ const DISABLE_SUBSCRIPTIONS =
  * DATABASE, which removes the files before it commits.
  */
 const HALF_DROPPED_QUERY = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
+
+const CONNECTABLE_QUERY =
+  "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
 
 /** The state that a recovery has reached. */
 export interface RecoveredState {
@@ -114,7 +117,7 @@ export async function runReplay(
     return { kind: "exited", cause: exitCauseOf(errors), errors };
   }
 
-  // Connect only to `postgres`: the owner of another database can make a login there fail or hang.
+  // A real restore connects only to `postgres`, so that one unusable database does not cost the others.
   const query = async <T>(text: string): Promise<T[]> => {
     const session = await server.connect(superuser, "postgres");
     return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() => session.end());
@@ -134,9 +137,26 @@ export async function runReplay(
   }
 
   await warnOfHalfDroppedDatabases(query, destination);
+  if (destination.opensDatabases) await openDatabases(server, superuser, query, destination.signal);
   if (destination.purpose === "node") await disableSubscriptions(query, destination);
   await server.stop();
   return { kind: "promoted", state: { lsn, atMs: reached?.atMs ?? null } };
+}
+
+/** Logs in to every database. Recovery succeeds even if a database's files are missing, and only a login shows that. */
+async function openDatabases(
+  server: TemporaryServer,
+  superuser: string,
+  query: Query,
+  signal: AbortSignal,
+): Promise<void> {
+  for (const { name } of await query<{ name: string }>(CONNECTABLE_QUERY)) {
+    signal.throwIfAborted();
+    const session = await server.connect(superuser, name).catch((cause) => {
+      throw new ReplayFailure(`The restored database ${name} cannot be opened: ${messageOf(cause)}`, { cause });
+    });
+    await session.end();
+  }
 }
 
 async function warnOfHalfDroppedDatabases(query: Query, destination: RestoreDestination): Promise<void> {

@@ -19,7 +19,6 @@ import {
   CLOCK,
   Connections,
   type DedicatedConnection,
-  DEFAULT_QUERY_TIMEOUT_MS,
   killProcessesIn,
   readControl,
   settingFlags,
@@ -32,6 +31,8 @@ import { hasInPlaceTablespaces } from "./in_place.ts";
 
 const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
+/** The first login to a database reads its catalogs from a disk that the restore may still keep busy. */
+const LOGIN_TIMEOUT_MS = 60_000;
 const QUIT_TIMEOUT_MS = 5000;
 const LOG_CHARS = 8000;
 /** Matches fatal errors in the server's log, and the earlier lines that give the cause of a configuration error. */
@@ -78,6 +79,8 @@ export interface TemporaryServerOptions extends RestoreDestination {
   readonly port: number;
   /** The node's own parameters. Its libraries and locales replace those of the backup, which it may lack. */
   readonly parameters: ReadonlyMap<string, string>;
+  /** Whether a restore must also log in to every database that allows connections, as a test restore does. */
+  readonly opensDatabases?: boolean;
 }
 
 /** A running temporary server. Disposal shuts it down in immediate mode. */
@@ -206,7 +209,7 @@ export async function startTemporaryServer(
         log: () => {},
       }).open({
         database,
-        timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
+        timeoutMs: LOGIN_TIMEOUT_MS,
       }),
     async stop(): Promise<void> {
       // SIGINT requests a fast shutdown, which ends with a checkpoint.

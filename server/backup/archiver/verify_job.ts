@@ -1,16 +1,18 @@
 /**
  * The job that tests backups. It reads and authenticates every object, restores a backup into a temporary instance as a
- * disaster recovery would, and verifies the page checksums of the result.
+ * disaster recovery would, opens each of its databases, and verifies the page checksums.
+ *
+ * A test is inconclusive only if it is cancelled, lacks disk space, or cannot reach the repository or a quorum. Any
+ * other error counts as evidence that a restore would fail.
  *
  * @module
  */
-import { formatLsn } from "../../../base/mod.ts";
+import { formatLsn, messageOf } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   ArchiveDamage,
   backupKeys,
   type BackupTask,
-  damageOf,
   type Defect,
   defectsOfDamage,
   findBackup,
@@ -21,6 +23,7 @@ import {
   planRestore,
   readArchiveContent,
   ReplacedKey,
+  RepositoryUnavailable,
   type RestorePlan,
   sharedWalEnd,
   takeInventory,
@@ -31,7 +34,7 @@ import {
   InsufficientSpace,
   readPlannedManifest,
   removeTemporaryInstance,
-  ReplayFailure,
+  requireRestoreSpace,
   restoreDatabase,
   type RestoreDestination,
   startProgress,
@@ -65,9 +68,9 @@ async function verifyObjects(
   return errors;
 }
 
-/** Verifies every object of the archive, and returns the defects after recording them in the replicated state. */
-async function findAndRecordDefects(context: JobContext): Promise<Defect[]> {
-  const { member, job, archive, repository } = context;
+/** Verifies every object of the archive, and returns the defects. */
+async function findDefects(context: JobContext): Promise<Defect[]> {
+  const { member, archive, repository } = context;
   const store = repository.archive(archive.id);
   const before = await takeInventory(store, archive, "full");
   const errors = await verifyObjects(context, allKeysOf(before));
@@ -86,7 +89,6 @@ async function findAndRecordDefects(context: JobContext): Promise<Defect[]> {
 
   const damaged = defectsOfDamage(current, after, damage);
   await repository.confirm();
-  await member.propose({ type: "read", id: job.id, damaged });
   return damaged;
 }
 
@@ -159,26 +161,44 @@ async function restoreAsTest({ member, signal, onProgress }: JobContext, plan: R
   await requireScratchDirectory(destination);
   const manifest = await readPlannedManifest(plan);
   try {
-    const { lsn } = await restoreDatabase(plan, manifest, destination);
+    const { lsn } = await restoreDatabase(plan, manifest, { ...destination, opensDatabases: true });
     onProgress("Verifying page checksums");
     const pages = await verifyPages(plan, manifest, destination);
     const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
     return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
+  } catch (error) {
+    // A full disk shows as any error of PostgreSQL or of a worker, so measure it before the files are removed.
+    if (!(error instanceof ArchiveDamage)) await requireRestoreSpace(destination, 0);
+    throw error;
   } finally {
     await removeTemporaryInstance(destination.dataDir);
   }
 }
 
+/**
+ * Throws the error that ends a test: a {@linkcode TestRestoreFailure}, unless the test is inconclusive.
+ *
+ * @param suspects The backups to mark as damaged if the error is about their objects.
+ */
+async function failTest({ repository, signal }: JobContext, error: unknown, suspects: string[] = []): Promise<never> {
+  if (error instanceof ArchiveDamage) throw new TestRestoreFailure(error.message, { damaged: suspects });
+  if (signal.aborted || error instanceof InsufficientSpace || error instanceof RepositoryUnavailable) throw error;
+  // Rejected credentials and unmounted directories have no error class. They make this call throw too.
+  await repository.confirm();
+  throw new TestRestoreFailure(messageOf(error), { damaged: [] });
+}
+
 /** Tests one backup, or the whole archive if the task names none. */
 export async function testRestore(context: JobContext, task: TestTask): Promise<JobOutcome> {
   const isFullTest = task.backup === null;
-  const [defect] = isFullTest ? await findAndRecordDefects(context) : [];
+  const damaged = isFullTest ? await findDefects(context).catch((error) => failTest(context, error)) : [];
+  // Without a quorum this throws, and the test is inconclusive.
+  if (isFullTest) await context.member.propose({ type: "read", id: context.job.id, damaged });
+  const [defect] = damaged;
   // A scheduled test continues, since health already reports the defect. An operator must not be told that all is well.
   if (defect && !task.isScheduled) throw new Error(defect.why);
 
-  const plan = await planTest(context, task).catch((error) => {
-    throw new TestRestoreFailure(damageOf(error).message, { damaged: [] });
-  });
+  const plan = await planTest(context, task).catch((error) => failTest(context, error));
   const { badPage } = plan.backup;
   if (badPage && !task.isScheduled) throw new TestRestoreFailure(badPage, { damaged: [] });
 
@@ -192,10 +212,6 @@ export async function testRestore(context: JobContext, task: TestTask): Promise<
       const text = `All objects were verified, but the test restore was skipped. ${error.message}`;
       return { text, result: { kind: "test", passed, isRestored: false } };
     }
-    // Both of these show that a restore would fail, but only damage is attributed to the backup.
-    if (error instanceof ArchiveDamage) throw new TestRestoreFailure(error.message, { damaged: [plan.backup.id] });
-    if (error instanceof ReplayFailure) throw new TestRestoreFailure(error.message, { damaged: [] });
-    // Other errors, such as an outage, fail the job without marking the backups as unhealthy.
-    throw error;
+    return await failTest(context, error, [plan.backup.id]);
   }
 }

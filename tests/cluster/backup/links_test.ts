@@ -1,0 +1,113 @@
+import { assert, assertEquals, assertNotEquals, assertStringIncludes } from "@std/assert";
+import { basename, join } from "node:path";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { runTool } from "../../kits/programs.ts";
+
+const WAIT = `-t ${BACKUP_WAIT_MS / 1000}`;
+
+/** The findings of one code, as JSON text. The doctor takes new measurements. */
+async function findingsOf(cluster: PgCluster, code: string): Promise<string[]> {
+  const { out } = await tryCtl(cluster, "health doctor --json");
+  const { checks }: { checks: { findings: { code: string }[] }[] } = JSON.parse(out);
+  return checks.flatMap(({ findings }) => findings).filter((one) => one.code === code).map((one) =>
+    JSON.stringify(one)
+  );
+}
+
+/** Creates a database with one row, and returns its directory. */
+async function createDatabase(cluster: PgCluster, name: string): Promise<string> {
+  const { primary } = await cluster.settled();
+  await onPrimary(cluster, `create database ${name}`);
+  using session = await primary.connect(name);
+  await session.query("create table notes as select 'first' as note");
+  const oid = await onPrimary(cluster, "checkpoint", `select oid from pg_database where datname = '${name}'`);
+  return join(primary.dataDir, "base", oid);
+}
+
+Deno.test("backups follow symbolic links, and a test restore opens every database", async (t) => {
+  await using target = await makeTestTarget();
+  const options = { size: 1, flags: { ...target.encryptedFlags, "backup-test-interval": "0" } };
+  await withPgCluster(options, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await untilRestorable(cluster);
+    const shop = await createDatabase(cluster, "shop");
+    const configuration = join(primary.dataDir, "postgresql.conf");
+
+    await t.step("full and incremental backups have a linked database and configuration file", async () => {
+      for (const path of [shop, configuration]) {
+        await runTool(["cp", "-a", path, target.root]);
+        await Deno.rename(path, join(cluster.root, basename(path)));
+        await Deno.symlink(join(target.root, basename(path)), path);
+      }
+      await runBackupCtl(cluster, "create --full");
+      using session = await primary.connect("shop");
+      await session.query("insert into notes values ('second')");
+      await runBackupCtl(cluster, "create");
+      await runBackupCtl(cluster, "verify");
+      assertEquals(await findingsOf(cluster, "uncopyable_file"), []);
+    });
+
+    await t.step("a link to a missing file or to the backup key is reported, and fails a backup by name", async () => {
+      const link = join(primary.dataDir, "base", "99999");
+      for (const linked of [join(target.root, "missing"), target.keyFile]) {
+        await Deno.symlink(linked, link);
+        assertStringIncludes((await findingsOf(cluster, "uncopyable_file")).join(), link);
+        const { code, err } = await tryCtl(cluster, `backup create ${WAIT}`);
+        assertNotEquals(code, 0);
+        assertStringIncludes(err, link);
+        await Deno.remove(link);
+      }
+      assertEquals(await findingsOf(cluster, "uncopyable_file"), []);
+      await runBackupCtl(cluster, "verify");
+    });
+
+    const assertTestFails = async (culprit: string): Promise<void> => {
+      assertNotEquals((await tryCtl(cluster, `backup verify ${WAIT}`)).code, 0);
+      await until(async () => assertStringIncludes((await findingsOf(cluster, "backup_test_failed")).join(), culprit), {
+        what: "health reports the failed test",
+      });
+    };
+
+    await t.step("a backup with a database that cannot be opened fails its test", async () => {
+      const directory = await createDatabase(cluster, "emptied");
+      await Deno.remove(directory, { recursive: true });
+      await Deno.mkdir(directory);
+      await giveToNodes(directory);
+      await runBackupCtl(cluster, "create --full");
+      await assertTestFails("emptied");
+      await onPrimary(cluster, "drop database emptied");
+    });
+
+    await t.step("an unforeseen error fails a test, and does not make it inconclusive", async () => {
+      await runBackupCtl(cluster, "create --full");
+      await runBackupCtl(cluster, "verify");
+      const { archive, backups } = await untilRestorable(cluster);
+      const part = join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}/00000000`);
+      await Deno.chmod(part, 0);
+      await assertTestFails(target.path);
+      await Deno.chmod(part, 0o600);
+    });
+
+    await runBackupCtl(cluster, "create");
+    await runBackupCtl(cluster, "verify");
+    assertEquals(await findingsOf(cluster, "backup_test_failed"), []);
+    assert((await Deno.lstat(configuration)).isSymlink);
+    await untilRestorable(cluster);
+  });
+
+  await withRestoredCluster(options, "pgraft restore --to latest", async (restored) => {
+    await onPrimary(restored, "select 1");
+    using session = await (await restored.opened()).primary.connect("shop");
+    assertEquals((await session.query("table notes")).rows, [["first"], ["second"]]);
+  });
+});
