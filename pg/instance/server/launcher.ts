@@ -4,11 +4,14 @@
  *
  * @module
  */
+import { lookup } from "node:dns/promises";
 import { basename, join } from "node:path";
 import {
   formatHostPort,
+  type HostPort,
   messageOf,
   nullIfMissing,
+  nullIfSystemError,
   readProcessStat,
   readTextFileIfExists,
   removeIfExists,
@@ -34,6 +37,7 @@ const LAUNCH_TIMEOUT_MS = 10_000;
 const READY_QUERY_TIMEOUT_MS = 2_000;
 /** PostgreSQL needs disk space for one WAL segment to start. */
 const MIN_FREE_BYTES = 16 * 1024 * 1024;
+const TAKEN_HINT = "is already in use. Stop the process that is using it";
 /**
  * Starts the server in its own session, with init as its parent, and prints its PID. The arguments need no shell
  * quoting.
@@ -107,6 +111,9 @@ export class Launcher {
         `Processes ${orphans.join(", ")} of a previous server are still running in "${data.path}". Stop them first`,
       );
     }
+
+    const taken = await findTakenAddress(data.options.listen);
+    if (taken !== null) throw cannotListen(`Port ${formatHostPort(taken)} ${TAKEN_HINT}`);
   }
 
   /** Starts the postmaster and returns its PID. Settings go on the command line, which overrides ALTER SYSTEM. */
@@ -173,7 +180,7 @@ export class Launcher {
   async #diagnoseExit(tail: string): Promise<InstanceError> {
     const { data, serverLog } = this;
     const why = await whyCannotListen(data);
-    if (why !== null) return new InstanceError("port_taken", `${why}, or change listen in [postgresql]`);
+    if (why !== null) return cannotListen(why);
 
     const freeBytes = await data.diskFreeBytes();
     if (freeBytes !== null && freeBytes < MIN_FREE_BYTES) {
@@ -226,14 +233,34 @@ export function processHasExited(pid: number): boolean {
   return stat === null || stat.state === "Z";
 }
 
+function cannotListen(why: string): InstanceError {
+  return new InstanceError("port_taken", `${why}, or change listen in [postgresql]`);
+}
+
+/**
+ * Finds an address of the listen host on which another process has the port. PostgreSQL starts if it can bind any one
+ * address of a host name, and the clients that use another would then reach that process.
+ */
+async function findTakenAddress({ host, port }: HostPort): Promise<HostPort | null> {
+  for (const { address } of await lookup(host, { all: true }).catch(nullIfSystemError) ?? []) {
+    try {
+      Deno.listen({ hostname: address, port }).close();
+    } catch (error) {
+      if (error instanceof Deno.errors.AddrInUse) return { host: address, port };
+      // PostgreSQL needs only one usable address, and its exit is diagnosed if it has none.
+      nullIfSystemError(error);
+    }
+  }
+  return null;
+}
+
 /** Returns why the server cannot bind its address or lock its socket; null if it can. */
 async function whyCannotListen({ options, socketDirs }: DataDir): Promise<string | null> {
   const { listen } = options;
-  const takenHint = "is already in use. Stop the process that is using it";
   try {
     Deno.listen({ hostname: listen.host, port: listen.port }).close();
   } catch (error) {
-    if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)} ${takenHint}`;
+    if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)} ${TAKEN_HINT}`;
     return `Could not listen on ${formatHostPort(listen)}: ${messageOf(error)}. Assign that address to this host`;
   }
 
@@ -241,7 +268,7 @@ async function whyCannotListen({ options, socketDirs }: DataDir): Promise<string
     const lock = await readTextFileIfExists(`${socket}.lock`);
     // The lock file starts with its owner's PID. PostgreSQL replaces it if that process no longer exists.
     const isOwnerAlive = lock !== null && readProcessStat(parseInt(lock, 10)) !== null;
-    if (isOwnerAlive) return `The socket ${socket} ${takenHint}`;
+    if (isOwnerAlive) return `The socket ${socket} ${TAKEN_HINT}`;
   }
   return null;
 }

@@ -82,9 +82,9 @@ export async function findPostgres(
   if (isNew && !cluster.adopt) await refuseForeignData(instance, postgresql.dataDir);
   if (isNew) await instance.data.walDisk.requireUsable();
   if (postgresql.walDir === null) await warnOfLinkedWal(instance);
-  await refuseTakenPort(instance, postgresql.listen);
-  // An existing node must start even on a full disk: the cluster needs its vote, and it may free space by deleting a
-  // data directory that a clone has replaced.
+  // An existing node must start even if its port is taken or its disk is full: the cluster needs its vote, its router
+  // and its report of the cause. It may also free space by deleting a data directory that a clone has replaced.
+  if (isNew) await refuseTakenPort(instance, postgresql.listen);
   if (isNew) await requireDiskSpace(instance, postgresql.dataDir);
   return {
     instance,

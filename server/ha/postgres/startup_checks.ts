@@ -66,7 +66,7 @@ export async function refuseForeignData(instance: Instance, dataDir: string): Pr
 
 /** Throws if another process listens on PostgreSQL's port. */
 export async function refuseTakenPort(instance: Instance, { host, port }: HostPort): Promise<void> {
-  // This node's own PostgreSQL may have outlived a restart of pgraft, and still hold the port.
+  // A server that is being adopted holds the port itself.
   if (await instance.processes.postmaster()) return;
   try {
     Deno.listen({ hostname: host, port }).close();

@@ -72,7 +72,10 @@ function serverStateOf({ node, reports }: Ha, id: number): MemberJson["state"] {
 
   // A standby counts as streaming only while the primary receives its confirmations.
   if (whyUnconfirmed(observations, id)) return "running";
-  return observation.report?.state ?? "starting";
+  const { report } = observation;
+  // A node can seal without a running server. If that server cannot start, the node is not merely waiting.
+  if (report?.state === "sealed" && report.role === "none" && report.trouble?.kind === "error") return "failed";
+  return report?.state ?? "starting";
 }
 
 /** Whether a primary is open and clients can log in there. */

@@ -1,8 +1,10 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
-import { nullIfMissing, present } from "../../../base/mod.ts";
+import { nullIfClosed, nullIfMissing, present } from "../../../base/mod.ts";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
+import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
@@ -12,12 +14,13 @@ import {
   untilTrouble,
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
-import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { PortProxies } from "./port_proxies.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+import { INSTANCE } from "../../wording/patterns/instance.ts";
 
 function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
   Deno.test(name, async () => {
@@ -130,6 +133,111 @@ Deno.test("PostgreSQL that kept running moves to a new listen address, as a stan
       assertEquals((await (await cluster.settled()).primary.query("table kept")).rows, [["1"]]);
     }
     assertEquals((await cluster.history()).at(-2)?.reason, "restart");
+  }));
+
+/** Listens on a node's PostgreSQL port, like another server, and counts the logins of clients. */
+function occupyPort({ port }: PgNode): AsyncDisposable & { readonly logins: () => number } {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port });
+  let logins = 0;
+  const serve = async (connection: Deno.Conn): Promise<void> => {
+    using _ = connection;
+    const packet = new Uint8Array(1024);
+    await connection.read(packet).catch(nullIfClosed);
+    if (new TextDecoder().decode(packet).includes("user\0postgres\0")) logins += 1;
+  };
+  const serving = Array.fromAsync(listener, (connection) => serve(connection));
+  return {
+    logins: () => logins,
+    [Symbol.asyncDispose]: async () => {
+      listener.close();
+      await serving;
+    },
+  };
+}
+
+/** Waits until the status on each running node names the taken port of a node. */
+async function untilAllReportTakenPort(cluster: PgCluster, taken: PgNode): Promise<void> {
+  for (const { id } of cluster.cluster.up()) {
+    await until(async () => {
+      const { out } = await runMain(["ctl", "--api", ctlSocketOf(cluster, id), "status", "--json"]);
+      const { findings }: ClusterJson = JSON.parse(out).cluster;
+      const texts = findings.map(({ text }) => text).join("\n");
+      assertMatch(texts, INSTANCE.portTaken);
+      assertMatch(texts, new RegExp(`:${taken.port} `));
+    }, { what: `node ${id} reports the taken port`, timeoutMs: CHANGE_TIMEOUT_MS });
+  }
+}
+
+Deno.test("a member whose PostgreSQL port is taken votes, routes and reports it, and then recovers", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary: taken, epoch } = await cluster.settled();
+    await taken.query("create table kept as select 1");
+    await taken.kill();
+    {
+      await using foreign = occupyPort(taken);
+      taken.restart();
+      const { primary } = await cluster.opened(epoch);
+      await untilAllReportTakenPort(cluster, taken);
+      for (const { router } of cluster.nodes) {
+        for (const port of [router.readWrite, router.readOnly]) {
+          await until(async () => {
+            using session = await connectPostgres({ place: { host: "127.0.0.1", port } });
+            assertEquals((await session.query("table kept")).rows, [["1"]]);
+          }, { what: `the router port ${port} leads to the cluster` });
+        }
+      }
+      assertEquals(foreign.logins(), 0);
+
+      // Without the third node, the quorum needs this one's vote.
+      const third = present(cluster.nodes.find((node) => node !== taken && node !== primary), "a third node");
+      await third.killAgent();
+      await until(async () => {
+        const { code, err } = await runMain(["ctl", "--api", ctlSocketOf(cluster, taken.id), "kv", "put", "a", "b"]);
+        assertEquals(code, 0, err);
+      }, { what: "two nodes commit" });
+      third.restart();
+    }
+    await cluster.settled();
+    assertEquals(await valueOn(taken, "table kept"), "1");
+  }));
+
+for (const outage of ["power loss", "clean shutdown"]) {
+  Deno.test(`after a ${outage} of all nodes, a primary whose PostgreSQL port is taken is replaced`, () =>
+    withPgCluster({}, async (cluster) => {
+      const { primary: taken, epoch } = await cluster.settled();
+      await taken.query("create table kept as select 1");
+      for (const standby of await bothStandbys(cluster)) await standby.kill();
+      // The primary has the most WAL, and so would be preferred.
+      await taken.query("set synchronous_commit = local; create table unconfirmed ()");
+      if (outage === "clean shutdown") {
+        await taken.agent.terminate();
+        Deno.kill(present(taken.postmaster(), "a postmaster"), "SIGINT");
+        await taken.stopped();
+      } else {
+        await taken.kill();
+      }
+      {
+        await using _foreign = occupyPort(taken);
+        for (const node of cluster.nodes) node.restart();
+        const { primary } = await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
+        assertEquals(await valueOn(primary, "table kept"), "1");
+        await untilAllReportTakenPort(cluster, taken);
+      }
+      await cluster.settled();
+    }));
+}
+
+Deno.test("a single node whose PostgreSQL port is taken reports it, and becomes the primary once it is free", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    await primary.kill();
+    {
+      await using _foreign = occupyPort(primary);
+      primary.restart();
+      await untilAllReportTakenPort(cluster, primary);
+    }
+    await cluster.opened(epoch);
+    await primary.query("create table written ()");
   }));
 
 testWithProxies("a streaming standby that the others can't reach is no spare", async ({ cluster }, proxies) => {
