@@ -26,12 +26,16 @@ const DRAIN_TIMEOUT_MS = 500;
 
 const LOG = logger("api");
 
+function maxBodyBytesOf({ config }: LocalNode): number {
+  return BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO;
+}
+
 function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandler {
-  const { config, metrics, audit } = node;
+  const { metrics, audit } = node;
   return new RequestHandler({
     routes,
     rules: accessRules(node),
-    maxBodyBytes: BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
+    maxBodyBytes: maxBodyBytesOf(node),
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
     onRequest: () => metrics.requestsInFlight.add(1),
@@ -56,7 +60,11 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
   const server = await listenHttp1({
     where: { host, port },
     handler: (request, client) => handleWithCors(node, handler, request, { kind: "tcp", ...client }),
-    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: budgetFileDescriptors(openFileLimit()).api },
+    limits: {
+      ...HTTP_LISTENER_LIMITS,
+      maxConnections: budgetFileDescriptors(openFileLimit()).api,
+      unreadBodyBytes: Math.max(HTTP_LISTENER_LIMITS.unreadBodyBytes, maxBodyBytesOf(node)),
+    },
     clock,
     tls: certificate && { source: certificate, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });

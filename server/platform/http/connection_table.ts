@@ -14,6 +14,10 @@ export interface HttpListenerLimits {
    * connections.
    */
   readonly unauthenticatedBytes: number;
+  /** How much one connection may send until it has authenticated, with the overhead of TLS and of parsing. */
+  readonly unauthenticatedInputBytes: number;
+  /** How much of a request's body may have arrived without being read. */
+  readonly unreadBodyBytes: number;
   /** How long a connection may stay unauthenticated. */
   readonly unauthenticatedMs: number;
   /** The time limit for the first complete header, including the TLS handshake. */
@@ -29,6 +33,8 @@ export interface HttpListenerLimits {
 export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
   maxConnections: 4096,
   unauthenticatedBytes: 32 << 20,
+  unauthenticatedInputBytes: 2 << 20,
+  unreadBodyBytes: 2 << 20,
   unauthenticatedMs: Infinity,
   firstRequestMs: 10_000,
   idleMs: 60_000,
@@ -65,7 +71,9 @@ type DisconnectReason =
   /** The table was full, and its address had the most connections. */
   | "displaced"
   /** Its address has made too many connections without a credential. */
-  | "too_often";
+  | "too_often"
+  /** The client sent too many bytes, too many requests at once, or a malformed request. */
+  | "bad_input";
 
 /** A listener's current connections and its cumulative disconnects. */
 export interface HttpListenerStats {
@@ -74,8 +82,8 @@ export interface HttpListenerStats {
 }
 
 /**
- * The state needed to enforce the limits on one connection. Only the table may write `caller`, which is the key of a
- * pool. The code that serves the connection maintains `active`, `idleSinceMs` and `stalledSinceMs`.
+ * The state needed to enforce the limits on one connection. Only the table may write `inputBytes`, and `caller`, which
+ * is the key of a pool. The code that serves the connection maintains `active`, `idleSinceMs` and `stalledSinceMs`.
  */
 export interface HttpConnection {
   /** The caller's address. */
@@ -86,6 +94,8 @@ export interface HttpConnection {
   readonly close: () => void;
   /** Whether it has TLS state or an inner server (see peers/dialer.ts), whose memory outlives the connection. */
   isCostly: boolean;
+  /** What it has sent while unauthenticated. */
+  inputBytes: number;
   /** The number of active requests. */
   active: number;
   /** When its last request ended; null before the first. */
@@ -190,14 +200,15 @@ class LeakyBuckets {
  *    its leaky bucket has drained.
  * 4. A valid credential moves the connection to the trusted pool, which counts connections. While that or one caller is
  *    over its limit, the caller with the most loses one.
- * 5. A periodic sweep closes those that send no request, are idle, or read nothing for too long.
+ * 5. Until then its input is limited, and with that the memory and the CPU time that it can cost.
+ * 6. A periodic sweep closes those that send no request, are idle, or read nothing for too long.
  */
 export class ConnectionTable {
   readonly #unauthenticated = new Pool();
   readonly #trusted = new Pool();
   /** The trusted connections, grouped by caller instead of by address. */
   readonly #callers = new Pool(({ caller }) => caller);
-  readonly #disconnects = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
+  readonly #disconnects = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0, bad_input: 0 };
   /** Counts the costly connections that have ended unauthenticated. */
   readonly #buckets = new LeakyBuckets();
   readonly #maxUnauthenticatedBytes: number;
@@ -227,6 +238,7 @@ export class ConnectionTable {
       openedAtMs: nowMs,
       close,
       isCostly: false,
+      inputBytes: 0,
       active: 0,
       idleSinceMs: null,
       stalledSinceMs: null,
@@ -242,6 +254,25 @@ export class ConnectionTable {
     if (!this.#unauthenticated.weights.has(connection)) return;
     this.#unauthenticated.add(connection, bytes);
     this.#evictUnauthenticated(connection.host);
+  }
+
+  /** Counts the input of an unauthenticated connection, and closes one that exceeds its limit. */
+  countInput(connection: HttpConnection, bytes: number): void {
+    if (!this.#unauthenticated.weights.has(connection)) return;
+    connection.inputBytes += bytes;
+    if (connection.inputBytes > this.limits.unauthenticatedInputBytes) this.refuseInput(connection);
+  }
+
+  /** Whether a client should be asked to reconnect, so that an honest one never reaches the limit on its input. */
+  isNearInputLimit(connection: HttpConnection): boolean {
+    const isHalfUsed = connection.inputBytes > this.limits.unauthenticatedInputBytes / 2;
+    return isHalfUsed && this.#unauthenticated.weights.has(connection);
+  }
+
+  /** Closes a connection for what it has sent. Input that was already received may cause further calls. */
+  refuseInput(connection: HttpConnection): void {
+    const isOpen = this.#unauthenticated.weights.has(connection) || this.#trusted.weights.has(connection);
+    if (isOpen) this.#disconnect(connection, "bad_input");
   }
 
   /** Records that a connection has shown a valid credential. Over a limit, the caller with the most loses one. */

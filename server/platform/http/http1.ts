@@ -9,7 +9,7 @@ import { once } from "node:events";
 import http from "node:http";
 import type { IncomingMessage } from "node:http";
 import type net from "node:net";
-import { chunksOf, type Clock } from "../../../base/mod.ts";
+import { chunksOf, type Clock, present } from "../../../base/mod.ts";
 import { noteLargeMessage } from "../os/garbage_collection.ts";
 import { limitSocketBuffers } from "../os/socket_buffers.ts";
 import { RESPONSE_COPIES } from "./caller_load.ts";
@@ -19,10 +19,14 @@ import type { RouteRequest } from "./route.ts";
 
 /** A connection keeps buffers as large as its largest write, so larger output is written in pieces of this size. */
 const PIECE_BYTES = 16 << 10;
+/** How much input is parsed at once. */
+const SLICE_BYTES = 4 << 10;
 /** How many large unread bodies are drained at once. */
 const MAX_DISCARDING = 4;
 /** The most that one body counts towards a garbage collection. Its length is only the client's claim. */
 const MAX_COUNTED_BODY_BYTES = 1 << 20;
+/** What counts as input besides the bytes received, because a few bytes can cause much work. */
+const PARSING_COST_BYTES = { request: 1024, bodyPiece: 256 };
 const METHODS_WITH_BODY = ["POST", "PUT", "PATCH"];
 
 /** What a handler knows of its connection. */
@@ -44,35 +48,77 @@ export interface Http1Options extends HttpListenerOptions {
 /** Serves HTTP/1.1 with the parser of `node:http`. */
 export async function listenHttp1(options: Http1Options): Promise<HttpListener> {
   const connections = new WeakMap<net.Socket, HttpConnection>();
+  const serveWith = (handler: Http1Options["handler"]): http.RequestListener => (message, out) => {
+    const { socket } = message;
+    const connection = connections.get(socket);
+    if (!connection || socket.destroyed) return;
+    listener.table.countInput(connection, PARSING_COST_BYTES.request);
+    if (connection.active >= MAX_PIPELINED) listener.table.refuseInput(connection);
+    if (socket.destroyed) return;
+
+    const lacksHost = message.httpVersion === "1.1" && message.headers.host === undefined;
+    const responder = { clock: options.clock, handler: lacksHost ? () => refusal(400) : handler };
+    // After any failure, such as a malformed request or a disconnect, the connection cannot be reused.
+    // deno-lint-ignore house/owned-work -- A request ends with its connection, which the listener owns.
+    respond(responder, listener, connection, message, out).catch(() => socket.destroy());
+  };
+
+  /** The parser calls `push` for each piece of a body, whether or not a handler reads it. */
+  class MeteredMessage extends http.IncomingMessage {
+    override push(piece: Uint8Array | null): boolean {
+      const connection = connections.get(this.socket);
+      if (piece === null || !connection) return super.push(piece);
+      listener.table.countInput(connection, PARSING_COST_BYTES.bodyPiece);
+      if (this.readableLength > options.limits.unreadBodyBytes) listener.table.refuseInput(connection);
+      return this.socket.destroyed || super.push(piece);
+    }
+  }
+
   // This server only parses the sockets that it is given. The listener owns the port and enforces the time limits.
+  // The server must answer no request itself, because such responses would be queued without a limit.
   const parser = http.createServer(
-    { maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 },
-    (message, out) => {
-      const { socket } = message;
-      const connection = connections.get(socket);
-      if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) {
-        socket.destroy();
-        return;
-      }
-      // After any failure, such as a malformed request or a disconnect, the connection cannot be reused.
-      // deno-lint-ignore house/owned-work -- A request ends with its connection, which the listener owns.
-      respond(options, listener, connection, message, out).catch(() => socket.destroy());
-    },
+    { maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0, requireHostHeader: false, IncomingMessage: MeteredMessage },
+    serveWith(options.handler),
   );
+  parser.on("checkExpectation", serveWith(() => refusal(417)));
 
   // Deno keeps a connection alive only if its server listens.
   Object.defineProperty(parser, "listening", { value: true });
-  const listener = await HttpListener.open(options, ["http/1.1"], (socket, connection) => {
+  const listener = await HttpListener.open(options, ["http/1.1"], (socket, connection, { table }) => {
     connections.set(socket, connection);
-    parser.emit("connection", socket);
+    socket.on("error", (error) => {
+      const isParseError = String(Reflect.get(error, "code")).startsWith("HPE_");
+      if (isParseError) table.refuseInput(connection);
+    });
+    attachParser(parser, socket);
   });
   limitSocketBuffers(listener.address.port);
   return listener;
 }
 
+/**
+ * Passes a socket's input to the parser in slices. The parser cannot be interrupted, and one read can hold thousands of
+ * requests, which it would otherwise all create after their connection was closed.
+ */
+function attachParser(parser: http.Server, socket: net.Socket): void {
+  // Keep the parser from reading a plaintext socket directly, without `data` events.
+  Reflect.set(Reflect.get(socket, "_handle") ?? {}, "_consumed", true);
+  parser.emit("connection", socket);
+  const parse = present(socket.listeners("data").at(-1), "the parser's listener") as (bytes: Buffer) => void;
+  socket.off("data", parse).on("data", (bytes: Buffer) => {
+    for (let offset = 0; offset < bytes.length && !socket.destroyed; offset += SLICE_BYTES) {
+      parse(bytes.subarray(offset, offset + SLICE_BYTES));
+    }
+  });
+}
+
+function refusal(status: number): Response {
+  return new Response(null, { status, headers: { connection: "close" } });
+}
+
 /** Passes one request to the handler, and writes its response. */
 async function respond(
-  { handler, clock }: Http1Options,
+  { handler, clock }: Pick<Http1Options, "handler" | "clock">,
   listener: HttpListener,
   connection: HttpConnection,
   message: IncomingMessage,
@@ -95,6 +141,7 @@ async function respond(
   if (bodyBytes > PIECE_BYTES) noteLargeMessage(Math.min(bodyBytes, MAX_COUNTED_BODY_BYTES));
 
   const { status, headers, body } = response;
+  if (listener.table.isNearInputLimit(connection)) out.shouldKeepAlive = false;
   out.writeHead(status, [...headers].flat());
   if (headers.has("content-length") || !body) await exchange.sendText(await response.text());
   else await exchange.sendStream(response);
@@ -154,7 +201,7 @@ class Exchange {
     const isLarge = headers.has("transfer-encoding") || Number(headers.get("content-length")) > PIECE_BYTES;
     if (message.complete || !isLarge) return;
     if (discarding.size >= MAX_DISCARDING) {
-      this.#socket.destroy();
+      this.listener.table.refuseInput(connection);
       return;
     }
 

@@ -52,6 +52,8 @@ export class HttpListener {
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
   /** The function that serves each connection after its TLS handshake, keyed by `addressPairOf()`. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
+  /** For each connection, the function that reports its newly received bytes to the table. */
+  readonly #inputMeters = new Set<() => void>();
   #tlsServer: tls.Server | null = null;
   #unwatch = (): void => {};
   #timer: Timer | null = null;
@@ -122,6 +124,8 @@ export class HttpListener {
   }
 
   #sweep(): void {
+    // TLS records without data, such as KeyUpdate messages, cause no event.
+    for (const countInput of this.#inputMeters) countInput();
     this.table.closeExpired(this.#options.clock.nowMs());
     // When an accept fails for lack of file descriptors, Deno silently stops accepting. That cannot be detected, so
     // every sweep tells the internal handle to listen again.
@@ -141,19 +145,35 @@ export class HttpListener {
       close();
       this.table.delete(connection);
       this.discarding.delete(connection);
+      this.#inputMeters.delete(countInput);
       if (this.stats().connections === 0) this.#drained?.resolve();
     });
     const connection = this.table.add(raw.remoteAddress ?? "", clock.nowMs(), close);
+    let countedBytes = 0;
+    const countInput = (): void => {
+      const { bytesRead } = raw;
+      this.table.countInput(connection, bytesRead - countedBytes);
+      countedBytes = bytesRead;
+    };
+    this.#inputMeters.add(countInput);
+
     const serve = (opened: net.Socket): void => {
       socket = opened;
+      if (tls) consumeAllInput(opened, close);
+      opened.on("data", countInput);
       this.serve(opened, connection, this);
     };
-    if (tls) this.#acceptTls(raw, connection, serve);
+    if (tls) this.#acceptTls(raw, connection, serve, countInput);
     else serve(raw);
   }
 
   /** Starts the handshake when the client speaks. `serve` receives the decrypted socket. */
-  #acceptTls(raw: net.Socket, connection: HttpConnection, serve: (socket: net.Socket) => void): void {
+  #acceptTls(
+    raw: net.Socket,
+    connection: HttpConnection,
+    serve: (socket: net.Socket) => void,
+    countInput: () => void,
+  ): void {
     const addressPair = addressPairOf(raw);
     raw.once("close", () => this.#handshakes.delete(addressPair));
     // Wait for the first bytes, so that an idle connection gets no TLS state.
@@ -161,7 +181,7 @@ export class HttpListener {
       const mayRedirect = this.#options.tls?.redirects && first[0] !== TLS_HANDSHAKE;
       const redirect = mayRedirect ? redirectToHttps(first) : null;
       if (redirect !== null) {
-        raw.end(redirect);
+        raw.on("data", countInput).end(redirect);
         return;
       }
 
@@ -202,6 +222,15 @@ export class HttpListener {
     this.#tlsServer = server;
     this.#unwatch = source.onChange(() => server.setSecureContext(context()));
   }
+}
+
+/**
+ * Makes every byte that a TLS socket receives cause a `data` event, where it can be counted. Deno cannot stop reading
+ * such a socket: while it is paused, and after the client's close_notify, input silently piles up in memory.
+ */
+function consumeAllInput(socket: net.Socket, close: () => void): void {
+  socket.on("pause", () => socket.resume());
+  socket.once("end", close);
 }
 
 /**

@@ -35,7 +35,11 @@ import { describeTlsError } from "../tls/peer_errors.ts";
 import type { TlsStore } from "../tls/store.ts";
 
 /** The limits before authentication. A member authenticates with its second request. */
-const UNAUTHENTICATED_LIMITS = { unauthenticatedMs: 5000, unauthenticatedBytes: 8 << 20 };
+const UNAUTHENTICATED_LIMITS = {
+  unauthenticatedMs: 5000,
+  unauthenticatedBytes: 8 << 20,
+  unauthenticatedInputBytes: 256 << 10,
+};
 /**
  * What each unauthenticated request counts as, besides its bytes. HTTP/2 can compress 16 KB of headers to a few bytes.
  */
@@ -101,15 +105,18 @@ async function listen(
       if (socket.destroyed || !table.admitCostly(connection)) return;
       const inner = createInnerSocket(connection, clock);
       socket.once("close", () => inner.destroy());
+      // A TLS socket cannot be paused, so its input is kept here until the inner server is connected.
+      const earlyInput = [firstBytes];
+      const keep = (bytes: typeof firstBytes): void => void earlyInput.push(bytes);
+      socket.on("data", keep);
       const startPiping = (): void => {
-        inner.write(firstBytes);
+        socket.off("data", keep);
+        for (const bytes of earlyInput.splice(0)) inner.write(bytes);
         socket.pipe(inner, { end: false }).pipe(socket);
       };
 
       // Any failure costs only this connection, and the peer reconnects.
       servers.spawn(() => runInnerServer(inner, socketParent, handler, startPiping).catch(connection.close));
-      // Further input must wait until the inner server is connected. `pipe` resumes the socket.
-      socket.pause();
     });
   });
 
@@ -148,7 +155,7 @@ function meteredHandler({ socket, connection, table, clock }: AcceptedConnection
     connection.active += 1;
     completed.then(finish, finish);
     table.hold(connection, REQUEST_BYTES);
-    if (connection.active > MAX_PIPELINED) connection.close();
+    if (connection.active > MAX_PIPELINED) table.refuseInput(connection);
     // After a close, the server still delivers the requests that it has parsed.
     if (socket.destroyed) return new Response(null, { status: 503 });
     return serve(request, { host: connection.host, trust: () => table.trust(connection) });

@@ -4,8 +4,10 @@
  * @module
  */
 import { type Clock, type HostPort, nullIf } from "../../../base/mod.ts";
-import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";
+import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../../platform/http/connection_table.ts";
 import { listenHttp1 } from "../../platform/http/http1.ts";
+import type { HttpListener } from "../../platform/http/listener.ts";
+import { defineListenerMetrics } from "../../platform/node_metrics.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../../platform/observe/metrics.ts";
 import { RouterUnavailableError } from "../loop_requests.ts";
 import { defineRouterMetrics } from "../metrics.ts";
@@ -20,16 +22,20 @@ export async function serveHealthChecks(
   clock: Clock,
   currentRouter: () => Router | null,
 ): Promise<Disposable> {
-  const listener = await listenHttp1({
+  const listener: HttpListener = await listenHttp1({
     where: address,
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: MAX_HEALTH_CONNECTIONS },
     clock,
-    handler: (request) => answerHealthCheck(currentRouter(), request),
+    handler: (request) => answerHealthCheck(currentRouter(), listener.stats(), request),
   });
   return { [Symbol.dispose]: () => listener.close() };
 }
 
-async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "url">): Promise<Response> {
+async function answerHealthCheck(
+  router: Router | null,
+  connections: HttpListenerStats,
+  { url }: Pick<Request, "url">,
+): Promise<Response> {
   switch (new URL(url).pathname) {
     case "/livez":
       // A process that still waits for its first routes is live, but not ready.
@@ -41,6 +47,7 @@ async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "
       if (!stats) return probeResponse("ready", false);
       const collectors = new MetricRegistry();
       defineRouterMetrics(collectors, () => stats);
+      defineListenerMetrics(collectors, () => [{ name: "health", stats: connections }]);
       return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
     }
     default:

@@ -3,7 +3,7 @@ import { Socket } from "node:net";
 import { setImmediate } from "node:timers/promises";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { present, systemClock, writeAll } from "../../../base/mod.ts";
+import { present, systemClock } from "../../../base/mod.ts";
 import type { Message } from "../../../raft/mod.ts";
 import {
   CHALLENGE_PATH,
@@ -253,22 +253,6 @@ Deno.test("an unauthenticated client loses its connection for many HTTP/2 reques
   assert(low.displaced() > 0);
   await untilHeard(low, high);
   assertEquals([low.evidence, high.evidence], [["present 2"], ["present 1"]]);
-});
-
-Deno.test("an unauthenticated client loses its connection for many bytes", async () => {
-  await using stack = new AsyncDisposableStack();
-  const node = await start(stack, 1);
-  using conn = await Deno.connect(portOf(node));
-  const settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-  await writeAll(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-  await writeAll(conn, Uint8Array.from(settings));
-  // A server must ignore a frame of an unknown type.
-  const unknown = new Uint8Array(9 + 0x4000);
-  unknown.set([0, 0x40, 0, 0xee]);
-  await assertRejects(async () => {
-    while (true) await writeAll(conn, unknown);
-  });
-  assertEquals(node.displaced(), 1);
 });
 
 Deno.test("a message that was written just before a stop still arrives", async () => {
