@@ -33,6 +33,8 @@ export const LIBSSL_SYMBOLS = {
   BIO_s_mem: cFunction("pointer"),
   BIO_new: RETURNS_POINTER,
   BIO_write: TAKES_BUFFER_AND_INT,
+  BIO_number_read: cFunction("u64", "pointer"),
+  SSL_get_rbio: RETURNS_POINTER,
   SSL_set0_rbio: cFunction("void", "pointer", "pointer"),
   SSL_set_rfd: cFunction("i32", "pointer", "i32"),
   SSL_new: RETURNS_POINTER,
@@ -71,9 +73,11 @@ const SSL_OP_NO_RENEGOTIATION = 1n << 30n;
 export const OPENSSL = {
   controlMode: 33, // SSL_CTRL_MODE
   controlCacheMode: 44, // SSL_CTRL_SET_SESS_CACHE_MODE
+  controlClearMode: 78, // SSL_CTRL_CLEAR_MODE
   controlGroups: 92, // SSL_CTRL_SET_GROUPS_LIST
   controlMinVersion: 123, // SSL_CTRL_SET_MIN_PROTO_VERSION
   controlMaxVersion: 124, // SSL_CTRL_SET_MAX_PROTO_VERSION
+  autoRetry: 0x04n, // SSL_MODE_AUTO_RETRY
   preferServerCiphers: 1n << 22n, // SSL_OP_CIPHER_SERVER_PREFERENCE
   /** By the names that PostgreSQL's parameters have for them. An empty name is no limit. */
   versions: new Map([["", 0n], ["tlsv1", 0x301n], ["tlsv1.1", 0x302n], ["tlsv1.2", 0x303n], ["tlsv1.3", 0x304n]]),

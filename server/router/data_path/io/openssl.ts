@@ -92,6 +92,8 @@ export class Openssl {
 function createContext(ssl: Libssl, groupLists: readonly string[]): Deno.PointerValue {
   const context = ssl.SSL_CTX_new(ssl.TLS_method());
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlMode, OPENSSL.modes, null);
+  // By default a read consumes records without data, such as KeyUpdate messages, for as long as any arrive.
+  ssl.SSL_CTX_ctrl(context, OPENSSL.controlClearMode, OPENSSL.autoRetry, null);
   ssl.SSL_CTX_ctrl(context, OPENSSL.controlCacheMode, 0n, null);
   ssl.SSL_CTX_set_options(context, OPENSSL.options);
   ssl.SSL_CTX_set_num_tickets(context, 0n);

@@ -1,8 +1,10 @@
-import { assert, assertRejects, assertStringIncludes } from "@std/assert";
-import { present } from "../../../../base/mod.ts";
+import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { present, writeAll } from "../../../../base/mod.ts";
 import { bytesOfRawText, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { makeAuthority, withCertificates } from "../../../../tests/kits/certificates/mod.ts";
-import { Libc } from "./libc.ts";
+import { TlsRecords } from "../../../../tests/kits/certificates/tls_client.ts";
+import { waitFor } from "../../../../tests/kits/base/wait.ts";
+import { Libc, WOULD_BLOCK } from "./libc.ts";
 import { POLL_EVENT, Poller, type Socket } from "./sockets.ts";
 
 const HOST = "127.0.0.1";
@@ -65,3 +67,30 @@ test("without ssl_groups the router accepts the same curves as PostgreSQL", asyn
   for (const client of ["X25519", "prime256v1"]) await handshake({ client });
   await assertRejects(() => handshake({ client: "secp384r1" }), Error, "TLS error");
 });
+
+test("a read returns after one KeyUpdate, so that a stream of them cannot keep the thread", () =>
+  withCertificates(async (directory) => {
+    const authority = await makeAuthority(directory);
+    using stack = new DisposableStack();
+    const libc = stack.adopt(new Libc(), (one) => one.close());
+    const poller = stack.adopt(new Poller(libc), (one) => one.close());
+    poller.openssl.configure({ ...await authority.issue("router"), ca: authority.ca }, {});
+    const watch = (fd: number): Socket => stack.adopt(poller.add(fd, 0, () => {}), (one) => poller.remove(one));
+    const listener = watch(poller.tcp.listen({ host: HOST, port: 0 }));
+    const { port } = present(poller.tcp.localAddress(listener.fd), "its address");
+    using conn = await Deno.connect({ hostname: HOST, port });
+    conn.setNoDelay(true);
+    const accepted = poller.tcp.accept(listener.fd);
+    assert(typeof accepted === "object");
+    const server = watch(accepted.fd);
+    using client = new TlsRecords();
+    const connecting = client.handshake(conn);
+    const accepting = server.acceptTls(new Uint8Array());
+    await waitFor("the handshake is complete", () => accepting.next().done === true);
+    await connecting;
+
+    const count = 10;
+    await writeAll(conn, Uint8Array.of(...client.keyUpdates(count), ...client.data("a")));
+    for (let read = 0; read < count; read++) assertEquals(server.receive(), WOULD_BLOCK);
+    await waitFor("the data follows", () => server.receive() === 1);
+  }));

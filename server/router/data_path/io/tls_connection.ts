@@ -77,6 +77,11 @@ export class TlsConnection {
     return rawTextOf(hash, 0, size[0] ?? 0);
   }
 
+  /** How many bytes OpenSSL has read from the socket, including records without data. */
+  bytesReceived(): number {
+    return Number(this.ssl.BIO_number_read(this.ssl.SSL_get_rbio(this.#pointer)));
+  }
+
   /** Returns the bytes read: 0 at the end of the stream, or {@linkcode WOULD_BLOCK} or {@linkcode SOCKET_ERROR}. */
   receive(buffer: Uint8Array): number {
     const size = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);

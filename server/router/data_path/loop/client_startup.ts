@@ -17,7 +17,7 @@ import { readProxyHeader } from "../wire/proxy_header.ts";
 import { parseFirstPacket, readLogin } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient } from "./connecting.ts";
-import { refuseClient } from "./refusals.ts";
+import { dropClient, refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
 import { forwardStartup } from "./server_startup.ts";
 
@@ -27,6 +27,10 @@ export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
   Math.floor(budgetFileDescriptors(openFileLimit()).router / 3),
 );
 const ENCRYPTION_REQUEST_BYTES = 8;
+/** One for GSS and one for TLS. Each may cost a connection to a server, and restart `startup_timeout`. */
+const MAX_ENCRYPTION_REQUESTS = 2;
+/** What a client may send over TLS before its login. TLS has records without data, which no other limit counts. */
+const MAX_TLS_BYTES_BEFORE_LOGIN = 256 << 10;
 
 /** Creates the session of a client that was assigned to this loop. */
 export function startSession(loop: Loop, client: HandedClient): void {
@@ -42,11 +46,17 @@ export function startSession(loop: Loop, client: HandedClient): void {
   counters.accepted += 1;
   loop.needsFrequentSweeps = true;
   const session: Session = new Session(loop, client, slot, (events) => {
-    if (session.stage === "open") onRelayEvents(session, events, "client");
+    if (exceedsTlsLimit(session)) dropClient(session, "too much TLS input before the login");
+    else if (session.stage === "open") onRelayEvents(session, events, "client");
     else if (session.script) session.onScriptEvents(session.client, events);
     else onClientWithoutRelay(session, events);
   });
   loop.sessions.add(session);
+}
+
+function exceedsTlsLimit({ client, readable }: Session): boolean {
+  const isLoggedIn = readable !== null && readable.backend.readyCount > 0;
+  return !isLoggedIn && client.tls !== null && client.tls.bytesReceived() > MAX_TLS_BYTES_BEFORE_LOGIN;
 }
 
 /** Handles a client's events in the stages in which neither the relay nor a script reads it. */
@@ -127,7 +137,9 @@ function handleFirstPacket(session: Session): void {
   if (packet.kind === "bad") return refuseClient(session, "bad_startup", packet.why);
 
   const asksForEncryption = packet.kind === "encryption" || packet.kind === "tls";
-  if (session.hasTls && asksForEncryption) return refuseClient(session, "bad_startup", "duplicate encryption request");
+  if (packet.kind === "encryption") session.encryptionRequests += 1;
+  const isDuplicate = session.encryptionRequests > MAX_ENCRYPTION_REQUESTS || (session.hasTls && asksForEncryption);
+  if (isDuplicate) return refuseClient(session, "bad_startup", "duplicate encryption request");
   // Data after the request would reach the server before the router has checked the login.
   if (packet.kind === "encryption" && session.buffered.length > ENCRYPTION_REQUEST_BYTES) {
     return refuseClient(session, "bad_startup", "received unencrypted data after encryption request");

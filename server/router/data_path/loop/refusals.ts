@@ -23,13 +23,8 @@ const INVALID_PARAMETER_VALUE = "22023";
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
   const { loop, client, buffered } = session;
-  loop.counters.refused[reason] += 1;
   const refusal = refusalOf(session, reason, detail);
-  session.log("info", "router_client_rejected", "Router rejected a client", {
-    listener: session.portKind,
-    reason,
-    detail: refusal.message,
-  });
+  recordRefusal(session, reason, refusal.message);
   session.leaveWaitingRoom();
 
   if (session.hasEncryptionRequest && !session.server) {
@@ -48,6 +43,21 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
   // The error is best effort: the connection closes whether or not the client accepts it.
   client.send(encodeClientRefusal(refusal));
   session.close();
+}
+
+/** Counts and logs a protocol violation, and closes the session without an error message. */
+export function dropClient(session: Session, detail: string): void {
+  recordRefusal(session, "bad_startup", detail);
+  session.close();
+}
+
+function recordRefusal(session: Session, reason: ClientRefusalReason, detail: string): void {
+  session.loop.counters.refused[reason] += 1;
+  session.log("info", "router_client_rejected", "Router rejected a client", {
+    listener: session.portKind,
+    reason,
+    detail,
+  });
 }
 
 /** Keeps the error until the client has sent its startup packet. */

@@ -105,6 +105,8 @@ export class Session {
   awaitsProxyHeader: boolean;
   /** Whether the buffered bytes are an encryption request. */
   hasEncryptionRequest = false;
+  /** How many encryption requests the client has sent. */
+  encryptionRequests = 0;
   clientTls: ClientTls = "none";
   /** Null until the startup packet is read, which it never is if the encryption passes through. */
   readable: ReadableSession | null = null;
