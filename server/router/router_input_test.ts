@@ -10,6 +10,7 @@ import {
   NEVER_MS,
   NO_TIMEOUTS,
   openRouterFixture,
+  protocolMessage,
   startTestRouter,
   startupPacket,
   TLS_REQUEST_PACKET,
@@ -61,4 +62,12 @@ Deno.test("a client cannot open server connections by asking for each encryption
   );
   assertEquals(refused.bad_startup, 1);
   assertStringIncludes(await client.rest(), "08P01");
+});
+
+Deno.test("a client that sends Terminate instead of a startup packet gets no error", async () => {
+  await using scene = await openRouterFixture();
+  const client = await scene.dial();
+  await client.send(protocolMessage("X", ""));
+  assertEquals(await client.rest(), "");
+  assertEquals((await scene.router.stats()).refused.bad_startup, 1);
 });

@@ -195,7 +195,7 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
   const flood = deaf.server.send(new Uint8Array(64 << 20)).then(() => "taken", () => "cut");
   assertEquals(await silent.rest(), "");
   assertStringIncludes(await half.rest(), "08P01");
-  assertStringIncludes(await strange.rest(), "08P01");
+  assertEquals(await strange.rest(), "");
   assertEquals(await flood, "cut");
   await echo(good.client, good.server, "unhurt");
   const { refused, ended } = await scene.router.stats();

@@ -134,6 +134,8 @@ function handleFirstPacket(session: Session): void {
   const packet = parseFirstPacket(session.buffered);
   session.hasEncryptionRequest = false;
   if (packet.kind === "partial") return;
+  // PostgreSQL sends no error either. A driver that has given up on the connection may crash on one.
+  if (packet.kind === "bad_length") return dropClient(session, "invalid startup packet length");
   if (packet.kind === "bad") return refuseClient(session, "bad_startup", packet.why);
 
   const asksForEncryption = packet.kind === "encryption" || packet.kind === "tls";

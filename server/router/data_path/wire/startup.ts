@@ -56,8 +56,12 @@ export type FirstPacket =
   | { readonly kind: "session" }
   /** A request to cancel the statement of another connection. */
   | ({ readonly kind: "cancel" } & CancelRequest)
-  /** Not a PostgreSQL client. */
+  /** Not a PostgreSQL client, or one that has sent Terminate instead of a startup packet. */
+  | { readonly kind: "bad_length" }
+  /** A packet of an unsupported protocol version. */
   | { readonly kind: "bad"; readonly why: string };
+
+const BAD_LENGTH: FirstPacket = { kind: "bad_length" };
 
 /** Parses the bytes that a client has sent so far, only as far as routing needs. */
 export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
@@ -65,26 +69,24 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   if (bytes.length < HEADER_BYTES) {
     // A valid length begins with two zero bytes, so other protocols can be rejected without waiting for more.
     const isLengthTooLarge = bytes.length >= 2 && (bytes[0] !== 0 || bytes[1] !== 0);
-    return isLengthTooLarge ? bad("invalid startup packet") : { kind: "partial" };
+    return isLengthTooLarge ? BAD_LENGTH : { kind: "partial" };
   }
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const size = view.getUint32(0);
   const code = view.getUint32(4);
-  if (size < HEADER_BYTES || size > MAX_STARTUP_BYTES) return bad(`invalid startup packet length: ${size} bytes`);
+  if (size < HEADER_BYTES || size > MAX_STARTUP_BYTES) return BAD_LENGTH;
   switch (code) {
     case SSL_REQUEST:
     case GSS_REQUEST:
-      return size === HEADER_BYTES
-        ? { kind: "encryption", isTls: code === SSL_REQUEST }
-        : bad("invalid request length");
+      return size === HEADER_BYTES ? { kind: "encryption", isTls: code === SSL_REQUEST } : BAD_LENGTH;
     case CANCEL_REQUEST:
-      if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) return bad("invalid request length");
+      if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) return BAD_LENGTH;
       if (bytes.length < size) return { kind: "partial" };
       return { kind: "cancel", ...cancelKeyOf(rawTextOf(bytes, HEADER_BYTES, size)) };
   }
 
   const major = code >>> 16;
-  if (major < 2 || major > 3) return bad(`unsupported frontend protocol ${major}.${code & 0xffff}`);
+  if (major < 2 || major > 3) return { kind: "bad", why: `unsupported frontend protocol ${major}.${code & 0xffff}` };
   return bytes.length < size ? { kind: "partial" } : { kind: "session" };
 }
 
@@ -142,8 +144,4 @@ function readParameters(text: RawText): Map<string, string> | null {
 export function withStartupParameter(packet: RawText, name: string, value: string): RawText {
   const withoutLengthAndTerminator = packet.slice(4, -1);
   return encodeRawMessage("", `${withoutLengthAndTerminator}${name}\0${value}\0\0`);
-}
-
-function bad(why: string): FirstPacket {
-  return { kind: "bad", why };
 }

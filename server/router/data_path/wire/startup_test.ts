@@ -26,14 +26,14 @@ const CASES: readonly (readonly [string, Uint8Array, FirstPacket["kind"]])[] = [
   ["protocol 4", packet(8 + TEXT.length, 262_144, TEXT), "bad"],
   ["a request for TLS", packet(8, 80_877_103), "encryption"],
   ["a request for GSS", packet(8, 80_877_104), "encryption"],
-  ["a request for TLS with more", packet(9, 80_877_103, [0]), "bad"],
+  ["a request for TLS with more", packet(9, 80_877_103, [0]), "bad_length"],
   ["TLS from the first byte", Uint8Array.of(0x16, 3, 1), "tls"],
-  ["HTTP", new TextEncoder().encode("GET / HTTP/1.1\r\n"), "bad"],
-  ["two bytes of HTTP", new TextEncoder().encode("GE"), "bad"],
-  ["a length of 4", packet(4, 196_608), "bad"],
-  ["a length beyond all packets", packet(10_001, 196_608), "bad"],
+  ["HTTP", new TextEncoder().encode("GET / HTTP/1.1\r\n"), "bad_length"],
+  ["two bytes of HTTP", new TextEncoder().encode("GE"), "bad_length"],
+  ["a length of 4", packet(4, 196_608), "bad_length"],
+  ["a length beyond all packets", packet(10_001, 196_608), "bad_length"],
   ["half a cancel request", CANCEL.subarray(0, 12), "partial"],
-  ["a cancel request without a key", packet(12, 80_877_102, [0, 0, 0, 1]), "bad"],
+  ["a cancel request without a key", packet(12, 80_877_102, [0, 0, 0, 1]), "bad_length"],
 ];
 
 for (const [what, bytes, kind] of CASES) {
