@@ -5,7 +5,6 @@
  * @module
  */
 import { ipBytes } from "../../../../base/mod.ts";
-import { seededHash } from "./seeded_hash.ts";
 
 /** Each has a row of `quotas`: one word for the total, and one for each address slot. */
 const QUOTAS = [
@@ -77,6 +76,14 @@ export class AddressQuotas {
     return claimRate(quotas, wordOf("cancels", slot), second, MAX_ADDRESS_CANCELS_PER_S) &&
       claimRate(quotas, wordOf("cancels", TOTAL_SLOT), second, MAX_UNKNOWN_CANCELS_PER_S);
   }
+}
+
+/** FNV-1a with a seed. */
+function seededHash(seed: number, bytes: Iterable<number>): number {
+  let value = seed;
+  for (const byte of bytes) value = Math.imul(value ^ byte, 0x01000193);
+  // Mix in the high bits: the low bits of a product depend only on the factors' low bits.
+  return (value ^ (value >>> 15)) >>> 0;
 }
 
 /** Returns the index in `quotas` of an address slot's count, or of the total. */

@@ -4,30 +4,34 @@
  *
  * @module
  */
-import { bytesOfRawText } from "../../../../pg/protocol/mod.ts";
+import { createHmac } from "node:crypto";
 import type { CancelRequest } from "../wire/startup.ts";
-import { seededHash } from "./seeded_hash.ts";
 
 /** The size of the shared array. */
 export const KEY_SLOTS = 65_536;
+export const KEY_SECRET_BYTES = 32;
 
 /** One thread's handle on the filter. */
 export class CancelKeyFilter {
-  constructor(private readonly counts: Int32Array) {}
+  constructor(private readonly counts: Int32Array, private readonly secret: Uint8Array) {}
 
   add(key: CancelRequest): void {
-    Atomics.add(this.counts, keySlotOf(key), 1);
+    Atomics.add(this.counts, this.#slotOf(key), 1);
   }
 
   remove(key: CancelRequest): void {
-    Atomics.sub(this.counts, keySlotOf(key), 1);
+    Atomics.sub(this.counts, this.#slotOf(key), 1);
   }
 
   mayContain(key: CancelRequest): boolean {
-    return Atomics.load(this.counts, keySlotOf(key)) > 0;
+    return Atomics.load(this.counts, this.#slotOf(key)) > 0;
   }
-}
 
-function keySlotOf({ pid, key }: CancelRequest): number {
-  return seededHash(pid, bytesOfRawText(key)) % KEY_SLOTS;
+  /**
+   * Any client can tell whether a slot is in use, because that exempts its request from the rate limit. If it could also
+   * compute which keys share that slot, it would have to guess only among those.
+   */
+  #slotOf({ pid, key }: CancelRequest): number {
+    return createHmac("sha256", this.secret).update(`${pid} ${key}`).digest().readUInt32BE() % KEY_SLOTS;
+  }
 }

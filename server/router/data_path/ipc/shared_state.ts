@@ -4,11 +4,11 @@
  *
  * @module
  */
-import { randomInt } from "node:crypto";
+import { randomBytes, randomInt } from "node:crypto";
 import { type HostPort, present } from "../../../../base/mod.ts";
 import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "../io/sockaddr.ts";
 import { AddressQuotas, claimUnit, QUOTA_WORDS } from "./address_quotas.ts";
-import { CancelKeyFilter, KEY_SLOTS } from "./cancel_key_filter.ts";
+import { CancelKeyFilter, KEY_SECRET_BYTES, KEY_SLOTS } from "./cancel_key_filter.ts";
 
 const MAX_LOOPS = 64;
 
@@ -46,6 +46,8 @@ export const PORT_KINDS: readonly PortKind[] = ["read_write", "read_only"];
 export interface SharedMemory extends Readonly<Record<"counters" | "rings" | "quotas" | "keys", Int32Array>> {
   /** With a random seed, an attacker cannot predict which addresses collide. */
   readonly seed: number;
+  /** Hides which cancel keys share a slot of `keys`. */
+  readonly keySecret: Uint8Array;
 }
 
 /** A client that one loop accepted and another serves. */
@@ -63,6 +65,7 @@ function allocate(): SharedMemory {
     quotas: words(QUOTA_WORDS),
     keys: words(KEY_SLOTS),
     seed: randomInt(2 ** 32),
+    keySecret: new Uint8Array(randomBytes(KEY_SECRET_BYTES)),
   };
 }
 
@@ -73,7 +76,7 @@ export class SharedState {
 
   constructor(readonly memory: SharedMemory = allocate()) {
     this.quotas = new AddressQuotas(memory);
-    this.cancelKeys = new CancelKeyFilter(memory.keys);
+    this.cancelKeys = new CancelKeyFilter(memory.keys, memory.keySecret);
   }
 
   /** The number of loops that serve clients. */

@@ -118,8 +118,21 @@ Deno.test("claimCancel() limits the rate for one address, and for all", () => {
   assertEquals(given(1, 6000), MAX_ADDRESS_CANCELS_PER_S);
 });
 
+function stateWithSecret(byte: number): SharedState {
+  return new SharedState({ ...new SharedState().memory, keySecret: Uint8Array.of(byte) });
+}
+
+Deno.test("the slot of a cancel key depends on a secret, which each router draws for itself", () => {
+  const slotOfKey = (state: SharedState): number => {
+    state.cancelKeys.add({ pid: 7, key: "00ff" });
+    return state.memory.keys.indexOf(1);
+  };
+  assertNotEquals(slotOfKey(stateWithSecret(1)), slotOfKey(stateWithSecret(2)));
+  assertNotEquals(new SharedState().memory.keySecret, new SharedState().memory.keySecret);
+});
+
 Deno.test("a key is known while a session has it", () => {
-  const one = new SharedState();
+  const one = stateWithSecret(1);
   const other = new SharedState(one.memory);
   one.cancelKeys.add({ pid: 7, key: "00ff" });
   assertEquals(other.cancelKeys.mayContain({ pid: 7, key: "00ff" }), true);
