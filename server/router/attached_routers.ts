@@ -20,6 +20,8 @@ import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./data_path/questions.ts";
+import type { RoutedStop } from "./data_path/route_table.ts";
+import { isDelayingStop } from "./data_path/stop_progress.ts";
 import type { RouteSource } from "./router.ts";
 import {
   type ClusterDescription,
@@ -41,11 +43,17 @@ const QUERY_TIMEOUT_MS = 3500;
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 500;
 const MAX_ROUTERS = 256;
 const MAX_QUERIES = 1000;
+const MAX_NAMED_ROUTERS = 5;
+
+/** What identifies a standalone router to an operator: its token and its address. */
+export type StandaloneRouterName = Pick<AttachedRouter, "caller" | "host">;
 
 /** What a node remembers of one standalone router. */
 interface AttachedRouter {
   /** The authenticated API caller. Routers that share a token have the same one. */
   readonly caller: string;
+  /** The address from which it first polled. */
+  readonly host: string;
   poll: Omit<RouterPoll, "answers">;
   lastPollMs: number;
   /** The queries to deliver with the next response. */
@@ -73,8 +81,8 @@ export class AttachedRouters {
   ) {}
 
   /** Responds to a long poll as soon as there are new routes or queries. */
-  async poll(poll: RouterPoll, caller = ""): Promise<RouterUpdate> {
-    const router = this.#record(poll, caller);
+  async poll(poll: RouterPoll, caller: string, host: string): Promise<RouterUpdate> {
+    const router = this.#record(poll, caller, host);
     if (poll.confirm) await this.source.confirm();
     const isUpToDate = poll.version === this.#currentRoutes().version;
     if (isUpToDate && router.queries.length === 0) {
@@ -96,6 +104,14 @@ export class AttachedRouters {
   /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
     return this.#seenWithin(FORGOTTEN_MS).map(({ poll }) => poll.report).filter((report) => report !== null);
+  }
+
+  /** The routers that a planned stop waits for. */
+  delaying(stop: RoutedStop): StandaloneRouterName[] {
+    const routers = this.#seenWithin(FORGOTTEN_MS).filter(({ poll }) =>
+      poll.report && isDelayingStop(poll.report, stop)
+    );
+    return routers.slice(0, MAX_NAMED_ROUTERS).map(({ caller, host }) => ({ caller, host }));
   }
 
   /** The highest feature level that each router supports. */
@@ -162,13 +178,13 @@ export class AttachedRouters {
   }
 
   /** Records a poll's report, and resolves the queries that it answers. */
-  #record({ answers, ...poll }: RouterPoll, caller: string): AttachedRouter {
+  #record({ answers, ...poll }: RouterPoll, caller: string, host: string): AttachedRouter {
     // The key includes the caller, so that one token cannot impersonate another token's router.
     const key = `${caller} ${poll.router}`;
     const existing = this.#routers.get(key);
     if (!existing) this.#requireCapacityFor(caller);
 
-    const router = existing ?? { caller, poll, lastPollMs: 0, queries: [], openPoll: null };
+    const router = existing ?? { caller, host, poll, lastPollMs: 0, queries: [], openPoll: null };
     const isChanged = !existing || JSON.stringify(existing.poll.report) !== JSON.stringify(poll.report);
     // A router's requests run concurrently, so they may arrive out of order.
     if (poll.sequence > router.poll.sequence) router.poll = poll;

@@ -14,7 +14,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import { computeRoutingTable } from "./compute_routes.ts";
 import { type LoopQuestion, PROOF_REJECTED } from "./data_path/questions.ts";
-import { EMPTY_ROUTING_TABLE, type Routes } from "./data_path/route_table.ts";
+import { EMPTY_ROUTING_TABLE, type RoutedStop, type Routes } from "./data_path/route_table.ts";
 import { isProofOf } from "./data_path/scripts/credential.ts";
 import { hbaTextsOf } from "./hba_versions.ts";
 import type { RouteSource } from "./router.ts";
@@ -47,6 +47,8 @@ export interface ClusterRoutesOptions {
 const VERIFIER_TIMEOUT_MS = 2000;
 const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
+/** Twice what routers with default settings and few sessions need to hold them. */
+const SLOW_STOP_MS = 10_000;
 
 type QuestionOf<K> = Extract<LoopQuestion, { kind: K }>;
 
@@ -84,6 +86,13 @@ export class ClusterRoutes implements RouteSource {
       preparedMs: clock.nowMs() - this.#prepared.sinceMs,
     });
     return { table, hba: hbaTextsOf(state, table.hbaVersions) };
+  }
+
+  /** The planned stop that has been waiting unusually long for its target or the routers; null for none. */
+  slowStop(): RoutedStop | null {
+    const { stop } = this.routes().table;
+    const isSlow = this.node.clock.nowMs() - this.#prepared.sinceMs >= SLOW_STOP_MS;
+    return isSlow && stop?.isPrepared ? stop : null;
   }
 
   confirm(): Promise<void> {

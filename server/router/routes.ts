@@ -67,11 +67,11 @@ function standaloneRouterRoutes(routing: Routing): Route[] {
       summary: "Report a standalone router's status and wait for new routes",
       body: POLL_BODY,
       answers: INTERNAL_RESPONSE,
-    }, async ({ body }, { identity }) => {
+    }, async ({ body }, { identity, from }) => {
       // Refuse a router whose version does not support the cluster's feature level.
       const why = whyUnfit(body.levels, routing.ha.node.state(LEVEL));
       if (why !== null) throw new Problem("precondition_failed", `The cluster ${why}`);
-      return jsonResponse(await requireAttached(routing).poll(body, identity.caller));
+      return jsonResponse(await requireAttached(routing).poll(body, identity.caller, from));
     }),
     defineRoute("POST /v1/routers/ask", {
       access: "route",

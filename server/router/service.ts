@@ -14,7 +14,7 @@ import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { MemberCall } from "../platform/member_call.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import { registerAgentQueries } from "./agent_queries.ts";
-import { AttachedRouters } from "./attached_routers.ts";
+import { AttachedRouters, type StandaloneRouterName } from "./attached_routers.ts";
 import { ClusterDescriber, knowsLeader } from "./cluster_describer.ts";
 import { ClusterRoutes } from "./cluster_routes.ts";
 import {
@@ -25,7 +25,7 @@ import {
   type SessionAnswer,
   type SessionQuery,
 } from "./data_path/questions.ts";
-import { mergeProgress } from "./data_path/stop_progress.ts";
+import { isDelayingStop, mergeProgress } from "./data_path/stop_progress.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import type { Router } from "./router.ts";
 import { DatabaseSearch } from "./search/database_search.ts";
@@ -38,6 +38,12 @@ const CANCEL_LOOKUP_INTERVAL_MS = 15;
 /** A lookup that would have to wait longer for its turn is dropped. */
 const MAX_CANCEL_LOOKUP_WAIT_MS = 2000;
 
+/** Which of the routers that report to a node keep a planned stop waiting. */
+export interface DelayingRouters {
+  readonly hasOwn: boolean;
+  readonly standalone: readonly StandaloneRouterName[];
+}
+
 /** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
 export class Routing {
   /** The standalone routers that follow this node. Null on a witness, which runs no PostgreSQL. */
@@ -48,6 +54,7 @@ export class Routing {
   readonly #surveyCall: MemberCall<SessionQuery, SessionAnswer>;
   readonly #risksCall: MemberCall<string, MoveRisks>;
   readonly #describer: ClusterDescriber;
+  readonly #source: ClusterRoutes;
   /** The earliest start of the next lookup of a cancel request. */
   #nextLookupMs = 0;
 
@@ -65,7 +72,7 @@ export class Routing {
     );
 
     this.#describer = new ClusterDescriber(ha);
-    const source = new ClusterRoutes({
+    this.#source = new ClusterRoutes({
       id,
       settings: () => this.ha.node.config.router,
       electionTimeoutMs: () => node.electionTimeoutMs,
@@ -78,7 +85,7 @@ export class Routing {
       confirm: (timeoutMs) => raft.read(() => {}, { timeoutMs }),
     });
     this.attached = ha.local &&
-      new AttachedRouters(source, {
+      new AttachedRouters(this.#source, {
         describe: () => this.#describer.describe(),
         clock,
         onReport: () => ha.agent.report(),
@@ -127,6 +134,14 @@ export class Routing {
     if (this.attached) reports.push(...this.attached.reports());
     if (reports.length === 0) return null;
     return { ...mergeProgress(reports), patienceMs: Math.max(...reports.map((report) => report.patienceMs)) };
+  }
+
+  /** The routers that a planned stop still waits for; undefined unless it has been waiting unusually long. */
+  delayingRouters(): DelayingRouters | undefined {
+    const stop = this.attached && this.#source.slowStop();
+    if (!stop) return undefined;
+    const ownReport = this.router?.report();
+    return { hasOwn: ownReport ? isDelayingStop(ownReport, stop) : false, standalone: this.attached.delaying(stop) };
   }
 
   /** Asks all routers about their sessions. A node that is known to be down is not waited for. */

@@ -63,6 +63,7 @@ type StatusCode =
   | "router_hung"
   | "locks"
   // Operations
+  | "router_delay"
   | "backup_job"
   | "no_redundancy"
   | "failover"

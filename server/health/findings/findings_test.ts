@@ -365,6 +365,19 @@ const CASES: readonly OverviewCase[] = [
     "hidden_warnings",
     /alter role "app" in database "shop" reset client_min_messages/,
   ],
+  [
+    "a node's router that delays a switchover",
+    { measured: { delayingRouters: { hasOwn: true, standalone: [] } } },
+    "warning",
+    "router_delay",
+  ],
+  [
+    "a standalone router that delays a switchover",
+    { measured: { delayingRouters: { hasOwn: false, standalone: [{ caller: "token app", host: "10.0.0.9" }] } } },
+    "warning",
+    "router_delay",
+    /pgraft ctl token list/,
+  ],
   ["a router that hangs", { measured: { isRouterHung: true } }, "warning", "router_hung", /systemctl restart pgraft/],
   [
     "advice about the setup",

@@ -10,6 +10,7 @@ import type { MissingExtension } from "../../catalog/extension_watch.ts";
 import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
 import type { Machine } from "../../ha/postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
+import type { DelayingRouters } from "../../router/service.ts";
 import type { LockWaits, RoleDefault, ServerFacts, SubscriptionFacts } from "./server_facts.ts";
 
 /** What the health rules need to know about a node, beyond its agent's report. */
@@ -24,6 +25,7 @@ export interface Measured {
   readonly isRouterHung: boolean;
   /** Whether its router must terminate TLS, but has no certificate. */
   readonly routerLacksCertificate?: boolean;
+  readonly delayingRouters?: DelayingRouters | undefined;
   /** The CPU quota in cores, if the node has just used it up. */
   readonly throttledAtCores?: number | undefined;
   readonly certificates: readonly CertificateFacts[];

@@ -5,6 +5,7 @@
  * @module
  */
 import type { RouterReport } from "../../../pg/policy/mod.ts";
+import type { RoutedStop } from "./route_table.ts";
 
 /** The stages of a planned stop, in order. loop/planned_stop.ts describes them. */
 const STAGES = ["waiting", "quiet", "holding", "held"] as const;
@@ -26,4 +27,10 @@ export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
   const slowest = STAGES.find((stage) => stages.includes(stage)) ?? "waiting";
   const isHolding = stages.includes("holding") || stages.includes("held");
   return { stop, stage: isHolding && slowest !== "held" ? "holding" : slowest };
+}
+
+/** Whether a prepared stop waits for this router. A quiet one may itself be waiting, for the target or another router. */
+export function isDelayingStop({ stop, stage }: StopProgress, { id, mayHold }: RoutedStop): boolean {
+  if (stop !== id) return true;
+  return stage === "quiet" ? mayHold : stage !== "held";
 }
