@@ -15,6 +15,9 @@ const TAKES_BUFFER_AND_INT = cFunction("i32", "pointer", "buffer", "i32");
 /** The signature of the ALPN callback: connection, out, outlen, in, inlen, and user data. */
 export const SELECT_PROTOCOL = cFunction("i32", "pointer", "pointer", "pointer", "pointer", "u32", "pointer");
 
+/** The signature of a BIO's callback: BIO, operation, buffer, length, two arguments, result, and bytes processed. */
+export const BIO_CALLBACK = cFunction("i64", "pointer", "i32", "pointer", "usize", "i32", "i64", "i32", "pointer");
+
 /** The functions of OpenSSL 3 that the router calls. PostgreSQL's packages depend on that library too. */
 export const LIBSSL_SYMBOLS = {
   TLS_method: cFunction("pointer"),
@@ -34,6 +37,8 @@ export const LIBSSL_SYMBOLS = {
   BIO_new: RETURNS_POINTER,
   BIO_write: TAKES_BUFFER_AND_INT,
   BIO_number_read: cFunction("u64", "pointer"),
+  BIO_set_callback_ex: cFunction("void", "pointer", "function"),
+  BIO_set_flags: cFunction("void", "pointer", "i32"),
   SSL_get_rbio: RETURNS_POINTER,
   SSL_set0_rbio: cFunction("void", "pointer", "pointer"),
   SSL_set_rfd: cFunction("i32", "pointer", "i32"),
@@ -87,6 +92,8 @@ export const OPENSSL = {
   modes: SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS,
   /** Treat EOF without close_notify as a normal end; no session tickets; no renegotiation. */
   options: SSL_OP_IGNORE_UNEXPECTED_EOF | SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION,
+  beforeRead: 0x02, // BIO_CB_READ
+  retryRead: 0x09, // BIO_FLAGS_READ | BIO_FLAGS_SHOULD_RETRY
   pem: 1, // SSL_FILETYPE_PEM
   verifyPeer: 1, // SSL_VERIFY_PEER
   wantRead: 2, // SSL_ERROR_WANT_READ

@@ -10,7 +10,7 @@ import type { RoutingTable } from "../route_table.ts";
 import { isOn } from "../scripts/database_facts.ts";
 import { ALPN_PROTOCOL } from "../wire/client_hello.ts";
 import { cString, type Libssl, LIBSSL_SYMBOLS, OPENSSL, SELECT_PROTOCOL, takeError } from "./libssl.ts";
-import { TlsConnection } from "./tls_connection.ts";
+import { ReadLimit, TlsConnection } from "./tls_connection.ts";
 
 /**
  * The key exchange groups if no parameter names any. OpenSSL refuses a list with a group that it lacks, so the first
@@ -35,6 +35,7 @@ export class Openssl {
   /** The library is never unloaded: OpenSSL has registered a destructor that runs when this thread exits. */
   #ssl: Libssl | null = null;
   #selectProtocol: Deno.UnsafeCallback<typeof SELECT_PROTOCOL> | null = null;
+  #readLimit: ReadLimit | null = null;
   /** Null before the first certificates. */
   #contexts: Readonly<Record<"server" | "client", Deno.PointerValue>> | null = null;
 
@@ -72,12 +73,16 @@ export class Openssl {
 
   /** Creates a connection, which the caller must free. Requires `hasCertificates`. */
   open(role: "server" | "client"): TlsConnection {
-    return new TlsConnection(present(this.#ssl, "OpenSSL"), present(this.#contexts?.[role], "a context"));
+    const ssl = present(this.#ssl, "OpenSSL");
+    this.#readLimit ??= new ReadLimit(ssl);
+    return new TlsConnection(ssl, present(this.#contexts?.[role], "a context"), this.#readLimit);
   }
 
+  /** All connections must have been freed. */
   close(): void {
     this.#freeContexts();
     this.#selectProtocol?.close();
+    this.#readLimit?.callback.close();
   }
 
   /** Contexts are reference-counted, so open connections keep theirs. */

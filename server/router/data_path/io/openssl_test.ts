@@ -68,8 +68,9 @@ test("without ssl_groups the router accepts the same curves as PostgreSQL", asyn
   await assertRejects(() => handshake({ client: "secp384r1" }), Error, "TLS error");
 });
 
-test("a read returns after one KeyUpdate, so that a stream of them cannot keep the thread", () =>
-  withCertificates(async (directory) => {
+/** Runs a test with the two ends of a TCP connection. The router's end has certificates, but no TLS yet. */
+function withConnection(run: (conn: Deno.Conn, server: Socket) => Promise<void>): Promise<void> {
+  return withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     using stack = new DisposableStack();
     const libc = stack.adopt(new Libc(), (one) => one.close());
@@ -82,7 +83,12 @@ test("a read returns after one KeyUpdate, so that a stream of them cannot keep t
     conn.setNoDelay(true);
     const accepted = poller.tcp.accept(listener.fd);
     assert(typeof accepted === "object");
-    const server = watch(accepted.fd);
+    await run(conn, watch(accepted.fd));
+  });
+}
+
+test("a read returns after one KeyUpdate, so that a stream of them cannot keep the thread", () =>
+  withConnection(async (conn, server) => {
     using client = new TlsRecords();
     const connecting = client.handshake(conn);
     const accepting = server.acceptTls(new Uint8Array());
@@ -93,4 +99,16 @@ test("a read returns after one KeyUpdate, so that a stream of them cannot keep t
     await writeAll(conn, Uint8Array.of(...client.keyUpdates(count), ...client.data("a")));
     for (let read = 0; read < count; read++) assertEquals(server.receive(), WOULD_BLOCK);
     await waitFor("the data follows", () => server.receive() === 1);
+  }));
+
+test("a handshake step returns before it has read a ClientHello that comes in thousands of records", () =>
+  withConnection(async (conn, server) => {
+    const records = bytesOfRawText("\x16\x03\x01\x00\x01a".repeat(4000));
+    await writeAll(conn, records);
+    // The first record announces a message of 128 KB.
+    const accepting = server.acceptTls(bytesOfRawText("\x16\x03\x01\x00\x06\x01\x02\x00\x00\x03\x03"));
+    accepting.next();
+    const tls = present(server.tls, "its TLS");
+    assert(tls.bytesReceived() < records.length / 10);
+    await waitFor("later steps read the rest", () => !accepting.next().done && tls.bytesReceived() === records.length);
   }));

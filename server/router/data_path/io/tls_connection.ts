@@ -5,9 +5,37 @@
  */
 import { type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
-import { cString, type Libssl, OPENSSL, takeError } from "./libssl.ts";
+import { BIO_CALLBACK, cString, type Libssl, OPENSSL, takeError } from "./libssl.ts";
 
 const MAX_HASH_BYTES = 64;
+/** A record takes two reads, and an honest client's flight of handshake messages has a few records. */
+const MAX_READS_PER_CALL = 200;
+
+/**
+ * Makes a call into OpenSSL return after a number of reads, as if no more input had arrived. OpenSSL otherwise reads on
+ * until it has a whole handshake message, and a ClientHello may come in 130,000 records. A thread needs only one.
+ */
+export class ReadLimit {
+  readonly callback: Deno.UnsafeCallback<typeof BIO_CALLBACK>;
+  #reads = 0;
+
+  constructor(ssl: Libssl) {
+    this.callback = new Deno.UnsafeCallback(
+      BIO_CALLBACK,
+      (bio, operation, _buffer, _length, _first, _second, result) => {
+        if (operation !== OPENSSL.beforeRead) return BigInt(result);
+        this.#reads += 1;
+        if (this.#reads <= MAX_READS_PER_CALL) return BigInt(result);
+        ssl.BIO_set_flags(bio, OPENSSL.retryRead);
+        return -1n;
+      },
+    );
+  }
+
+  beginCall(): void {
+    this.#reads = 0;
+  }
+}
 
 /**
  * TLS on a socket. OpenSSL reads one record at a time, and a receive buffer takes a whole one. So no data waits where
@@ -16,7 +44,7 @@ const MAX_HASH_BYTES = 64;
 export class TlsConnection {
   readonly #pointer: Deno.PointerValue;
 
-  constructor(private readonly ssl: Libssl, context: Deno.PointerValue) {
+  constructor(private readonly ssl: Libssl, context: Deno.PointerValue, private readonly readLimit: ReadLimit) {
     this.#pointer = ssl.SSL_new(context);
     if (this.#pointer === null) throw new Error(takeError(ssl));
   }
@@ -29,7 +57,7 @@ export class TlsConnection {
     ssl.SSL_set_connect_state(this.#pointer);
   }
 
-  /** Begins the handshake with a client. */
+  /** Begins the handshake with a client. Its reads are limited until {@linkcode endReadLimit}. */
   beginAsServer(fd: number, clientHello: Uint8Array): void {
     const { ssl } = this;
     const connection = this.#pointer;
@@ -39,14 +67,22 @@ export class TlsConnection {
     ssl.SSL_set_accept_state(connection);
     const memoryBio = ssl.BIO_new(ssl.BIO_s_mem());
     ssl.BIO_write(memoryBio, clientHello, clientHello.length);
+    ssl.BIO_set_callback_ex(memoryBio, this.readLimit.callback.pointer);
     // The connection takes ownership of the BIO, and frees it when SSL_set_rfd replaces it.
     ssl.SSL_set0_rbio(connection, memoryBio);
     this.handshake();
     ssl.SSL_set_rfd(connection, fd);
+    ssl.BIO_set_callback_ex(ssl.SSL_get_rbio(connection), this.readLimit.callback.pointer);
+  }
+
+  /** Call it once the client has logged in, because the limit costs a callback for each read and write. */
+  endReadLimit(): void {
+    this.ssl.BIO_set_callback_ex(this.ssl.SSL_get_rbio(this.#pointer), null);
   }
 
   /** Continues the handshake, and says what it waits for. Throws if it has failed. */
   handshake(): "readable" | "writable" | "done" {
+    this.readLimit.beginCall();
     const result = this.ssl.SSL_do_handshake(this.#pointer);
     if (result === 1) return "done";
     const code = this.ssl.SSL_get_error(this.#pointer, result);
@@ -84,6 +120,7 @@ export class TlsConnection {
 
   /** Returns the bytes read: 0 at the end of the stream, or {@linkcode WOULD_BLOCK} or {@linkcode SOCKET_ERROR}. */
   receive(buffer: Uint8Array): number {
+    this.readLimit.beginCall();
     const size = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);
     return size > 0 ? size : this.#failure(size);
   }

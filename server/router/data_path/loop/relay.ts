@@ -182,6 +182,7 @@ function trackLogin(session: Session, side: Side, size: number): void {
   const isLoginOver = backend.readyCount > 0 || backend.framing.isInvalid;
   if (!isLoginOver) return;
   readable.finishLogin();
+  session.client.tls?.endReadLimit();
   session.quotas.registerCancelKey(backend);
   session.quotas.releaseLogin();
 }
