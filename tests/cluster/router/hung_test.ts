@@ -6,16 +6,14 @@ import { openTestSession, withSessionCluster } from "../../kits/postgres/session
 import { ROUTER } from "../../wording/patterns/router.ts";
 
 const PTRACE = { seize: 0x4206, interrupt: 0x4207, detach: 17 };
-/** Only the router's threads have the scheduling policy SCHED_BATCH. This is its field after the thread's name. */
-const POLICY = { field: 38, batch: "3" };
+/** How Deno names the thread of a worker. The router has the only ones in this test. */
+const WORKER_THREAD = /^worker-\d+$/m;
 
 /** Stops one thread of a process's router, and no other. */
 function freezeRouterThread(pid: number): Disposable {
   const tasks = `/proc/${pid}/task`;
   const { name } = present(
-    [...Deno.readDirSync(tasks)].find(({ name }) =>
-      Deno.readTextFileSync(`${tasks}/${name}/stat`).split(") ")[1]?.split(" ")[POLICY.field] === POLICY.batch
-    ),
+    [...Deno.readDirSync(tasks)].find(({ name }) => WORKER_THREAD.test(Deno.readTextFileSync(`${tasks}/${name}/comm`))),
     "a thread of the router",
   );
   const libc = Deno.dlopen("libc.so.6", { ptrace: { parameters: ["i32", "i32", "usize", "usize"], result: "i32" } });

@@ -7,7 +7,6 @@
 import { present } from "../../../../base/mod.ts";
 
 const CLOCK_MONOTONIC = 1;
-const SCHED_BATCH = 3;
 const RLIMIT_NOFILE = 7;
 const EFD_NONBLOCK = 0o4000;
 const EFD_CLOEXEC = 0o2000000;
@@ -52,7 +51,6 @@ const LIBC_SYMBOLS = {
   eventfd_write: cFunction("i32", "i32", "u64"),
   clock_gettime: cFunction("i32", "i32", "buffer"),
   getrlimit: cFunction("i32", "i32", "buffer"),
-  sched_setscheduler: cFunction("i32", "i32", "i32", "buffer"),
   __errno_location: cFunction("pointer"),
 } as const;
 
@@ -91,15 +89,6 @@ export class Libc {
     const fd = this.call.eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     if (fd < 0) throw new Error(`could not create an eventfd (errno ${this.errno()})`);
     return fd;
-  }
-
-  /**
-   * Keeps this thread from preempting the backend or client that wakes it. On busy CPUs it then finds several
-   * sockets ready each time, which halves its context switches. Its share of CPU time stays the same.
-   */
-  yieldToWakers(): void {
-    // This is only an optimization, so a failure is ignored. Zero selects the calling thread.
-    this.call.sched_setscheduler(0, SCHED_BATCH, new Int32Array(1));
   }
 
   close(): void {

@@ -45,7 +45,6 @@ async function runThread(scope: WorkerScope, start: LoopStart): Promise<void> {
   const { index, memory, settings } = start;
   const loop: Loop = new LoopState(index, new SharedState(memory), settings, (event) => scope.postMessage(event));
   applySettings(loop, settings);
-  loop.libc.yieldToWakers();
   const listeners = new Listeners(loop);
 
   let failure: string | null = null;
