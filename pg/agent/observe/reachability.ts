@@ -7,7 +7,7 @@
  */
 import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
 import { type DatabaseNode, type Draft, type Epoch, type MemberId, primaryId } from "../../cluster/mod.ts";
-import { MAX_CONNECTION_AGE_MS, type NetworkReport } from "../../policy/mod.ts";
+import { countLocalMembers, MAX_CONNECTION_AGE_MS, type NetworkReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { CpuWait } from "../core/cpu_wait.ts";
 
@@ -64,7 +64,7 @@ export class Reachability {
   }
 
   /**
-   * Whether the other nodes' reports clear the standbys. If no node can connect to any, as when a firewall rule was
+   * Whether other evidence clears the standbys. If no node can connect to any, as when a firewall rule was
    * applied to all hosts, the standbys are unreachable indeed, and a switchover would stop replication.
    */
   #isContradicted(): boolean {
@@ -72,10 +72,11 @@ export class Reachability {
     const standbyIds = [...this.#links.keys()];
     const reports = [...state.members.keys()].filter((id) => id !== options.id).map((id) => ports.reportOf(id));
     const isAnyReached = reports.some((report) => standbyIds.some((id) => report?.connectedMs?.[id] !== undefined));
-    // Nobody else pings the only standby. If it can't connect to this primary either, the primary's host is suspect.
-    const isMutual = primaryId(state) === options.id && standbyIds.length === 1 &&
-      standbyIds.every((id) => ports.reportOf(id)?.unreachablePrimary !== undefined);
-    return isAnyReached || isMutual;
+    // With two database nodes, nobody else pings the standby, and failing pings look the same from both ends. Only a
+    // primary that cannot even log in to itself is clearly at fault. Its successor must be able to commit alone (R6).
+    const isPair = state.mode === "quorum" && countLocalMembers(state) === 2;
+    const failsLocally = ports.reportOf(options.id)?.areLoginsUnknown === true;
+    return isAnyReached || (isPair && failsLocally);
   }
 
   async checkUntilStopped(): Promise<void> {

@@ -61,7 +61,7 @@ function findFailingConnections(state: ClusterState, observations: Observations)
 }
 
 /** Whether the primary responds to its agent, and replicates. If not, failure detection takes its course (R9, R40). */
-function servesEstablishedConnections(state: ClusterState, observations: Observations): boolean {
+export function servesEstablishedConnections(state: ClusterState, observations: Observations): boolean {
   const report = currentReport(observations, primaryId(state));
   if (!report?.primary?.open || report.primary.isStalled || report.failure) return false;
   return confirmingStandbys(state, observations).length >= (newestRule(state)?.required ?? 0);
@@ -72,10 +72,24 @@ export function cannotConnectToPrimary({ phase }: ClusterState, observations: Ob
   return phase.kind === "open" && currentReport(observations, id)?.unreachablePrimary === phase.epoch;
 }
 
-/** Whether some standby may become the primary, and the other nodes could connect to it. */
-export function hasReachableSuccessor(state: ClusterState, observations: Observations): boolean {
-  return state.members.values().some((member) =>
+/** Whether moving the primary could cure a fault of its network. */
+export type LinkRemedy =
+  | "move_primary"
+  /** The nodes that cannot connect reach no other node either, while some node does reach the primary. */
+  | "fix_other_nodes"
+  /** No standby that may be promoted is known to be reachable, so a new primary could be worse off. */
+  | "no_successor";
+
+export function remedyFor(state: ClusterState, observations: Observations, fault: PrimaryLinkFault): LinkRemedy {
+  const connectionsOf = (id: MemberId): Readonly<Record<MemberId, number>> =>
+    currentReport(observations, id)?.connectedMs ?? {};
+  const isPrimaryReached = state.members.keys().some((id) => fault.primary in connectionsOf(id));
+  const reachNobody = fault.from.every((id) => Object.keys(connectionsOf(id)).length === 0);
+  if (fault.kind === "no_new_connections" && isPrimaryReached && reachNobody) return "fix_other_nodes";
+
+  const hasSuccessor = state.members.values().some((member) =>
     isEligible(member) && currentReport(observations, member.id)?.role === "standby" &&
     cutOffFrom(observations, member.id).length === 0
   );
+  return hasSuccessor ? "move_primary" : "no_successor";
 }

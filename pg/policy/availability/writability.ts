@@ -20,7 +20,7 @@ import { currentReport, type Observations } from "../decision.ts";
 import type { AgentReport } from "../report/agent_report.ts";
 import { confirmingStandbys } from "../streaming.ts";
 import { type GroupView, hasVoterQuorum } from "../voters.ts";
-import { cannotConnectToPrimary, findPrimaryLinkFault } from "./primary_link.ts";
+import { cannotConnectToPrimary, findPrimaryLinkFault, servesEstablishedConnections } from "./primary_link.ts";
 
 /** How long an acknowledged write probe is evidence that the primary is writable. There are two a second. */
 const MAX_COMMIT_AGE_MS = 3000;
@@ -129,6 +129,7 @@ function assessPrimaryWritability(
 
 /** The nodes that are known to be unable to open a new connection to the primary. */
 function whoCannotConnect(state: ClusterState, observations: Observations, localId: MemberId): readonly MemberId[] {
+  if (!servesEstablishedConnections(state, observations)) return [];
   const fault = findPrimaryLinkFault(state, observations);
   const others = fault?.kind === "no_new_connections" ? fault.from : [];
   return [...state.members.keys()].filter((id) =>

@@ -25,6 +25,7 @@ import {
   findPrimaryLinkFault,
   type GroupView,
   type Observation,
+  remedyFor,
   reportOf,
   type StandbyView,
   whyUnconfirmed,
@@ -330,4 +331,22 @@ Deno.test("a primary whose disk is full is not writable, although its test commi
   };
   assertEquals([serviceAt(0).code, serviceAt(0).writable], ["disk_full", false]);
   assertEquals(serviceAt(2 ** 21).writable, true);
+});
+
+Deno.test("moving the primary is advised only if the fault may be its own, and a standby is reachable", () => {
+  const failing = (connectedMs: Record<number, number>, unreachable: number[] = []): Partial<AgentReport> => (
+    { unreachablePrimary: 1, connectedMs, unreachable }
+  );
+  const cases = [
+    ["no standby connects", failing({ 3: 0 }), failing({ 2: 0 }), "move_primary"],
+    ["one standby is shut out", failing({ 3: 0 }), {}, "move_primary"],
+    ["one standby reaches nobody", failing({}), {}, "fix_other_nodes"],
+    ["every host drops new connections", failing({}, [3]), failing({}, [2]), "no_successor"],
+  ] as const;
+  for (const [name, second, third, expected] of cases) {
+    const primary = alive(primaryReport({}, { connectedMs: {} }));
+    const { observations } = policyInput({ 1: primary, 2: alive(report(2, second)), 3: alive(report(3, third)) });
+    const fault = findPrimaryLinkFault(openState(), observations);
+    assertEquals(fault && remedyFor(openState(), observations, fault), expected, name);
+  }
 });

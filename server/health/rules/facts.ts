@@ -6,7 +6,7 @@
 import type { NameOf } from "../../../base/mod.ts";
 import type { BackupProblem } from "../../../pg/backup/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule, Upgrade } from "../../../pg/cluster/mod.ts";
-import type { PrimaryLinkFault } from "../../../pg/policy/mod.ts";
+import type { LinkRemedy, PrimaryLinkFault } from "../../../pg/policy/mod.ts";
 import type { BackupJobJson } from "../../backup/schemas.ts";
 import type { UnroutableRule } from "../../ha/config/router_rules.ts";
 import type { JobJson, MemberJson } from "../../ha/schemas.ts";
@@ -90,8 +90,8 @@ export interface Facts extends ClusterView, OperationFacts, AccessFacts, LocalNo
   readonly candidates: number | null;
   /** What to do about an outage or a lack of fault tolerance, if there is specific advice. */
   readonly serviceHint: string | null;
-  /** What the standbys' checks of the primary have found, and whether moving the primary is possible. */
-  readonly primaryLink: (PrimaryLinkFault & { readonly hasSuccessor: boolean }) | null;
+  /** What the standbys' checks of the primary have found, and whether moving the primary would help. */
+  readonly primaryLink: (PrimaryLinkFault & { readonly remedy: LinkRemedy }) | null;
   /** The size of the key-value store. */
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
   /** Why the webhook's last delivery failed; null if it did not. */

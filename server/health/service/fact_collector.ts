@@ -7,7 +7,7 @@
 import { ipBytes, PEER_ADDRESSES } from "../../../base/mod.ts";
 import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
-import { findPrimaryLinkFault, hasReachableSuccessor, type NodeCondition } from "../../../pg/policy/mod.ts";
+import { findPrimaryLinkFault, type NodeCondition, remedyFor } from "../../../pg/policy/mod.ts";
 import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { evidenceOf, secondSiteOf } from "../../ha/availability/evidence.ts";
@@ -83,7 +83,7 @@ export class FactCollector {
     const state = this.ha.state();
     const observations = this.ha.reports.observations();
     const fault = findPrimaryLinkFault(state, observations);
-    return fault && { ...fault, hasSuccessor: hasReachableSuccessor(state, observations) };
+    return fault && { ...fault, remedy: remedyFor(state, observations, fault) };
   }
 
   #memberFacts(member: MemberJson): MemberFacts {

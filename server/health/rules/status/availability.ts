@@ -5,6 +5,7 @@
  * @module
  */
 import { formatHostPort, nodeArgument } from "../../../../base/mod.ts";
+import type { LinkRemedy } from "../../../../pg/policy/mod.ts";
 import { recoveryCommand } from "../../../ha/availability/outage.ts";
 import { isNodeUnreachable, type LayoutJson } from "../../../ha/schemas.ts";
 import { commandsFor } from "../deployment_commands.ts";
@@ -14,6 +15,7 @@ import type { Cause, Draft, Drafts, Rule } from "../rule.ts";
 import { linkFaultsOf, outageOf } from "./causes.ts";
 
 const MAX_SITE_LAG_SECONDS = 30;
+const LIKELY_CAUSES = "the firewall, the connection tracking table and the load";
 
 export const AVAILABILITY_RULES: readonly Rule[] = [
   { check: "nodes", cluster: checkAvailability },
@@ -82,6 +84,7 @@ function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink:
 
   const from = fault.from.map(nameOf).join(", ");
   const address = host && port ? formatHostPort({ host, port }) : name;
+  const canMove = fault.remedy === "move_primary";
   if (fault.kind === "intermittent") {
     yield {
       severity: "problem",
@@ -89,21 +92,25 @@ function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink:
       title: `the primary ${name} is intermittently unreachable`,
       text: `${from} lost contact with ${address} up to ${fault.count} times in the last minute. ` +
         "No failover follows while each interruption is shorter than failover_timeout. " +
-        "Check that host and its network, or move the primary with this command on another node",
-      command: fault.hasSuccessor ? "pgraft ctl failover" : EXPLAIN,
+        `Check that host and its network${canMove ? ", or move the primary with this command on another node" : ""}`,
+      command: canMove ? "pgraft ctl failover" : EXPLAIN,
     };
     return;
   }
 
-  const remedy = fault.hasSuccessor ? ", or move the primary" : "";
+  const advice: Record<LinkRemedy, string> = {
+    move_primary: `Check ${LIKELY_CAUSES} on ${name}, or move the primary`,
+    fix_other_nodes: `Other nodes can connect to the primary, so check ${LIKELY_CAUSES} on ${from}`,
+    no_successor: `Check ${LIKELY_CAUSES} on all of these hosts. No reachable standby could take over, ` +
+      "so see docs/runbooks/no-primary.md before you move the primary",
+  };
   yield {
     severity: "problem",
     code: "primary_connections",
     title: `new connections to the primary ${name} are failing`,
-    text: `${from} cannot connect to PostgreSQL at ${address}, so their routers cannot serve new clients. ` +
-      "Established connections still work, and no failover follows. " +
-      `Check the firewall, the connection tracking table and the load on that host${remedy}`,
-    command: fault.hasSuccessor ? "pgraft ctl switchover" : EXPLAIN,
+    text: `${from} cannot connect to PostgreSQL at ${address}, so new clients of the routers there get no session. ` +
+      `Established connections still work, and no failover follows. ${advice[fault.remedy]}`,
+    command: canMove ? "pgraft ctl switchover" : EXPLAIN,
   };
 }
 
