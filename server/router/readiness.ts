@@ -23,7 +23,9 @@ export async function whyRouterNotReady({ ha, router }: Routing): Promise<string
 
   const { config, providers } = ha.node;
   const state = ha.state();
-  if (providers.hasExpiredCertificate(primaryId(state), "postgresql")) {
+  // With passthrough, it is the client that decides whether to verify the certificate.
+  const verifiesPrimary = config.router.tls === "terminate";
+  if (verifiesPrimary && providers.hasExpiredCertificate(primaryId(state), "postgresql")) {
     return "The primary's certificate has expired; see pgraft ctl status";
   }
   const waitTimeoutMs = config.router.waitTimeoutMs ?? defaultWaitTimeoutMs(failoverTimeoutMs(state));
@@ -38,16 +40,19 @@ export function whyLoginsFail(
   { state, observations, group }: Pick<Evidence, "state" | "observations" | "group">,
   waitTimeoutMs: number,
 ): string | null {
+  // Sessions and logins wait for the whole pause of a major upgrade.
+  const stage = state.upgrade?.stage;
+  if (stage === "paused" || stage === "committed") return null;
+
   const report = currentReport(observations, primaryId(state));
   if (report?.loginsRefused !== undefined) return "The primary is rejecting all logins; see pgraft ctl status";
 
-  const cannotConnect = cannotConnectToPrimary(state, observations, group.localId);
-  const isPrimaryAlive = assessWritability(state, observations, group).kind === "no_new_connections";
-  if (cannotConnect && isPrimaryAlive) return "This node cannot connect to the primary; see pgraft ctl status";
+  const isCutOff = assessWritability(state, observations, group).kind === "no_new_connections";
+  if (isCutOff) return "This node cannot connect to the primary; see pgraft ctl status";
 
   // The last report counts, because PostgreSQL may keep serving while its agent is stopped.
   const lastReport = observations.get(primaryId(state))?.report ?? null;
-  const hasPrimary = isOpenPrimary(state, lastReport) && !cannotConnect;
+  const hasPrimary = isOpenPrimary(state, lastReport) && !cannotConnectToPrimary(state, observations, group.localId);
   const isOverdue = downtimeMs(observations) >= waitTimeoutMs;
   return !hasPrimary && isOverdue ? "No primary is accepting connections; see pgraft ctl status" : null;
 }

@@ -9,7 +9,7 @@ import {
   TEST_ROUTER_SETTINGS,
 } from "../../tests/kits/server/router/router_kit.ts";
 import { routedMember, routedState } from "../../tests/kits/server/router/routes_kit.ts";
-import type { ClusterState } from "../../pg/cluster/mod.ts";
+import type { ClusterState, Upgrade } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
 import { whyLoginsFail } from "./readiness.ts";
 
@@ -20,6 +20,7 @@ Deno.test("a router is ready unless its logins fail, or would wait in vain", () 
   const cutOff = alive(report(2, { unreachablePrimary: 1 }));
   const lost = (ms: number): Observation => ({ ...unheard("silent", ms, primaryReport()), sinceCommitMs: ms });
   const crashed = (ms: number): Observation => alive(report(1, failed("postmaster_exited")), { sinceCommitMs: ms });
+  const pausedUpgrade = sealingState({ upgrade: { stage: "paused" } as Upgrade });
   const cases: readonly (readonly [string, Observation, Observation, ClusterState, boolean])[] = [
     ["a healthy cluster", alive(primaryReport()), standby, openState(), true],
     ["new connections are dropped", alive(primaryReport()), cutOff, openState(), false],
@@ -27,6 +28,8 @@ Deno.test("a router is ready unless its logins fail, or would wait in vain", () 
     ["all connection slots are in use", alive(primaryReport({}, { isFull: true })), standby, openState(), true],
     ["only the primary's agent is stopped", lost(60_000), standby, openState(), true],
     ["a failover is due", lost(9000), cutOff, openState(), true],
+    ["the postmaster hangs", alive(primaryReport({ isStalled: true })), cutOff, openState(), true],
+    ["a major upgrade pauses", crashed(60_000), standby, pausedUpgrade, true],
     ["a failover is running", lost(11_000), standby, sealingState(), true],
     ["a failover is blocked", lost(30_000), standby, sealingState(), false],
     ["a lost primary is not replaced", lost(30_000), cutOff, openState({ paused: true }), false],
