@@ -249,16 +249,21 @@ export class ConnectionTable {
     return connection;
   }
 
+  /** Whether a connection is open, and has shown no valid credential. */
+  isUnauthenticated(connection: HttpConnection): boolean {
+    return this.#unauthenticated.weights.has(connection);
+  }
+
   /** Counts the bytes that are buffered for an unauthenticated connection. A negative number releases them. */
   hold(connection: HttpConnection, bytes: number): void {
-    if (!this.#unauthenticated.weights.has(connection)) return;
+    if (!this.isUnauthenticated(connection)) return;
     this.#unauthenticated.add(connection, bytes);
     this.#evictUnauthenticated(connection.host);
   }
 
   /** Counts the input of an unauthenticated connection, and closes one that exceeds its limit. */
   countInput(connection: HttpConnection, bytes: number): void {
-    if (!this.#unauthenticated.weights.has(connection)) return;
+    if (!this.isUnauthenticated(connection)) return;
     connection.inputBytes += bytes;
     if (connection.inputBytes > this.limits.unauthenticatedInputBytes) this.refuseInput(connection);
   }
@@ -266,12 +271,12 @@ export class ConnectionTable {
   /** Whether a client should be asked to reconnect, so that an honest one never reaches the limit on its input. */
   isNearInputLimit(connection: HttpConnection): boolean {
     const isHalfUsed = connection.inputBytes > this.limits.unauthenticatedInputBytes / 2;
-    return isHalfUsed && this.#unauthenticated.weights.has(connection);
+    return isHalfUsed && this.isUnauthenticated(connection);
   }
 
   /** Closes a connection for what it has sent. Input that was already received may cause further calls. */
   refuseInput(connection: HttpConnection): void {
-    const isOpen = this.#unauthenticated.weights.has(connection) || this.#trusted.weights.has(connection);
+    const isOpen = this.isUnauthenticated(connection) || this.#trusted.weights.has(connection);
     if (isOpen) this.#disconnect(connection, "bad_input");
   }
 

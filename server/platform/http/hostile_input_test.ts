@@ -5,7 +5,7 @@ import { writeAll } from "../../../base/mod.ts";
 import { waitFor } from "../../../tests/kits/base/wait.ts";
 import { makeAuthority, withCertificates } from "../../../tests/kits/certificates/mod.ts";
 import { TlsRecords } from "../../../tests/kits/certificates/tls_client.ts";
-import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
+import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
 import { createPeerDialer } from "../peers/dialer.ts";
 import type { TlsSource, TlsStore } from "../tls/store.ts";
@@ -33,9 +33,10 @@ const CERTIFICATE: TlsSource = await withCertificates(async (directory) => {
   return { current: () => material, onChange: () => () => {}, requiresClientCertificate: false };
 });
 
-/** A listener whose clock stands still, so that no time limit can close a connection. */
+/** A listener whose clock only the test advances, so that no time limit can close a connection. */
 interface Port extends AsyncDisposable {
   readonly port: number;
+  readonly clock: ManualClock;
   stats(): HttpListenerStats | null;
   /** How many requests have reached the handler. */
   requests(): number;
@@ -43,10 +44,11 @@ interface Port extends AsyncDisposable {
 
 async function openApi(hasTls: boolean): Promise<Port> {
   let requests = 0;
+  const clock = manualClock();
   const listener = await listenHttp1({
     where: { host: HOST, port: 0 },
     limits: HTTP_LISTENER_LIMITS,
-    clock: manualClock(),
+    clock,
     tls: hasTls ? { source: CERTIFICATE, redirects: true, onFailure: () => {} } : null,
     handler: ({ url, headers }, { trust }) => {
       requests += 1;
@@ -58,6 +60,7 @@ async function openApi(hasTls: boolean): Promise<Port> {
   });
   return {
     port: listener.address.port,
+    clock,
     stats: () => listener.stats(),
     requests: () => requests,
     [Symbol.asyncDispose]: () => Promise.resolve(listener.close()),
@@ -66,14 +69,16 @@ async function openApi(hasTls: boolean): Promise<Port> {
 
 async function openPeerPort(hasTls: boolean): Promise<Port> {
   let stats = (): HttpListenerStats | null => null;
+  const clock = manualClock();
   const listener = await createPeerDialer({
-    clock: manualClock(),
+    clock,
     tls: hasTls ? CERTIFICATE as TlsStore : null,
     onTlsFailure: () => {},
     onListening: (read) => stats = read,
   }).listen({ host: HOST, port: 0 }, () => Promise.resolve(new Response(null, { status: 204 })));
   return {
     port: listener.address.port,
+    clock,
     stats: () => stats(),
     requests: () => 0,
     [Symbol.asyncDispose]: () => listener.close(),
@@ -185,6 +190,28 @@ Deno.test("a stranger that sends TLS KeyUpdate messages between its data is disc
   await stranger.assertCutOff(() => Buffer.concat([stranger.tls.keyUpdates(20), stranger.encode("a")]));
   assertCountedOnce(port);
 });
+
+/** The header of a ClientHello of 64 KB, and a record with one more byte of it. */
+const ENDLESS_HELLO = { start: "\x16\x03\x01\x00\x04\x01\x00\xff\x00", record: "\x16\x03\x01\x00\x01a" };
+
+for (const [name, open] of [["the API", openApi], ["the peer port", openPeerPort]] as const) {
+  Deno.test(`a stranger whose TLS handshake with ${name} causes no event is disconnected before a sweep`, async () => {
+    await using port = await open(true);
+    using stranger = await Stranger.connect(port, false);
+    const timers = port.clock.timers();
+    await stranger.send(ENDLESS_HELLO.start);
+    // If the records came in the same read, Deno would fail the handshake.
+    await waitFor("the handshake has begun", () => port.clock.timers() > timers);
+    const records = stranger.encode(ENDLESS_HELLO.record.repeat(WRITE_BYTES / ENDLESS_HELLO.record.length + 1));
+    await stranger.assertCutOff(() => {
+      // The whole flood takes less than the second between two sweeps.
+      port.clock.pass(1);
+      return records;
+    });
+    await waitFor("the connection is closed", () => port.stats()?.connections === 0);
+    assertCountedOnce(port);
+  });
+}
 
 Deno.test("a stranger cannot keep sending after its redirect to HTTPS", async () => {
   await using api = await openApi(true);

@@ -19,6 +19,8 @@ import {
 const TLS_HANDSHAKE = 0x16;
 /** The default of `node:net`. */
 const BACKLOG = 511;
+/** How often unauthenticated TLS connections are checked for input. Deno reads a few megabytes in this time. */
+const INPUT_POLL_MS = 20;
 export const MAX_HEADER_BYTES = 16 << 10;
 /** A client with more unanswered requests on one connection is disconnected. */
 export const MAX_PIPELINED = 4;
@@ -52,8 +54,10 @@ export class HttpListener {
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
   /** The function that serves each connection after its TLS handshake, keyed by `addressPairOf()`. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
-  /** For each connection, the function that reports its newly received bytes to the table. */
-  readonly #inputMeters = new Set<() => void>();
+  /** For each unauthenticated TLS connection, the function that counts its new input, and returns its size. */
+  readonly #polled = new Map<HttpConnection, () => number>();
+  /** Runs only while there are such connections. */
+  #pollTimer: Timer | null = null;
   #tlsServer: tls.Server | null = null;
   #unwatch = (): void => {};
   #timer: Timer | null = null;
@@ -104,6 +108,7 @@ export class HttpListener {
   /** Closes all connections at once. */
   close(): void {
     this.#timer?.cancel();
+    this.#pollTimer?.cancel();
     this.#unwatch();
     this.#server.close();
     for (const connection of this.table.all()) connection.close();
@@ -123,9 +128,21 @@ export class HttpListener {
     if (address !== null && typeof address === "object") this.#port = address.port;
   }
 
+  /**
+   * Counts the input that has caused no event: TLS records without data, and whatever follows a handshake message that
+   * is too fragmented for Deno's buffer. Deno then keeps reading into memory, and reports no error.
+   */
+  #pollInput(): void {
+    for (const [connection, countInput] of this.#polled) {
+      if (this.table.isUnauthenticated(connection)) this.table.hold(connection, countInput());
+      else this.#polled.delete(connection);
+    }
+    if (this.#polled.size > 0) return;
+    this.#pollTimer?.cancel();
+    this.#pollTimer = null;
+  }
+
   #sweep(): void {
-    // TLS records without data, such as KeyUpdate messages, cause no event.
-    for (const countInput of this.#inputMeters) countInput();
     this.table.closeExpired(this.#options.clock.nowMs());
     // When an accept fails for lack of file descriptors, Deno silently stops accepting. That cannot be detected, so
     // every sweep tells the internal handle to listen again.
@@ -145,17 +162,16 @@ export class HttpListener {
       close();
       this.table.delete(connection);
       this.discarding.delete(connection);
-      this.#inputMeters.delete(countInput);
       if (this.stats().connections === 0) this.#drained?.resolve();
     });
     const connection = this.table.add(raw.remoteAddress ?? "", clock.nowMs(), close);
     let countedBytes = 0;
-    const countInput = (): void => {
-      const { bytesRead } = raw;
-      this.table.countInput(connection, bytesRead - countedBytes);
-      countedBytes = bytesRead;
+    const countInput = (): number => {
+      const newBytes = raw.bytesRead - countedBytes;
+      countedBytes += newBytes;
+      this.table.countInput(connection, newBytes);
+      return newBytes;
     };
-    this.#inputMeters.add(countInput);
 
     const serve = (opened: net.Socket): void => {
       socket = opened;
@@ -172,7 +188,7 @@ export class HttpListener {
     raw: net.Socket,
     connection: HttpConnection,
     serve: (socket: net.Socket) => void,
-    countInput: () => void,
+    countInput: () => number,
   ): void {
     const addressPair = addressPairOf(raw);
     raw.once("close", () => this.#handshakes.delete(addressPair));
@@ -189,6 +205,8 @@ export class HttpListener {
       raw.pause().unshift(first);
       if (!this.table.admitCostly(connection)) return;
       this.#handshakes.set(addressPair, serve);
+      this.#polled.set(connection, countInput);
+      this.#pollTimer ??= every(this.#options.clock, INPUT_POLL_MS, () => this.#pollInput());
       this.#tlsServer?.emit("connection", raw);
     });
   }
