@@ -170,6 +170,15 @@ Deno.test("a link that PostgreSQL does not use is followed only to a readable fi
     assertEquals(directories.filter((path) => path.startsWith("link")), []);
   }));
 
+Deno.test("a directory in pg_wal that is not PostgreSQL's is left out, even if it is unreadable", () =>
+  withKit(async (kit) => {
+    const { dataDir } = await kit.initialized("a");
+    await Deno.mkdir(join(dataDir, "pg_wal/lost+found"), { mode: WRITE_ONLY });
+    const { directories } = await listBackup(dataDir);
+    assertEquals(directories.filter((path) => /^pg_wal\/[al]/.test(path)), ["pg_wal/archive_status"]);
+    await Deno.remove(join(dataDir, "pg_wal/lost+found"));
+  }));
+
 Deno.test("a major upgrade accepts linked configuration files, but no linked data", () =>
   withKit(async (kit) => {
     const made = await kit.initialized("a");

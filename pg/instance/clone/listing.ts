@@ -154,8 +154,8 @@ class DataWalk {
     for await (const entry of EXCLUDED_CONTENTS.has(directory) ? [] : this.#entriesOf(directory)) {
       const { name, isSymlink } = entry;
       if (TEMPORARY.test(name) || (directory === "" && EXCLUDED_FILES.has(name))) continue;
-      // WAL is sent separately, from the backup's start LSN.
-      if (directory === "pg_wal" && !entry.isDirectory) continue;
+      // WAL is sent separately, from the backup's start LSN. The root of its disk may also have a lost+found.
+      if (directory === "pg_wal" && !EXCLUDED_CONTENTS.has(join(directory, name))) continue;
       if (entry.isFile) {
         // PostgreSQL itself reports an unreadable relation. Not checking them keeps the walk cheap.
         if (RELATION.test(name) || await this.#isReadable(join(directory, name))) names.push(name);
