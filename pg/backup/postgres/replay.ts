@@ -27,8 +27,9 @@ const DISABLE_SUBSCRIPTIONS =
  */
 const HALF_DROPPED_QUERY = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
 
-const CONNECTABLE_QUERY =
-  "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
+const CONNECTABLE_QUERY = `
+  select datname as name, pg_catalog.octet_length(datname) as bytes, pg_catalog.pg_encoding_to_char(encoding) as encoding
+  from pg_catalog.pg_database where datallowconn and datconnlimit <> -2`;
 
 /** The state that a recovery has reached. */
 export interface RecoveredState {
@@ -137,7 +138,7 @@ export async function runReplay(
   }
 
   await warnOfHalfDroppedDatabases(query, destination);
-  if (destination.opensDatabases) await openDatabases(server, superuser, query, destination.signal);
+  if (destination.opensDatabases) await openDatabases(server, superuser, query, destination);
   if (destination.purpose === "node") await disableSubscriptions(query, destination);
   await server.stop();
   return { kind: "promoted", state: { lsn, atMs: reached?.atMs ?? null } };
@@ -148,10 +149,17 @@ async function openDatabases(
   server: TemporaryServer,
   superuser: string,
   query: Query,
-  signal: AbortSignal,
+  { signal, onProgress }: RestoreDestination,
 ): Promise<void> {
-  for (const { name } of await query<{ name: string }>(CONNECTABLE_QUERY)) {
+  const databases = await query<{ name: string; bytes: number; encoding: string }>(CONNECTABLE_QUERY);
+  for (const { name, bytes, encoding } of databases) {
     signal.throwIfAborted();
+    // The driver speaks only UTF-8, so such a login would fail although the database is intact.
+    const hasUtf8Name = new TextEncoder().encode(name).length === bytes;
+    if (!hasUtf8Name || encoding === "MULE_INTERNAL") {
+      onProgress(`Warning: the database ${name} was not opened, because its name or its encoding has no UTF-8 form`);
+      continue;
+    }
     const session = await server.connect(superuser, name).catch((cause) => {
       throw new ReplayFailure(`The restored database ${name} cannot be opened: ${messageOf(cause)}`, { cause });
     });

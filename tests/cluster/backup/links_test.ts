@@ -78,6 +78,18 @@ Deno.test("backups follow symbolic links, and a test restore opens every databas
       });
     };
 
+    await t.step("an intact database that cannot be opened over UTF-8 does not fail a test", async () => {
+      await onPrimary(cluster, "create database mule template template0 locale 'C' encoding 'MULE_INTERNAL'");
+      await onPrimary(cluster, "create database latin template template0 locale 'C' encoding 'LATIN1'");
+      {
+        using session = await (await cluster.settled()).primary.connect("latin");
+        await session.query("set client_encoding = 'UTF8'");
+        await session.query("create database café");
+      }
+      await runBackupCtl(cluster, "create --full");
+      await runBackupCtl(cluster, "verify");
+    });
+
     await t.step("a backup with a database that cannot be opened fails its test", async () => {
       const directory = await createDatabase(cluster, "emptied");
       await Deno.remove(directory, { recursive: true });
