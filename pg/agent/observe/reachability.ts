@@ -7,7 +7,7 @@
  */
 import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
 import { type DatabaseNode, type Draft, type Epoch, type MemberId, primaryId } from "../../cluster/mod.ts";
-import { countLocalMembers, MAX_CONNECTION_AGE_MS, type NetworkReport } from "../../policy/mod.ts";
+import { MAX_CONNECTION_AGE_MS, type NetworkReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { CpuWait } from "../core/cpu_wait.ts";
 
@@ -64,19 +64,14 @@ export class Reachability {
   }
 
   /**
-   * Whether other evidence clears the standbys. If no node can connect to any, as when a firewall rule was
-   * applied to all hosts, the standbys are unreachable indeed, and a switchover would stop replication.
+   * Whether another node reaches one of the standbys. If none does, as after a firewall rule on all hosts, they may be
+   * unreachable indeed, and a switchover would stop all writes.
    */
   #isContradicted(): boolean {
     const { state, options, ports } = this.ctx;
     const standbyIds = [...this.#links.keys()];
     const reports = [...state.members.keys()].filter((id) => id !== options.id).map((id) => ports.reportOf(id));
-    const isAnyReached = reports.some((report) => standbyIds.some((id) => report?.connectedMs?.[id] !== undefined));
-    // With two database nodes, nobody else pings the standby, and failing pings look the same from both ends. Only a
-    // primary that cannot even log in to itself is clearly at fault. Its successor must be able to commit alone (R6).
-    const isPair = state.mode === "quorum" && countLocalMembers(state) === 2;
-    const failsLocally = ports.reportOf(options.id)?.areLoginsUnknown === true;
-    return isAnyReached || (isPair && failsLocally);
+    return reports.some((report) => standbyIds.some((id) => report?.connectedMs?.[id] !== undefined));
   }
 
   async checkUntilStopped(): Promise<void> {

@@ -103,7 +103,6 @@ Deno.test("a standby reports failing pings of the primary separately from those 
 Deno.test("a node that reaches nobody blames no standby, unless no other node reaches them either", async () => {
   const isolated = { connectedMs: {}, unreachablePrimary: 1 };
   const stopped = { state: "stopped", connectedMs: {} } as const;
-  const withoutLogins = primaryReport({}, { areLoginsUnknown: true });
   const cases = [
     ["the standbys reach each other", 1, [], [report(2), report(3)], undefined],
     ["a standby reaches nobody", 2, [], [primaryReport(), report(3)], undefined],
@@ -111,8 +110,7 @@ Deno.test("a node that reaches nobody blames no standby, unless no other node re
     ["every host drops new connections", 1, [], [report(2, isolated), report(3, isolated)], [2, 3]],
     ["the only standby reaches the primary", 1, [], [report(2, { connectedMs: { 1: 0 } })], [2]],
     ["either of two hosts may be at fault", 1, [], [report(2, isolated)], [2]],
-    ["the primary of two cannot log in to itself", 1, [], [withoutLogins, report(2, isolated)], undefined],
-    ["its successor would have no standby", 1, [], [withoutLogins, report(2, isolated), report(3, stopped)], [2]],
+    ["the third node is stopped", 1, [], [report(2, isolated), report(3, stopped)], [2]],
   ] as const;
   for (const [name, id, reached, others, expected] of cases) {
     assertEquals((await reportOf(id, reached, others)).unreachable, expected, name);
