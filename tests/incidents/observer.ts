@@ -50,8 +50,9 @@ async function claimAboutWrites(testbed: Testbed, host: Host, status: ClusterJso
   const lostPrimary = status.members.find((member) => member.id === status.primary?.id && isNodeUnreachable(member));
   const primary = lostPrimary && testbed.findHost(status, lostPrimary.id);
   if (primary) {
-    // Clients may still write while this node really cannot reach the primary's pgraft.
-    const isUnreachable = testbed.network.link(primary.id, host.id)?.isCut || await primary.status() === null;
+    // Clients may still write while this node really cannot reach the primary's pgraft. If only the peer port is
+    // blocked, the link is up and the API responds, but without a quorum.
+    const isUnreachable = testbed.network.link(primary.id, host.id)?.isCut || !(await primary.status())?.has_quorum;
     if (isUnreachable) return null;
   } else if (!service.writable) {
     // The status describes what a new client would get. Established sessions may still write.
