@@ -60,6 +60,7 @@ type StatusCode =
   | "maintenance"
   // Sessions
   | "router_tls"
+  | "router_full"
   | "router_hung"
   | "locks"
   // Operations

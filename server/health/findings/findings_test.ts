@@ -378,6 +378,7 @@ const CASES: readonly OverviewCase[] = [
     "router_delay",
     /pgraft ctl token list/,
   ],
+  ["a router that is full", { measured: { isRouterFull: true } }, "warning", "router_full", /node router/],
   ["a router that hangs", { measured: { isRouterHung: true } }, "warning", "router_hung", /systemctl restart pgraft/],
   [
     "advice about the setup",

@@ -48,7 +48,7 @@ export const CLIENT_REFUSAL_REASONS = [
   "no_certificate",
   /** Too many concurrent logins. */
   "logins_full",
-  /** Too many sessions. */
+  /** Too many sessions, or no file descriptor for another. */
   "too_many",
   /** The node could not be reached in time. */
   "unreachable",

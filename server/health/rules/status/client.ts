@@ -32,6 +32,16 @@ function* checkRouter(member: MemberFacts): Drafts {
       command: commandsFor(member).restart,
     };
   }
+  if (member.isRouterFull) {
+    yield {
+      severity: "problem",
+      code: "router_full",
+      title: `the router on ${member.name} is rejecting new connections`,
+      text:
+        "It has reached its connection limit or the open file limit. Close the connections that an application has leaked, or raise max_connections in [router] and the open file limit. To see the router's sessions, run this on that node",
+      command: "pgraft ctl node router status",
+    };
+  }
   if (!member.isRouterHung) return;
 
   yield {

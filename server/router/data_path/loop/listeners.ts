@@ -81,6 +81,7 @@ export class Listeners {
       const accepted = loop.poller.tcp.accept(listener);
       if (accepted === "no_client") return;
       if (accepted === "out_of_descriptors") {
+        loop.counters.refused.too_many += 1;
         // Without a pause, epoll would report the same pending client again and again.
         this.pausedUntilMs = loop.nowMs + PAUSE_MS;
         for (const socket of this.#sockets) socket.watch(0);
