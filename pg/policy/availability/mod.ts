@@ -2,7 +2,7 @@
  * Assesses for status and health checks whether the cluster accepts writes (`writability.ts`), and which failures it
  * would survive (`fault_tolerance.ts`).
  *
- * May import: base, pg/cluster, pg/policy, pg/policy/report.
+ * May import: base, pg/cluster, pg/policy, pg/policy/local, pg/policy/report.
  *
  * @module
  */
