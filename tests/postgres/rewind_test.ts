@@ -200,6 +200,9 @@ testRewind("rewind() does not believe that there is nothing to do (R29)", () =>
   withKit(async (kit) => {
     const old = await kit.primary("a");
     const next = await kit.standby("b", old);
+    // A WAL receiver reports "streaming" before it has requested WAL. It would then miss the shutdown checkpoint.
+    await writeRow(old, 1);
+    await untilInstance("b has the row", () => hasReplayedAll(next, old));
     await old.instance.stop("fast");
     await next.instance.promote(LIMIT);
     await next.instance.checkpoint(LIMIT);
@@ -209,7 +212,7 @@ testRewind("rewind() does not believe that there is nothing to do (R29)", () =>
       source: sourceOf(next),
       timeoutMs: LIMIT_MS,
     });
-    assert(result.kind === "failed" && /clone/.test(result.why));
+    assert(result.kind === "failed" && /clone/.test(result.why), JSON.stringify(result));
     assertEquals((await old.instance.data.inspect()).kind, "present");
   }));
 
