@@ -65,7 +65,9 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     const { rows } = await target.queryLocally("select pid from pg_stat_activity where backend_type = 'startup'");
     const startupPid = Number(rows[0]?.[0]);
     sendSignal(startupPid, "SIGSTOP");
-    await target.queryLocally("select pg_terminate_backend(pid) from pg_stat_wal_receiver");
+    // pg_terminate_backend() ignores a WAL receiver.
+    const receiver = await target.queryLocally("select pid from pg_stat_wal_receiver");
+    sendSignal(Number(receiver.rows[0]?.[0]), "SIGTERM");
     await until(async () => {
       const answer = await post(primary, "/v1/dry-run", { kind: "switchover", target: target.id });
       return answer.kind !== "ok" || null;
