@@ -265,7 +265,11 @@ export class ConnectionTable {
   countInput(connection: HttpConnection, bytes: number): void {
     if (!this.isUnauthenticated(connection)) return;
     connection.inputBytes += bytes;
-    if (connection.inputBytes > this.limits.unauthenticatedInputBytes) this.refuseInput(connection);
+    if (connection.inputBytes <= this.limits.unauthenticatedInputBytes) return;
+
+    // All of this input may have been buffered, and is freed as late as the rest of a costly connection.
+    if (connection.isCostly) this.#buckets.charge(connection.host, connection.inputBytes / CONNECTION_BYTES);
+    this.refuseInput(connection);
   }
 
   /** Whether a client should be asked to reconnect, so that an honest one never reaches the limit on its input. */

@@ -89,3 +89,12 @@ Deno.test("an address that leaves large responses unread over TLS must wait soon
   }
   assertEquals(table.admitCostly(enter("a")), false);
 });
+
+Deno.test("an address whose TLS input has exceeded the limit must wait after a few connections", () => {
+  const { table, enter } = createTable();
+  for (let count = 0; count < 8; count++) {
+    const connection = Object.assign(enter("a"), { isCostly: true });
+    table.countInput(connection, HTTP_LISTENER_LIMITS.unauthenticatedInputBytes + 1);
+  }
+  assertEquals(table.admitCostly(enter("a")), false);
+});

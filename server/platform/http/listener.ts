@@ -7,6 +7,7 @@
 import net from "node:net";
 import tls from "node:tls";
 import { type Clock, every, formatHostPort, type HostPort, messageOf, type Timer } from "../../../base/mod.ts";
+import { noteLargeMessage } from "../os/garbage_collection.ts";
 import type { TlsSource } from "../tls/store.ts";
 import {
   ConnectionTable,
@@ -134,8 +135,13 @@ export class HttpListener {
    */
   #pollInput(): void {
     for (const [connection, countInput] of this.#polled) {
-      if (this.table.isUnauthenticated(connection)) this.table.hold(connection, countInput());
-      else this.#polled.delete(connection);
+      if (!this.table.isUnauthenticated(connection)) {
+        this.#polled.delete(connection);
+        continue;
+      }
+      const newBytes = countInput();
+      this.table.hold(connection, newBytes);
+      noteLargeMessage(newBytes);
     }
     if (this.#polled.size > 0) return;
     this.#pollTimer?.cancel();

@@ -17,7 +17,7 @@ let uncollectedBytes = 0;
 let notBeforeMs = 0;
 let collect: (() => void) | null = null;
 
-/** Counts a large request or response body, and collects garbage if enough has accumulated. */
+/** Counts a large body or a client's buffered TLS input, and collects garbage if enough has accumulated. */
 export function noteLargeMessage(bytes: number): void {
   uncollectedBytes += bytes;
   if (uncollectedBytes < COLLECT_BYTES || performance.now() < notBeforeMs) return;
