@@ -46,7 +46,7 @@ export const CLIENT_REFUSAL_REASONS = [
   "not_allowed",
   /** PostgreSQL uses TLS, the router cannot, and passthrough is not configured. */
   "no_certificate",
-  /** Too many concurrent logins. */
+  /** Too many concurrent logins, or too many connections from one address that have not logged in. */
   "logins_full",
   /** Too many sessions, or no file descriptor for another. */
   "too_many",

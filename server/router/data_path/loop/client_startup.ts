@@ -38,7 +38,7 @@ export function startSession(loop: Loop, client: HandedClient): void {
   const slot = shared.quotas.slotOf(client.from.host);
   // Allow a burst from one address, but leave capacity for other addresses.
   if (!shared.quotas.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
-    counters.refused.too_many += 1;
+    counters.refused.logins_full += 1;
     shared.releaseClient(loop.index);
     loop.libc.call.close(client.fd);
     return;
