@@ -47,8 +47,8 @@ export class Meter {
   #counters: CommitCounters | null = null;
   /** The counters at the previous `vitals`, from which the commit rate is computed. */
   #previousCounters: CommitCounters | null = null;
-  /** How many clients the router had rejected for lack of capacity at the latest `vitals`, and whether that was new. */
-  #rejections = { total: 0, hasIncreased: false };
+  /** How many clients the router had rejected for lack of capacity at the latest `vitals`, and whether it was full. */
+  #capacity = { rejections: 0, isFull: false };
 
   constructor(private readonly members: Members, private readonly routing: Routing) {
     this.#ha = members.ha;
@@ -109,7 +109,7 @@ export class Meter {
       ...host,
       ...database,
       ...this.#backgroundResults(),
-      isRouterFull: this.#rejections.hasIncreased,
+      isRouterFull: this.#capacity.isFull,
     };
   }
 
@@ -166,11 +166,14 @@ export class Meter {
     // Without a current result the counters are stale. The rate then needs two new readings.
     const counters = measured.server ? this.#counters : null;
     this.#previousCounters = counters;
-    const total = router?.refused.too_many ?? this.#rejections.total;
-    this.#rejections = { total, hasIncreased: total > this.#rejections.total };
+    const rejections = router?.refused.too_many ?? this.#capacity.rejections;
+    const sessions = router?.sessions.reduce((sum, { count }) => sum + count, 0) ?? 0;
+    // Only rejections reveal a lack of file descriptors.
+    const isFull = sessions >= this.#ha.node.config.router.maxConnections || rejections > this.#capacity.rejections;
+    this.#capacity = { rejections, isFull };
     return {
       ...measured,
-      isRouterFull: this.#rejections.hasIncreased,
+      isRouterFull: isFull,
       commits: before && counters && commitRateBetween(before, counters),
       router: router ? { sessions: router.sessions, waiting: router.waiting } : null,
     };
