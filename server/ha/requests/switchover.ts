@@ -83,5 +83,5 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   if (hasCandidate) return phase.epoch;
 
   const why = objections.join("; ");
-  throw new Problem("conflict", target === null ? `No standby can be promoted without data loss: ${why}` : why);
+  throw new Problem("conflict", target === null ? `No standby is ready for a switchover: ${why}` : why);
 }
