@@ -9,10 +9,10 @@ import type { OnStop } from "../pg/agent/mod.ts";
 import { BackupService } from "./backup/archiver/service.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import type { Ha } from "./ha/ha.ts";
-import { runScheduledJobs } from "./ha/requests/jobs.ts";
-import { Placement } from "./ha/requests/placement.ts";
 import { exportKeys } from "./kv/export.ts";
 import { KV } from "./kv/state.ts";
+import { runScheduledJobs } from "./operations/jobs.ts";
+import { Placement } from "./operations/placement.ts";
 import type { Routing } from "./router/service.ts";
 import type { SqlServices } from "./sql/services.ts";
 

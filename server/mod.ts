@@ -5,8 +5,9 @@
  * The exports are for the commands that run on a node's machine. They load this module on demand, so that `pgraft ctl`
  * starts fast.
  *
- * May import: base, pg, raft, server/backup, server/catalog, server/compat, server/ha, server/health, server/kv,
- * server/members, server/platform, server/router, server/sql, server/upgrade, server/web_ui.
+ * May import: base, pg, raft, server/backup, server/catalog, server/cluster_config, server/compat, server/ha,
+ * server/health, server/kv, server/members, server/operations, server/platform, server/postgres, server/router,
+ * server/sql, server/status, server/upgrade, server/web_ui.
  *
  * @module
  */

@@ -9,17 +9,14 @@ import { BackupSettings } from "./backup/api/setup.ts";
 import { backupSetupRoutes } from "./backup/api/setup_routes.ts";
 import { whyArchivingLags } from "./backup/api/status.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
+import { configRoutes } from "./cluster_config/routes.ts";
 import { createMetricAliases } from "./compat/metric_aliases.ts";
 import { patroniConfigRoute } from "./compat/patroni_config.ts";
 import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
 import { ramdStatusRoutes } from "./compat/ramd_status_routes.ts";
-import { configRoutes } from "./ha/api/config_routes.ts";
-import { haRoutes } from "./ha/api/routes.ts";
 import { defineLevelRaise } from "./ha/feature_level.ts";
 import type { Ha } from "./ha/ha.ts";
-import type { ServiceJson } from "./ha/schemas.ts";
-import { roleRoutes } from "./ha/status/role_checks.ts";
 import { eventRoutes } from "./health/events/stream.ts";
 import type { Health } from "./health/service/health.ts";
 import { overviewRoutes } from "./health/service/overview.ts";
@@ -33,6 +30,7 @@ import { watchRoutes } from "./kv/watch.ts";
 import type { WatchHub } from "./kv/watch_hub.ts";
 import type { Members } from "./members/members.ts";
 import { membershipRoutes } from "./members/routes.ts";
+import { operationRoutes } from "./operations/routes.ts";
 import { withClusterCheck } from "./platform/api_server.ts";
 import { changeRoutes } from "./platform/change_routes.ts";
 import { openapiRoute } from "./platform/http/openapi.ts";
@@ -43,6 +41,9 @@ import { tokenRoutes } from "./platform/token_routes.ts";
 import { routerRoutes } from "./router/routes.ts";
 import type { Routing } from "./router/service.ts";
 import { sqlRoutes } from "./sql/routes.ts";
+import { failoverStatusRoutes } from "./status/failover.ts";
+import { roleRoutes } from "./status/role_checks.ts";
+import type { ServiceJson } from "./status/schemas.ts";
 import { upgradeRoutes } from "./upgrade/routes.ts";
 import { webUiRoutes } from "./web_ui/routes.ts";
 
@@ -76,7 +77,8 @@ export function createRoutes({ ha, members, routing, health, hub, service }: Fea
     ...changeRoutes(node),
     ...tokenRoutes(node),
     ...webUiRoutes(members, roleRoutes(ha)),
-    ...haRoutes(ha, registerArchiveReachCall(node), service),
+    ...failoverStatusRoutes(ha, service),
+    ...operationRoutes(ha, registerArchiveReachCall(node)),
     ...configRoutes(ha, backupSettings.commit),
     ...upgradeRoutes(
       ha,

@@ -6,8 +6,8 @@
 import * as v from "valibot";
 import { messageOf, openSocketPath, type SocketPath } from "../../base/mod.ts";
 import { API, type RequestArguments, type ResponseFrom, type RouteName } from "../../server/api/mod.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
 import type { Contract } from "../../server/platform/http/contract.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import { CommandFailure, commandFailure, EXIT } from "../framework/failure.ts";
 import { SOCKET_ADVICE } from "./api_failure.ts";
 import { Call, type CallOptions, type Endpoint } from "./call.ts";

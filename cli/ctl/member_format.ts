@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes, formatTimeLeft } from "../../base/mod.ts";
-import { type ClusterJson, isNodeUnreachable, type MemberJson } from "../../server/ha/schemas.ts";
+import { type ClusterJson, isNodeUnreachable, type MemberJson } from "../../server/status/schemas.ts";
 import type { TextStyle } from "../framework/text.ts";
 import { formatCell, type TableCell } from "./table.ts";
 

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { describeQuorum, formatRoundedBytes } from "../../base/mod.ts";
-import { CLUSTER_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
+import { CLUSTER_RESPONSE, type MemberJson } from "../../server/status/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { formatMemberState, postgresCells } from "./member_format.ts";

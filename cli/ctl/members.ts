@@ -4,7 +4,7 @@
  * @module
  */
 import type { HostPort } from "../../base/mod.ts";
-import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson, MemberJson } from "../../server/status/schemas.ts";
 import { CommandFailure, commandFailure, EXIT, usageFailure } from "../framework/failure.ts";
 import { valueOption, type Values } from "../framework/options.ts";
 import { choiceType } from "../framework/value_types.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { HistoryRecordJson } from "../../server/ha/schemas.ts";
+import type { HistoryRecordJson } from "../../server/status/schemas.ts";
 
 /** The phases of a change of primary, in their order. */
 export const FAILOVER_PHASES = ["detect", "seal", "promote", "barrier", "open"] as const;

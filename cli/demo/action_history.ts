@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import type { DemoClient } from "./client.ts";
 import type { ScreenEvent } from "./screen.ts";
 

@@ -5,7 +5,7 @@
  */
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../base/mod.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import { compact } from "../framework/text.ts";
 import { errorWithLogs, type LabPostgres, launchCluster, writeSecret } from "../lab/cluster.ts";
 import { LocalNode } from "../lab/node.ts";

@@ -5,7 +5,7 @@
  */
 import { join } from "node:path";
 import { messageOf, pause, randomHex, systemClock } from "../../base/mod.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import type { PrintLine } from "../lab/cluster.ts";
 import { LabSession } from "../lab/session.ts";
 import { DEMO_TABLE, DemoClient } from "./client.ts";

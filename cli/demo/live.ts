@@ -5,7 +5,7 @@
  * @module
  */
 import { messageOf, nullIf, nullIfSystemError, pause, systemClock } from "../../base/mod.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import { CommandFailure } from "../framework/failure.ts";
 import { untilInterrupted } from "../framework/interrupt.ts";
 import type { Io } from "../framework/io.ts";

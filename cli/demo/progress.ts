@@ -4,7 +4,7 @@
  * @module
  */
 import { pause, systemClock } from "../../base/mod.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import type { PrintLine } from "../lab/cluster.ts";
 import type { DemoCluster } from "./cluster.ts";
 

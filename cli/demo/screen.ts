@@ -5,7 +5,7 @@
  */
 import { stripVTControlCharacters } from "node:util";
 import { formatRoundedBytes } from "../../base/mod.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import { formatCell, type TableCell, tableLines } from "../ctl/table.ts";
 import { createPaint, type Paint, type TextStyle } from "../framework/text.ts";
 import type { NodeCondition, NodePorts } from "../lab/node.ts";

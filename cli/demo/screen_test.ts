@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import * as v from "valibot";
-import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
+import { CLUSTER_RESPONSE } from "../../server/status/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { createPaint } from "../framework/text.ts";

@@ -48,7 +48,7 @@ export function nodeAccount(): OsAccount | null {
 
 /** Finds or downloads PostgreSQL, and the user to run it as. */
 export async function findLabPostgres(root: string, { major, printLine }: LabOptions): Promise<LabPostgres> {
-  const { findSharedPostgres } = await import("../../server/ha/postgres/binaries.ts");
+  const { findSharedPostgres } = await import("../../server/postgres/binaries.ts");
   // The progress callback is synchronous, so its writes are awaited afterwards.
   const printing: Promise<void>[] = [];
   const { version, isFromNpm, binDir } = await findSharedPostgres({

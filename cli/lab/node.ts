@@ -9,7 +9,7 @@
 import { join } from "node:path";
 import * as v from "valibot";
 import { nullIfSystemError, ownCommand, sendSignal, systemClock, withTimeout } from "../../base/mod.ts";
-import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
+import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/status/schemas.ts";
 import { compact } from "../framework/text.ts";
 import { postgresProcessesIn, processesUsing, signalAll } from "./processes.ts";
 

@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Lsn, Result } from "../../base/mod.ts";
-import { describeArchive, describeWinner } from "../../server/ha/messages/history.ts";
+import { describeArchive, describeWinner } from "../../server/ha/history_messages.ts";
 import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { policyInput } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { membersSealedAt } from "../../tests/kits/pg/policy/sealing_kit.ts";

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { describeWinner } from "../../server/ha/messages/history.ts";
+import { describeWinner } from "../../server/ha/history_messages.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,

@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { describeLoss } from "../../server/ha/messages/history.ts";
+import { describeLoss } from "../../server/ha/history_messages.ts";
 import {
   applyAccepted,
   applyRefused,

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { chooseSiteTarget, whyUnfitForZones } from "../../server/ha/checks/topology.ts";
 import { nearestTo } from "../../server/router/compute_routes.ts";
+import { chooseSiteTarget, whyUnfitForZones } from "../../server/status/preflight.ts";
 import {
   alive,
   applyAccepted,

@@ -10,14 +10,14 @@ import { join } from "node:path";
 import { formatHostPort, messageOf, nullIfSystemError, pathExists, plainTextLog } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { checkEjection, DataDir, ejectDataDir, Instance, whyUnfinished } from "../../pg/instance/mod.ts";
-import { findDataBinaries } from "../ha/postgres/binaries.ts";
-import { instanceOptions } from "../ha/postgres/options.ts";
-import { lockLocalNode } from "../members/local/node_access.ts";
 import { readEjectionStage, writeEjectionStage } from "../members/local/ejected.ts";
+import { lockLocalNode } from "../members/local/node_access.ts";
 import { filterListening } from "../members/local/site_inspection.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { isNodeRunning } from "../platform/os/node_lock.ts";
 import type { StatePart } from "../platform/state/machine.ts";
+import { findDataBinaries } from "../postgres/binaries.ts";
+import { instanceOptions } from "../postgres/options.ts";
 import { describeEjection, describeResult, type EjectedDatabase, SPLIT_BRAIN_WARNING } from "./ejection_text.ts";
 import { type KnownCluster, listOtherAddresses, readCluster } from "./known_cluster.ts";
 

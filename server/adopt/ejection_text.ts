@@ -9,7 +9,7 @@ import { formatLsn, pathExists, quoteShellWord } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import { comparePositions, dataDirIdOf, isSameDataDir, newestGrant, positionOf } from "../../pg/cluster/mod.ts";
 import { type DataDir, describeEjected, type EjectableDataDir } from "../../pg/instance/mod.ts";
-import { formatPosition } from "../ha/messages/history.ts";
+import { formatPosition } from "../ha/history_messages.ts";
 import { REMOVAL_FILE } from "../members/membership.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { KnownCluster } from "./known_cluster.ts";

@@ -5,10 +5,10 @@
  * @module
  */
 import { formatHostPort, messageOf, present } from "../../base/mod.ts";
+import { findUnroutableRules, type UnroutableRule } from "../cluster_config/hba.ts";
 import type { Imported } from "../compat/import.ts";
-import { findUnroutableRules, type UnroutableRule } from "../ha/config/router_rules.ts";
-import { configOfSettings } from "../members/local/require_config.ts";
 import { listenersOf } from "../members/local/ports.ts";
+import { configOfSettings } from "../members/local/require_config.ts";
 import { listBlockers } from "./blockers.ts";
 import type { Difference } from "./comparison.ts";
 import { listDifferences } from "./differences.ts";

@@ -1,27 +1,31 @@
 /**
  * The contracts of all features in one table, from which `ctl` and the web UI get typed calls. It loads no handlers.
  *
- * May import: server/backup, server/catalog, server/ha, server/health, server/kv, server/members, server/platform,
- * server/router, server/sql, server/upgrade.
+ * May import: server/backup, server/catalog, server/cluster_config, server/health, server/kv, server/members,
+ * server/operations, server/platform, server/router, server/sql, server/status, server/upgrade.
  *
  * @module
  */
 import { BACKUP_API, BACKUP_SETUP_API } from "../backup/schemas.ts";
 import { CATALOG_API } from "../catalog/schemas.ts";
-import { HA_API } from "../ha/schemas.ts";
-import { UPGRADE_API } from "../upgrade/schemas.ts";
+import { CLUSTER_CONFIG_API } from "../cluster_config/schemas.ts";
 import { HEALTH_API } from "../health/schemas.ts";
 import { KV_API } from "../kv/schemas.ts";
 import { MEMBERS_API } from "../members/schemas.ts";
-import { WEB_UI_API } from "./web_ui_schemas.ts";
+import { OPERATIONS_API } from "../operations/schemas.ts";
 import type { RequestOf, ResponseOf } from "../platform/http/contract.ts";
 import { PLATFORM_API } from "../platform/http/schemas.ts";
 import { ROUTER_API } from "../router/schemas.ts";
 import { SQL_API } from "../sql/schemas.ts";
+import { FAILOVER_STATUS_API } from "../status/schemas.ts";
+import { UPGRADE_API } from "../upgrade/schemas.ts";
+import { WEB_UI_API } from "./web_ui_schemas.ts";
 
 export const API = {
   ...PLATFORM_API,
-  ...HA_API,
+  ...FAILOVER_STATUS_API,
+  ...OPERATIONS_API,
+  ...CLUSTER_CONFIG_API,
   ...UPGRADE_API,
   ...MEMBERS_API,
   ...BACKUP_API,

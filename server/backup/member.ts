@@ -25,11 +25,11 @@ import {
 import { type ClusterState, grantOf, siteOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { LocalPostgres } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER, openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type NodeMachine, valuePart } from "../platform/state/machine.ts";
+import type { LocalPostgres } from "../postgres/local_postgres.ts";
 import { configForBackups } from "./setup_state.ts";
 
 /** How long a forced failover or a recovery waits to learn how far the archive reaches. */

@@ -9,7 +9,7 @@
  * - `restore/`: restores, temporary instances and exports
  * - `api/`: HTTP routes and metrics
  *
- * May import: base, pg, server/ha, server/platform.
+ * May import: base, pg, server/ha, server/platform, server/postgres, server/status.
  *
  * @module
  */

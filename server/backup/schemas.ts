@@ -5,9 +5,9 @@
  * @module
  */
 import * as v from "valibot";
-import { BACKUP_HEALTH_SCHEMA } from "../ha/schemas.ts";
 import { booleanParameter, type Contracts, type JsonOf, requiredStringParameter } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { BACKUP_HEALTH_SCHEMA } from "../status/schemas.ts";
 
 /** A backup's name starts with a letter, so that it can't be mistaken for a time or an ID. `latest` is reserved. */
 const BACKUP_NAME_PATTERN = /^(?!latest$)[A-Za-z][\w.-]{0,62}$/;

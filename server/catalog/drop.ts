@@ -4,8 +4,8 @@
  * @module
  */
 import { quoteIdentifier, quoteLiteral, quoteShellWord } from "../../base/mod.ts";
-import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { InspectQuery } from "../postgres/inspect.ts";
 import { type Drop, requireOid } from "./queries.ts";
 
 /** How many objects a message lists. */

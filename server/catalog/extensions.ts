@@ -5,10 +5,10 @@
  * @module
  */
 import { type NameOf, withLibraries } from "../../base/mod.ts";
-import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
+import type { InspectQuery } from "../postgres/inspect.ts";
 import { unknownName } from "./queries.ts";
 import type { CATALOG_API } from "./schemas.ts";
 

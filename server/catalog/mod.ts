@@ -1,7 +1,7 @@
 /**
  * The API for PostgreSQL's users, databases and extensions. Start with `routes.ts`.
  *
- * May import: base, pg, server/ha, server/platform.
+ * May import: base, pg, server/ha, server/platform, server/postgres, server/status.
  *
  * @module
  */

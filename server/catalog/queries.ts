@@ -5,9 +5,9 @@
  */
 import { didYouMean, findNearestWord, quoteShellWord } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { type InspectQuery, withInspectQuery } from "../ha/postgres/inspect.ts";
 import type { InputOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
+import { type InspectQuery, withInspectQuery } from "../postgres/inspect.ts";
 import type { CATALOG_API, DatabasesJson, UsersJson } from "./schemas.ts";
 
 const MAX_ROWS = 5000;

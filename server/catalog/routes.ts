@@ -5,14 +5,14 @@
  * @module
  */
 import type { Ha } from "../ha/ha.ts";
-import { requirePrimaryId } from "../ha/status/primary.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { MemberCall } from "../platform/member_call.ts";
+import { requirePrimaryId } from "../status/service.ts";
 import { type CatalogChange, changeCatalog, MAX_CATALOG_CHANGE_MS } from "./changes.ts";
-import { type Drop, inDatabase, queryDatabases, queryUsers } from "./queries.ts";
 import { examineDrop } from "./drop.ts";
 import { type ExtensionInventory, membersWithout, planExtension, queryExtensions } from "./extensions.ts";
+import { type Drop, inDatabase, queryDatabases, queryUsers } from "./queries.ts";
 import { CATALOG_API } from "./schemas.ts";
 
 const QUERY_TIMEOUT_MS = 15_000;

@@ -4,7 +4,8 @@
  *
  * Start with `patroni_status.ts` or `ramd_status_routes.ts` for the routes, and with `import.ts` for the files.
  *
- * May import: base, pg, server/ha, server/health, server/members, server/platform.
+ * May import: base, pg, server/cluster_config, server/ha, server/health, server/members, server/operations,
+ * server/platform, server/status.
  *
  * @module
  */

@@ -5,7 +5,7 @@
  */
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { isMap } from "../../pg/instance/mod.ts";
-import { currentClusterConfig } from "../ha/config/versions.ts";
+import { currentClusterConfig } from "../cluster_config/versions.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { hasPermission } from "../platform/http/permissions.ts";

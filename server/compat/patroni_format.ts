@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/requests/schedule.ts";
+import { type JobAction, SCHEDULE, type ScheduledJob } from "../operations/schedule.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE, Writable } from "./patroni_schemas.ts";

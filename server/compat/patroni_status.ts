@@ -16,14 +16,14 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { syncRoleOf } from "../ha/status/role_checks.ts";
-import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/measure/server_facts.ts";
 import type { Health } from "../health/service/health.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { syncRoleOf } from "../status/role_checks.ts";
+import { liveReportOf, openPrimaryOf, unixSeconds } from "../status/service.ts";
 import { formatPatroniTime, scheduledRestartOf, scheduledSwitchoverOf } from "./patroni_format.ts";
 import {
   PATRONI_CLUSTER_RESPONSE,

@@ -10,21 +10,19 @@ import * as v from "valibot";
 import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import { assessPrimary } from "../../pg/policy/mod.ts";
-import { setSynchronousMode } from "../ha/config/cluster_config.ts";
-import { setMaintenance } from "../ha/requests/member_requests.ts";
-import { failOver } from "../ha/requests/failover.ts";
-import type { PrimaryChangeResult } from "../ha/requests/primary_change.ts";
-import { switchOver } from "../ha/requests/switchover.ts";
-import { requireRaftQuorum } from "../ha/api/routes.ts";
+import { setSynchronousMode } from "../cluster_config/change.ts";
 import { CLUSTER } from "../ha/state.ts";
-import { unixSeconds } from "../ha/status/status.ts";
 import type { Members } from "../members/members.ts";
+import { failOver } from "../operations/failover.ts";
+import { setMaintenance } from "../operations/node.ts";
+import { requireRaftQuorum } from "../operations/routes.ts";
+import { type PrimaryChangeResult, switchOver } from "../operations/switchover.ts";
 import { EMPTY_BODY, type JsonOf, MEMBER_ID, MEMBER_ID_FIELD } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { reloadConfigFile } from "../platform/observe_routes.ts";
-import { ramdMaintenanceOf, ramdSyncOf, requireRamdNode } from "./ramd_status.ts";
+import { unixSeconds } from "../status/service.ts";
 import {
   RAMD_FAILOVER_RESPONSE,
   RAMD_MAINTENANCE_RESPONSE,
@@ -33,6 +31,7 @@ import {
   RAMD_SWITCHOVER_RESPONSE,
   RAMD_SYNC_RESPONSE,
 } from "./ramd_schemas.ts";
+import { ramdMaintenanceOf, ramdSyncOf, requireRamdNode } from "./ramd_status.ts";
 
 const SYNC_BODY = v.strictObject({
   mode: v.picklist(["off", "local", "remote_write", "on"]),

@@ -8,10 +8,10 @@
  */
 import { type HistoryRecord, parseApplicationName } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { liveReportOf } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/measure/server_facts.ts";
 import { type MetricSample, renderForeignMetrics } from "../platform/observe/metrics.ts";
 import type { SeriesSample } from "../platform/observe/metrics_text.ts";
+import { liveReportOf } from "../status/service.ts";
 import { type MetricRow, metricsOfRows } from "./metric_rows.ts";
 import { NO_NODE, type RamdClusterJson, ramdClusterOf, type RamdNodeJson, ramdNodesOf } from "./ramd_status.ts";
 

@@ -8,12 +8,12 @@
 import { parseHostPort } from "../../base/mod.ts";
 import { newestRule, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { ClusterJson } from "../ha/schemas.ts";
-import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status/status.ts";
 import type { Health } from "../health/service/health.ts";
 import { clusterToJson } from "../health/status.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { ClusterJson } from "../status/schemas.ts";
+import { liveReportOf, openPrimaryOf, unixSeconds } from "../status/service.ts";
 import type {
   RAMD_CLUSTER_RESPONSE,
   RAMD_MAINTENANCE_RESPONSE,

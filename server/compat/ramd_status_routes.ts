@@ -5,14 +5,13 @@
  *
  * @module
  */
-import { unixSeconds } from "../ha/status/status.ts";
 import type { Health } from "../health/service/health.ts";
 import { unhealthyReason } from "../health/service/probes.ts";
 import type { AuditEntry } from "../platform/http/audit.ts";
 import { type JsonOf, MEMBER_ID, optionalIntegerParameter } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import { MAX_AUDIT_ENTRIES } from "../platform/http/schemas.ts";
-import { ramdMaintenanceOf, ramdNodesOf, ramdStatusOf, ramdSyncOf, requireRamdNode, success } from "./ramd_status.ts";
+import { unixSeconds } from "../status/service.ts";
 import {
   RAMD_AUDIT_RESPONSE,
   RAMD_CLUSTER_HEALTH_RESPONSE,
@@ -24,6 +23,7 @@ import {
   RAMD_SECURITY_RESPONSE,
   RAMD_SYNC_RESPONSE,
 } from "./ramd_schemas.ts";
+import { ramdMaintenanceOf, ramdNodesOf, ramdStatusOf, ramdSyncOf, requireRamdNode, success } from "./ramd_status.ts";
 
 const DEFAULT_AUDIT_ENTRIES = 100;
 

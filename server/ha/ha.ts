@@ -1,5 +1,6 @@
 /**
- * The handle through which the server reads and changes the PostgreSQL cluster.
+ * The handle through which the server reads and changes the PostgreSQL cluster, and the steps that all operator
+ * requests share: look up the node, commit a command, and wait for its effect.
  *
  * A node creates one `Ha`. `forCall` and `asLeaderOf` derive lightweight views of it, which share its components and
  * only restrict when a command may be proposed.
@@ -7,8 +8,9 @@
  * @module
  */
 import { join } from "node:path";
+import { waitForChange } from "../../base/mod.ts";
 import { AgentReports } from "../../pg/agent/mod.ts";
-import type { ClusterCommand, ClusterState, CommandResult } from "../../pg/cluster/mod.ts";
+import type { ClusterCommand, ClusterState, CommandResult, DatabaseNode, MemberId } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { RaftError, type Term } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -16,13 +18,13 @@ import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadl
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { DatabaseCheck } from "../postgres/database_check.ts";
+import { createInspectConnection, type InspectQuery } from "../postgres/inspect.ts";
+import type { LocalPostgres } from "../postgres/local_postgres.ts";
+import { MemberSettings } from "./config_calls.ts";
 import { LocalAgent } from "./local_agent.ts";
-import { MemberSettings } from "./member_settings.ts";
 import { PolicyLoop } from "./policy_loop.ts";
-import { DatabaseCheck } from "./postgres/database_check.ts";
-import { createInspectConnection, type InspectQuery } from "./postgres/inspect.ts";
-import type { LocalPostgres } from "./postgres/local_postgres.ts";
-import { CLUSTER } from "./state.ts";
+import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** Restricts when a view may propose commands. */
 type Limit =
@@ -160,4 +162,32 @@ export class Ha {
 /** The path of PostgreSQL's server log. */
 export function serverLogOf({ node }: NodeConfig): string {
   return join(node.dataDir, "run", "server.log");
+}
+
+/** How long a request waits for its effect, such as a new primary that accepts connections. */
+export const CHANGE_TIMEOUT_MS = 60_000;
+
+/** Returns a database node. Throws `not_found` for a witness or an unknown ID. */
+export function memberOf(ha: Ha, id: MemberId): DatabaseNode {
+  const member = ha.state().members.get(id);
+  if (member) return member;
+  throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is not a database node`);
+}
+
+/** Commits an operator's command. Throws a conflict if the state machine refuses it. */
+export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<void> {
+  const result = await ha.propose(command);
+  if (result.kind === "done") return;
+  throw new Problem("conflict", result.why);
+}
+
+/** Waits until the locally applied state meets a condition. Returns the state at that moment, or at the deadline. */
+export async function waitForClusterState(
+  ha: Ha,
+  timeoutMs: number,
+  condition: (state: ClusterState) => boolean,
+): Promise<ClusterState> {
+  const limits = { clock: ha.node.clock, timeoutMs };
+  await waitForChange((listener) => onClusterChange(ha.node, listener), () => condition(ha.state()), limits);
+  return ha.state();
 }

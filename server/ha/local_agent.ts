@@ -23,14 +23,11 @@ import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
-import { createBackupSource } from "./base_backup_source.ts";
-import { readMemberWal, serveWalFile } from "./member_wal.ts";
-import { readBootstrapContent } from "./postgres/bootstrap_content.ts";
-import type { DatabaseCheck } from "./postgres/database_check.ts";
-import type { LocalPostgres } from "./postgres/local_postgres.ts";
-import { measureMachine } from "./postgres/resources.ts";
-import { RoleHook } from "./postgres/role_hook.ts";
-import { describeMachine, tuneUnsetParameters } from "./postgres/tuning.ts";
+import type { DatabaseCheck } from "../postgres/database_check.ts";
+import { type LocalPostgres, readBootstrapContent } from "../postgres/local_postgres.ts";
+import { RoleHook } from "../postgres/role_hook.ts";
+import { describeMachine, measureMachine, tuneUnsetParameters } from "../postgres/tuning.ts";
+import { createBackupSource, readMemberWal, serveWalFile } from "./downloads.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */

@@ -1,11 +1,8 @@
 /**
  * Drives the failover policy. On the Raft leader, the loop passes the replicated state and the agents' reports to the
- * pure function `decide`, and commits the command that it returns. Reports and state changes wake the loop; a timer
- * covers the case that reports stop arriving.
- *
- * Each primary serves one numbered epoch. A change of primary takes several rounds: `attempt` ends the old epoch,
- * `catch_up` has the successor fetch any WAL that it lacks, and `grant` authorizes its promotion. Rule numbers refer to
- * docs/internals/rules.md.
+ * pure function `decide`, and commits the command that it returns. Reports and state changes wake the loop. A timer
+ * covers the case that reports stop arriving: it fires rarely in a healthy cluster, and often while a deadline may
+ * expire.
  *
  * @module
  */
@@ -13,9 +10,12 @@ import { delayToNextTick, messageOf, type NameOf, Waker } from "../../base/mod.t
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterCommand,
+  type ClusterPhase,
   type ClusterState,
+  type DatabaseNode,
   failoverDeadlines,
   failoverTimeoutMs,
+  type MemberId,
   primaryId,
 } from "../../pg/cluster/mod.ts";
 import {
@@ -24,6 +24,7 @@ import {
   decide,
   type Decision,
   isStopPrepared,
+  type Observation,
   type Observations,
   type PolicyInput,
 } from "../../pg/policy/mod.ts";
@@ -31,9 +32,8 @@ import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
-import { describeEpochEnd } from "./messages/history.ts";
-import { explainFinding, type Explanation } from "./messages/policy.ts";
-import { POLICY_FAST_POLL_MS, policyPollIntervalMs } from "./policy_interval.ts";
+import { describeEpochEnd } from "./history_messages.ts";
+import { explainFinding, type Explanation } from "./policy_messages.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
@@ -230,4 +230,33 @@ function logDecision(
       detail: text,
     });
   }
+}
+
+/** The leader's poll interval in a healthy cluster. A report with a significant change wakes it earlier. */
+export const POLICY_IDLE_POLL_MS = 500;
+/** The poll interval while the primary changes or a report is overdue. Any report then wakes the leader earlier. */
+export const POLICY_FAST_POLL_MS = 100;
+/** Agents report more often than this. */
+const REPORT_OVERDUE_MS = 600;
+
+/** The part of the replicated state that determines the poll interval. */
+interface PolicyPollState {
+  readonly phase: ClusterPhase;
+  readonly members: ReadonlyMap<MemberId, Pick<DatabaseNode, "away">>;
+}
+
+/** Returns the leader's poll interval. Only polling detects that reports have stopped. */
+export function policyPollIntervalMs(
+  { phase, members }: PolicyPollState,
+  observations: ReadonlyMap<MemberId, Pick<Observation, "silentMs">>,
+): number {
+  const hasStablePrimary = phase.kind === "open" && !phase.switchover;
+  if (!hasStablePrimary) return POLICY_FAST_POLL_MS;
+
+  for (const [id, member] of members) {
+    const silentMs = observations.get(id)?.silentMs ?? Infinity;
+    // A node that has announced its shutdown is not expected to report.
+    if (!member.away && silentMs >= REPORT_OVERDUE_MS) return POLICY_FAST_POLL_MS;
+  }
+  return POLICY_IDLE_POLL_MS;
 }

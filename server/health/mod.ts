@@ -4,7 +4,7 @@
  *
  * Start with service/health.ts, which connects the parts. To add a finding, see rules/mod.ts.
  *
- * May import: raft, server/backup, server/ha, server/platform.
+ * May import: raft, server/backup, server/ha, server/platform, server/status.
  *
  * @module
  */

@@ -6,13 +6,6 @@
  */
 import * as v from "valibot";
 import {
-  CLUSTER_RESPONSE,
-  FINDING_SCHEMA,
-  HISTORY_RECORD_SCHEMA,
-  NODE_RESPONSE,
-  NODES_RESPONSE,
-} from "../ha/schemas.ts";
-import {
   booleanParameter,
   type Contracts,
   eventStreamResponseSpecs,
@@ -34,6 +27,8 @@ import {
   UINT,
 } from "../platform/http/schemas.ts";
 import { EVENT_KINDS, MAX_EVENTS } from "../platform/observe/event_journal.ts";
+import { FINDING_SCHEMA } from "../status/finding_schemas.ts";
+import { CLUSTER_RESPONSE, HISTORY_RECORD_SCHEMA, NODE_RESPONSE, NODES_RESPONSE } from "../status/schemas.ts";
 
 /** The most lines that one request returns. */
 export const MAX_LOG_PAGE_LINES = 10_000;

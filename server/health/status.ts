@@ -6,20 +6,18 @@
  */
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/api/status.ts";
-import { evidenceOf, placeOf } from "../ha/availability/evidence.ts";
-import { layoutToJson } from "../ha/availability/layout.ts";
-import { whyNotRestart } from "../ha/availability/restart_check.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
-import { memberPostgresToJson } from "../ha/status/member.ts";
-import { primaryToJson, syncToJson } from "../ha/status/primary.ts";
-import { serviceStatusOf } from "../ha/status/status.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { StatusJson } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { layoutToJson } from "../status/failure_domains.ts";
+import { evidenceOf, placeOf } from "../status/fault_tolerance.ts";
+import { memberPostgresToJson } from "../status/node.ts";
+import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../status/schemas.ts";
+import { primaryToJson, serviceStatusOf, syncToJson, whyNotRestart } from "../status/service.ts";
 import { HEALTH_API } from "./schemas.ts";
 
 /** The routes that show this node and its cluster. */

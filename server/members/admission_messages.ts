@@ -5,9 +5,9 @@
  * @module
  */
 import * as v from "valibot";
-import { MACHINE } from "../ha/postgres/tuning.ts";
 import { NAME_TYPE } from "../platform/config/sections/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
+import { MACHINE } from "../postgres/tuning.ts";
 
 /** A value that `pgraft init` writes to the configuration file as root. A line break would inject a setting. */
 const SINGLE_LINE = v.pipe(v.string(), v.regex(/^.+$/));

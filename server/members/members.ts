@@ -12,9 +12,8 @@
 import { messageOf, present } from "../../base/mod.ts";
 import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
-import { joiningRole, whyMisplaced } from "../ha/availability/joining.ts";
 import type { Ha } from "../ha/ha.ts";
-import { checkRemoval, removeFromSyncRules } from "../ha/requests/removal.ts";
+import { checkRemoval, removeFromSyncRules } from "../operations/node.ts";
 import {
   type CallDeadline,
   createCallDeadline,
@@ -25,6 +24,7 @@ import { Problem, type ProblemCode, refuseIf } from "../platform/http/problem.ts
 import type { LocalNode } from "../platform/local_node.ts";
 import type { MemberList } from "../platform/peers/known_members.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
+import { joiningRole, whyMisplaced } from "../status/failure_domains.ts";
 import {
   checkIntroduction,
   checkNodeLevel,

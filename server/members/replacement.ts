@@ -9,11 +9,11 @@
 import { pollUntil } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import type { MemberStatus } from "../../raft/mod.ts";
-import { whyIrreplaceable } from "../ha/checks/settled.ts";
 import type { Ha } from "../ha/ha.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { whyIrreplaceable } from "../status/preflight.ts";
 import { USED_JOIN_TOKENS } from "./credentials/join_token_state.ts";
 import { CLUSTER_SECRET, recordDeparture } from "./credentials/secret_state.ts";
 

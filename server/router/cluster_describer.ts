@@ -7,10 +7,10 @@
 import { nullIfSystemError, shareResult } from "../../base/mod.ts";
 import { type ClusterState, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/options.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { parseCertificates } from "../platform/tls/files.ts";
+import { postgresCertificatesOf, routerAccessOf } from "../postgres/options.ts";
 import type { ClusterDescription, RouterMembership } from "./router_update.ts";
 
 /** How long the CA file of PostgreSQL is cached. */

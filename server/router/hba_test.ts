@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { AUTHENTICATION_CODE } from "../../pg/protocol/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
-import { routerAccessOf } from "../ha/postgres/options.ts";
+import { routerAccessOf } from "../postgres/options.ts";
 import { HbaCheck } from "./data_path/hba_check.ts";
 
 Deno.test("behind NAT, pgraft's own rules admit no client to any database", async () => {

@@ -13,7 +13,7 @@ import {
   downtimeMs,
   isOpenPrimary,
 } from "../../pg/policy/mod.ts";
-import { type Evidence, evidenceOf } from "../ha/availability/evidence.ts";
+import { type Evidence, evidenceOf } from "../status/fault_tolerance.ts";
 import { defaultWaitTimeoutMs } from "./data_path/timeouts.ts";
 import type { Routing } from "./service.ts";
 

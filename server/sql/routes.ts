@@ -4,10 +4,10 @@
  * @module
  */
 import type { Ha } from "../ha/ha.ts";
-import { requirePrimaryId } from "../ha/status/primary.ts";
 import { LOCAL_OPERATOR } from "../platform/http/access.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
+import { requirePrimaryId } from "../status/service.ts";
 import { installExtension } from "./extension.ts";
 import { SQL_API } from "./schemas.ts";
 import { SqlTunnels } from "./tunnel/tunnels.ts";

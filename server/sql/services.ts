@@ -5,14 +5,14 @@
  * @module
  */
 import type { ClusterState } from "../../pg/cluster/mod.ts";
-import { changeConfig, NO_CHANGE } from "../ha/config/cluster_config.ts";
+import { changeConfig, NO_CHANGE } from "../cluster_config/change.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { FindingJson } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { logFindings } from "../health/findings/log.ts";
 import type { Health } from "../health/service/health.ts";
 import type { WatchHub } from "../kv/watch_hub.ts";
 import { logger } from "../platform/observe/logger.ts";
+import type { FindingJson } from "../status/finding_schemas.ts";
 import { startBridge } from "./bridge.ts";
 import { ExtensionInstaller } from "./extension_installer.ts";
 import type { BridgeContext } from "./functions/context.ts";

@@ -9,13 +9,12 @@
  * @module
  */
 import { activeUpgrade, type Upgrade, type UpgradeFailure } from "../../pg/cluster/mod.ts";
-import { formatConfigAuthor } from "../ha/api/config_routes.ts";
-import { whyNotSettled } from "../ha/checks/settled.ts";
+import { formatConfigAuthor } from "../cluster_config/routes.ts";
 import type { RaiseLevel } from "../ha/feature_level.ts";
-import type { Ha } from "../ha/ha.ts";
-import { proposeRequest } from "../ha/requests/propose.ts";
+import { type Ha, proposeRequest } from "../ha/ha.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
+import { whyNotSettled } from "../status/preflight.ts";
 import { RollbackChecks } from "./rollback.ts";
 import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";
 import { beganAtMs, upgradeToJson } from "./status.ts";

@@ -5,7 +5,7 @@
  */
 import { awaitsAnalysis, expectedPauseMs, type Upgrade, type UpgradeStage } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { describeUpgradeEvent, upgradeNotes } from "../ha/messages/upgrade.ts";
+import { describeUpgradeEvent, upgradeNotes } from "../ha/history_messages.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { UpgradeJson } from "./schemas.ts";
 

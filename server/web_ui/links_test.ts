@@ -3,10 +3,10 @@ import { type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { WEB_UI } from "../../tests/wording/patterns/web_ui.ts";
-import { AGENT_UNREACHABLE_TEXT } from "../ha/schemas.ts";
 import { Findings } from "../health/findings/findings.ts";
-import { redirectToHttps } from "../platform/http/listener.ts";
 import { AUDIT_FILE, AuditTrail } from "../platform/http/audit.ts";
+import { redirectToHttps } from "../platform/http/listener.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../status/schemas.ts";
 import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
 
 Deno.test("a link is valid only as it was signed, for its cluster, until it expires", async () => {

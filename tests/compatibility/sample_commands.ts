@@ -7,18 +7,18 @@ import { newestConfig } from "../../pg/cluster/mod.ts";
 import { textToByteString } from "../../raft/node/mod.ts";
 import { ARCHIVE } from "../../server/backup/member.ts";
 import { BACKUP_SETUP } from "../../server/backup/setup_state.ts";
-import { SCHEDULE } from "../../server/ha/requests/schedule.ts";
 import { CLUSTER, openEpochOf } from "../../server/ha/state.ts";
 import { WEBHOOK } from "../../server/health/webhook/state.ts";
 import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server/kv/operation.ts";
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { USED_JOIN_TOKENS } from "../../server/members/credentials/join_token_state.ts";
-import { LOST_SITE } from "../../server/members/lost_site.ts";
 import { CLUSTER_SECRET } from "../../server/members/credentials/secret_state.ts";
-import { type NamedToken, TOKENS } from "../../server/platform/tokens.ts";
+import { LOST_SITE } from "../../server/members/lost_site.ts";
+import { SCHEDULE } from "../../server/operations/schedule.ts";
 import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
 import { MEMBER_TABLE } from "../../server/platform/state/member_table.ts";
+import { type NamedToken, TOKENS } from "../../server/platform/tokens.ts";
 import { sampleBackup, usableTarget } from "../kits/pg/archive/archive_kit.ts";
 
 export interface PartCommand {

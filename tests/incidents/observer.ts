@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { pause, Scope, systemClock } from "../../base/mod.ts";
-import { type ClusterJson, type HistoryRecordJson, isNodeUnreachable } from "../../server/ha/schemas.ts";
+import { type ClusterJson, type HistoryRecordJson, isNodeUnreachable } from "../../server/status/schemas.ts";
 import { print } from "../kits/base/print.ts";
 import {
   connectPostgres,

@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { present } from "../../base/mod.ts";
-import type { SymptomJson } from "../../server/ha/schemas.ts";
+import type { SymptomJson } from "../../server/status/finding_schemas.ts";
 import { connectToWritable, LEDGER_TABLE } from "../kits/postgres/mod.ts";
 import { note, type Observer } from "./observer.ts";
 import type { Host } from "./testbed/host.ts";

@@ -1,5 +1,5 @@
-import { statfs } from "node:fs/promises";
 import { existsSync } from "node:fs";
+import { statfs } from "node:fs/promises";
 import { join } from "node:path";
 import {
   listNames,
@@ -12,11 +12,11 @@ import {
   syncPath,
   systemClock,
 } from "../../base/mod.ts";
-import type { LocalNode } from "../../cli/lab/node.ts";
-import { LabSession, type Rows } from "../../cli/lab/session.ts";
 import { removeLabDirectory } from "../../cli/lab/directory.ts";
+import type { LocalNode } from "../../cli/lab/node.ts";
 import { killProcesses, postgresProcessesIn, signalAll } from "../../cli/lab/processes.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import { LabSession, type Rows } from "../../cli/lab/session.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import { openDeviceFile, runSystemProgram, STAND_PORTS, StandRefusal } from "./system.ts";
 
 /** In a user namespace, an agent can't read /proc of processes that have inherited the stand's capabilities. */

@@ -3,12 +3,12 @@ import { messageOf, pause, pollUntil, present, systemClock } from "../../base/mo
 import { formatCell, type TableCell, tableLines } from "../../cli/ctl/table.ts";
 import { compact, type Paint } from "../../cli/framework/text.ts";
 import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster } from "../../cli/lab/cluster.ts";
-import { LocalNode } from "../../cli/lab/node.ts";
-import { verifyRows } from "../../cli/lab/ledger.ts";
-import type { LabSession } from "../../cli/lab/session.ts";
 import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/directory.ts";
-import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
+import { verifyRows } from "../../cli/lab/ledger.ts";
+import { LocalNode } from "../../cli/lab/node.ts";
+import type { LabSession } from "../../cli/lab/session.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
+import type { ClusterJson, MemberJson } from "../../server/status/schemas.ts";
 import { CLIENT, StandClient } from "./client.ts";
 import { removeStandDirectory, StandClock, StandDisk, StandMachine } from "./machine.ts";
 import { type LinkFilter, StandNetwork, WHOLE_LINK } from "./network.ts";

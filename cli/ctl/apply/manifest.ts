@@ -6,7 +6,7 @@
 import { load } from "js-yaml";
 import * as v from "valibot";
 import { messageOf } from "../../../base/mod.ts";
-import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import type { ConfigJson } from "../../../server/cluster_config/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/sections/hba.ts";
 import { alwaysHasValue, protectsBackups } from "../../../server/platform/config/shared_settings.ts";
 import { usageFailure } from "../../framework/failure.ts";

@@ -5,7 +5,7 @@
  * @module
  */
 import { messageOf, pause, systemClock } from "../../../base/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { commandFailure } from "../../framework/failure.ts";
 import { ApiFailure } from "../api_failure.ts";
 import { followOperation } from "../follow.ts";

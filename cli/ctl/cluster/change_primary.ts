@@ -4,7 +4,7 @@
  * @module
  */
 import type { BodyFor } from "../../../server/api/mod.ts";
-import type { NewPrimaryJson } from "../../../server/ha/schemas.ts";
+import type { NewPrimaryJson } from "../../../server/operations/schemas.ts";
 import type { Outcome } from "../../framework/command.ts";
 import { optionalArgument, type OptionSpec, optionWithDefault } from "../../framework/options.ts";
 import { compact, escapeLine } from "../../framework/text.ts";

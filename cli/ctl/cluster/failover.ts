@@ -8,7 +8,7 @@
  *
  * @module
  */
-import type { ExplainJson } from "../../../server/ha/schemas.ts";
+import type { ExplainJson } from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { usageFailure } from "../../framework/failure.ts";
 import { flagOption } from "../../framework/options.ts";

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
-import { HISTORY_RESPONSE } from "../../../server/ha/schemas.ts";
+import { HISTORY_RESPONSE } from "../../../server/status/schemas.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
 import {
   fakeProblem,

@@ -5,7 +5,7 @@
  * @module
  */
 import type { BodyFor } from "../../../server/api/mod.ts";
-import type { JobJson } from "../../../server/ha/schemas.ts";
+import type { JobJson } from "../../../server/operations/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { commandFailure } from "../../framework/failure.ts";
 import { flagOption, optionalArgument } from "../../framework/options.ts";

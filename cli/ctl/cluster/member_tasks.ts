@@ -6,7 +6,7 @@
  *
  * @module
  */
-import type { MemberJson } from "../../../server/ha/schemas.ts";
+import type { MemberJson } from "../../../server/status/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { commandFailure, usageFailure } from "../../framework/failure.ts";
 import { flagOption } from "../../framework/options.ts";

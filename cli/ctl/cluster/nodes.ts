@@ -4,7 +4,7 @@
  * @module
  */
 import { formatHostPort, parseHost, parseHostPort } from "../../../base/mod.ts";
-import type { NodeJson } from "../../../server/ha/schemas.ts";
+import type { NodeJson } from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { CommandFailure, EXIT, usageFailure } from "../../framework/failure.ts";
 import { flagOption, optionalArgument, requiredArgument, valueOption } from "../../framework/options.ts";

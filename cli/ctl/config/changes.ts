@@ -6,8 +6,8 @@
  */
 import { splitCommaList } from "../../../base/mod.ts";
 import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
-import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
-import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import type { ConfigJson } from "../../../server/cluster_config/schemas.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/policy_messages.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../../server/platform/config/sections/hba.ts";
 import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
 import { isClusterSetting } from "../../../server/platform/config/shared_settings.ts";

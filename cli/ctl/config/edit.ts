@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import type { ConfigJson } from "../../../server/cluster_config/schemas.ts";
 import { HBA_ORDER } from "../../../server/platform/config/sections/hba.ts";
 import {
   alwaysHasValue,

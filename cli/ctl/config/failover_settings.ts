@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/messages/asynchronous_mode.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../../server/ha/policy_messages.ts";
 import { CLUSTER_SETTINGS } from "../../../server/platform/config/settings.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { optionalArgument, requiredArgument } from "../../framework/options.ts";

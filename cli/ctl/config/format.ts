@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ConfigChangeJson, ConfigHeadJson, ConfigJson } from "../../../server/ha/schemas.ts";
+import type { ConfigChangeJson, ConfigHeadJson, ConfigJson } from "../../../server/cluster_config/schemas.ts";
 import { hbaAsSettings } from "../../../server/platform/config/sections/hba.ts";
 import { escapeLine } from "../../framework/text.ts";
 import type { CtlSession } from "../session.ts";

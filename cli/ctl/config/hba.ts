@@ -5,7 +5,7 @@
  */
 import { didYouMean, findNearestWord } from "../../../base/mod.ts";
 import { hidesRule, parseHba } from "../../../pg/protocol/mod.ts";
-import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import type { ConfigJson } from "../../../server/cluster_config/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { commandFailure } from "../../framework/failure.ts";
 import { requiredArgument, valueOption } from "../../framework/options.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ConfigJson } from "../../../server/ha/schemas.ts";
+import type { ConfigJson } from "../../../server/cluster_config/schemas.ts";
 import { type IniEntry, parseIni, quoteIniValue } from "../../../server/platform/config/ini.ts";
 import { hbaAsSettings } from "../../../server/platform/config/sections/hba.ts";
 import { keyOfSetting } from "../../../server/platform/config/setting_names.ts";

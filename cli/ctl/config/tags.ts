@@ -3,8 +3,8 @@
  *
  * @module
  */
-import type { MemberJson } from "../../../server/ha/schemas.ts";
 import { BOOLEAN_TYPE } from "../../../server/platform/config/sections/value_types.ts";
+import type { MemberJson } from "../../../server/status/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { type CommandFailure, usageFailure } from "../../framework/failure.ts";
 import { restArguments } from "../../framework/options.ts";

@@ -6,7 +6,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import type { FindingJson } from "../../../server/ha/schemas.ts";
+import type { FindingJson } from "../../../server/status/finding_schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { EXIT } from "../../framework/failure.ts";
 import type { Io } from "../../framework/io.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ClusterJson, ExplainJson, ExplanationJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson, ExplainJson, ExplanationJson } from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { escapeLine, type Paint } from "../../framework/text.ts";
 import { ctlCommand } from "../command.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { FindingJson } from "../../../server/ha/schemas.ts";
+import type { FindingJson } from "../../../server/status/finding_schemas.ts";
 import type { Io } from "../../framework/io.ts";
 import { escapeLine } from "../../framework/text.ts";
 import type { CtlSession } from "../session.ts";

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { ClusterJson, MemberJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson, MemberJson } from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { CommandFailure, EXIT } from "../../framework/failure.ts";
 import { flagOption } from "../../framework/options.ts";

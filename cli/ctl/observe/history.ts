@@ -6,7 +6,7 @@
  * @module
  */
 import { formatRoundedBytes } from "../../../base/mod.ts";
-import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import type { HistoryRecordJson } from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { optionWithDefault } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";

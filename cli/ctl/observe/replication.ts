@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes } from "../../../base/mod.ts";
-import type { ClusterJson, MemberJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson, MemberJson } from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { EXIT } from "../../framework/failure.ts";
 import { ctlCommand } from "../command.ts";

@@ -6,8 +6,13 @@
  * @module
  */
 import { describeQuorum, formatHostPort } from "../../../base/mod.ts";
-import { type ClusterJson, describeLayout, isNodeUnreachable, type MemberJson } from "../../../server/ha/schemas.ts";
 import type { StatusJson } from "../../../server/platform/http/schemas.ts";
+import {
+  type ClusterJson,
+  describeLayout,
+  isNodeUnreachable,
+  type MemberJson,
+} from "../../../server/status/schemas.ts";
 import type { CliCommand } from "../../framework/command.ts";
 import { EXIT } from "../../framework/failure.ts";
 import { flagOption } from "../../framework/options.ts";

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
-import { AGENT_UNREACHABLE_TEXT, CLUSTER_RESPONSE } from "../../../server/ha/schemas.ts";
 import { STATUS_RESPONSE } from "../../../server/platform/http/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT, CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
 import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";

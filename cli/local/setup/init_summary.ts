@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { describeMachine, formatTuned, type Machine, tuneUnsetParameters } from "../../../server/ha/postgres/tuning.ts";
 import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
+import { describeMachine, formatTuned, type Machine, tuneUnsetParameters } from "../../../server/postgres/tuning.ts";
 import { CA_NOT_REPLACED } from "../../ctl/secret_notes.ts";
 import type { Io } from "../../framework/io.ts";
 import { formatNextSteps } from "./next_steps.ts";
@@ -23,7 +23,7 @@ export async function printInitSummary(
   const sections = [formatWrittenFiles(node)];
   const willBeTuned = config.postgresql.tune && !config.cluster.adopt;
   if (willBeTuned) {
-    const { measureMachine } = await import("../../../server/ha/postgres/resources.ts");
+    const { measureMachine } = await import("../../../server/postgres/tuning.ts");
     sections.push(formatTuning(config, await measureMachine(config)));
   }
   sections.push(formatNextSteps(node, io));

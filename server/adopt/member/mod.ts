@@ -4,7 +4,7 @@
  * Start with `steps.ts`, the table of all steps. `patroni.ts`, `local_server.ts` and `remote_server.ts` each handle one
  * kind of source. All kinds end with `takeover.ts`, `node_start.ts` and `cleanup.ts`.
  *
- * May import: base, pg, server/adopt, server/compat, server/ha, server/members, server/platform.
+ * May import: base, pg, server/adopt, server/compat, server/members, server/platform, server/postgres, server/status.
  *
  * @module
  */

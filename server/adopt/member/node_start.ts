@@ -4,10 +4,10 @@
  * @module
  */
 import { ownCommand } from "../../../base/mod.ts";
-import type { MemberJson } from "../../ha/schemas.ts";
 import { queryLocalCluster } from "../../members/local/node_access.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { isNodeRunning } from "../../platform/os/node_lock.ts";
+import type { MemberJson } from "../../status/schemas.ts";
 import { type AdoptionRecord, MEMBER_WAIT_MS, type StepOutput } from "../messages.ts";
 import { continueAs, startDetached, waitOnMember } from "./machine.ts";
 import type { AdoptionFiles } from "./record.ts";

@@ -5,7 +5,7 @@
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
-import type { ReadArchiveReach } from "../../ha/requests/failover.ts";
+import type { ReadArchiveReach } from "../../operations/failover.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { MemberCall } from "../../platform/member_call.ts";
 import { ARCHIVE, REACH_TIMEOUT_MS } from "../member.ts";

@@ -9,7 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 import { pathExists, pollUntil } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
-import { type CheckedConfigChange, commitConfigChange } from "../../ha/config/cluster_config.ts";
+import { type CheckedConfigChange, commitConfigChange } from "../../cluster_config/change.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import { BACKUP_REPOSITORY_SETTING, isRepositorySetting } from "../../platform/config/shared_settings.ts";

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { checkConfigChange, NO_CHANGE } from "../../ha/config/cluster_config.ts";
+import { checkConfigChange, NO_CHANGE } from "../../cluster_config/change.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import { configValue } from "../../platform/config/node_config.ts";

@@ -5,11 +5,11 @@ import type { CommandProgress } from "../../../pg/backup/archive/mod.ts";
 import { historyFileName, walSegmentName } from "../../../pg/instance/mod.ts";
 import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
-import { ArchiveCommandFeeder } from "./archive_command.ts";
-import type { WalReader } from "../backlog/wal_reader.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { walFileOf } from "../backlog/segment_files.ts";
+import type { WalReader } from "../backlog/wal_reader.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
+import { ArchiveCommandFeeder } from "./archive_command.ts";
 
 const SEGMENT = 16 * 1024 ** 2;
 const HEAD = 42;

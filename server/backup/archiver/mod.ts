@@ -5,7 +5,7 @@
  * and `archiver.ts`. A job passes through `scheduler.ts` and `job_runner.ts`.
  *
  * May import: base, pg, server/backup, server/backup/backlog, server/backup/repository, server/ha, server/members,
- * server/platform.
+ * server/platform, server/postgres.
  *
  * @module
  */

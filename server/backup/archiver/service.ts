@@ -8,10 +8,10 @@ import { type Clock, delayToNextTick, messageOf, Scope, Waker, withTimeout } fro
 import type { AgentPorts } from "../../../pg/agent/mod.ts";
 import type { ArchiveState, WalArchive } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { openEpochOf } from "../../ha/state.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { WalBacklog } from "../backlog/backlog.ts";
 import { BackupMember, type Step } from "../member.ts";
 import type { KvSnapshot } from "../repository/kv_snapshot.ts";

@@ -4,8 +4,8 @@ import { type CommandProgress, NO_ARCHIVE } from "../../../pg/backup/archive/mod
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { ARCHIVE } from "../../../tests/wording/patterns/archive.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { ARCHIVE as ARCHIVE_PART, BackupMember } from "../member.ts";
 import { awaitFinalUpload, BackupService } from "./service.ts";
 

@@ -6,10 +6,10 @@ import { rewindMarker, walSegmentName } from "../../../pg/instance/mod.ts";
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
-import { WalBacklog } from "./backlog.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
+import { WalBacklog } from "./backlog.ts";
 
 const SEGMENT = 4096;
 /** What a WAL file counts as on the disk, so that changes of the real free space do not affect the result. */

@@ -16,12 +16,12 @@ import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { BackupMember } from "../member.ts";
-import { accessRepository, createRepositoryMarker } from "./repository.ts";
 import { RepositoryMonitor } from "./monitor.ts";
+import { accessRepository, createRepositoryMarker } from "./repository.ts";
 
 const KEYS = [generateBackupKey()];
 

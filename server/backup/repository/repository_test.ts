@@ -27,21 +27,21 @@ import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/conf
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import { RESTORE_PLAN } from "../../../tests/wording/patterns/restore_plan.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeMachine, StatePart } from "../../platform/state/machine.ts";
-import { findRestorePlan } from "./find_plan.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { ARCHIVE, BackupMember } from "../member.ts";
 import { readArchiveReach } from "../restore/reach.ts";
+import { findRestorePlan } from "./find_plan.ts";
+import { RepositoryMonitor } from "./monitor.ts";
+import { probeRepository } from "./probe.ts";
 import {
   accessRepository,
   type BackupRepository,
   createRepositoryMarker,
   type RepositoryAccess,
 } from "./repository.ts";
-import { probeRepository } from "./probe.ts";
-import { RepositoryMonitor } from "./monitor.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];

@@ -5,11 +5,10 @@
  * @module
  */
 import { ArchiveDamage, type RestorePlan } from "../../../pg/backup/archive/mod.ts";
-import { measureMachine } from "../../ha/postgres/resources.ts";
-import { findResourceConflict } from "../../ha/postgres/tuning.ts";
 import type { RestoredCluster } from "../../members/restored.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { changedBackupTexts } from "../../platform/config/shared_settings.ts";
+import { findResourceConflict, measureMachine } from "../../postgres/tuning.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
 import { readKvSnapshot } from "../repository/kv_snapshot.ts";
 import type { PreparedRestore } from "./preparation.ts";

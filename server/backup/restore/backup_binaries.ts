@@ -5,9 +5,9 @@
  */
 import { join } from "node:path";
 import { type Binaries, findBinaries, findRememberedBinaries, hasCode } from "../../../pg/instance/mod.ts";
-import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import { resolveNodeBinaries } from "../../postgres/binaries.ts";
 
 /** Finds the binaries of a backup's major version. After a major upgrade they are not those in `bin_dir`. */
 export async function binariesOfMajor(config: NodeConfig, major: number): Promise<Binaries> {

@@ -4,7 +4,8 @@
  * Start with `restore.ts`, which restores a node. `temporary_instance.ts` restores beside a running node,
  * `archive_*.ts` list and export, and `reach.ts` tells a forced failover how far the archive reaches.
  *
- * May import: base, pg, server/backup, server/backup/repository, server/ha, server/members, server/platform.
+ * May import: base, pg, server/backup, server/backup/repository, server/cluster_config, server/ha, server/members,
+ * server/platform, server/postgres.
  *
  * @module
  */

@@ -14,10 +14,10 @@ import {
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
 import { type Binaries, createInstance, type Instance, rememberBinaries } from "../../../pg/instance/mod.ts";
-import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
-import { instanceOptions } from "../../ha/postgres/options.ts";
 import { tryToRenewCertificate } from "../../members/credentials/node_certificate.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { resolveNodeBinaries } from "../../postgres/binaries.ts";
+import { instanceOptions } from "../../postgres/options.ts";
 import { readRestoreKeys } from "../key_files.ts";
 import type { RestoreChoice } from "../repository/archive_search.ts";
 import { findRestorePlan } from "../repository/find_plan.ts";

@@ -6,7 +6,7 @@
  */
 import type { BackupManifest } from "../../../pg/backup/postgres/mod.ts";
 import type { ConfigVersion, NamedHbaRule } from "../../../pg/cluster/mod.ts";
-import { TIMING_SETTINGS } from "../../ha/config/setting_changes.ts";
+import { TIMING_SETTINGS } from "../../cluster_config/settings.ts";
 import type { RestoredCluster } from "../../members/restored.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../../platform/config/settings.ts";
 import { type ClusterPast, withoutArchiving } from "../repository/cluster_records.ts";

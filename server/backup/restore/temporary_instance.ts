@@ -16,8 +16,8 @@ import {
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
 import { DataDir } from "../../../pg/instance/mod.ts";
-import { instanceOptions } from "../../ha/postgres/options.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { instanceOptions } from "../../postgres/options.ts";
 import { readRestoreKeys } from "../key_files.ts";
 import type { RestoreChoice } from "../repository/archive_search.ts";
 import { findRestorePlan, type FoundPlan } from "../repository/find_plan.ts";

@@ -20,10 +20,10 @@ import {
   newestGrant,
   primaryId,
 } from "../../../pg/cluster/mod.ts";
-import { diffParameters, flattenConfigVersion } from "../../ha/config/versions.ts";
-import { describeEpochEnd } from "../../ha/messages/history.ts";
-import { tagsToJson, taskToJson } from "../../ha/status/member.ts";
+import { diffParameters, flattenConfigVersion } from "../../cluster_config/versions.ts";
+import { describeEpochEnd } from "../../ha/history_messages.ts";
 import type { EventDraft } from "../../platform/observe/event_journal.ts";
+import { tagsToJson, taskToJson } from "../../status/node.ts";
 
 /** Why the nodes seal, for the kinds of attempt that an operator starts. */
 const SEALING_PURPOSES: Readonly<Record<string, string>> = {

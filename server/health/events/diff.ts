@@ -8,7 +8,7 @@ import type { NameOf } from "../../../base/mod.ts";
 import type { ClusterState } from "../../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../../raft/mod.ts";
-import type { TroubleCode } from "../../ha/messages/trouble.ts";
+import type { TroubleCode } from "../../ha/policy_messages.ts";
 import type { EventDraft } from "../../platform/observe/event_journal.ts";
 import { clusterEvents, event } from "./cluster_diff.ts";
 

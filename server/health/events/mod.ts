@@ -1,7 +1,7 @@
 /**
  * The event feed: recorder.ts observes the node, diff.ts turns changes into events, and stream.ts serves them.
  *
- * May import: base, pg, raft, server/ha, server/health, server/platform.
+ * May import: base, pg, raft, server/cluster_config, server/ha, server/health, server/platform, server/status.
  *
  * @module
  */

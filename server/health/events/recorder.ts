@@ -7,11 +7,11 @@
 import { messageOf } from "../../../base/mod.ts";
 import type { AgentReports } from "../../../pg/agent/mod.ts";
 import type { Leadership } from "../../../raft/mod.ts";
-import { troubleCodeOf, troubleTextOf } from "../../ha/messages/trouble.ts";
-import { AGENT_UNREACHABLE_TEXT } from "../../ha/schemas.ts";
+import { troubleCodeOf, troubleTextOf } from "../../ha/policy_messages.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../../status/schemas.ts";
 import { eventsBetween, isSamePostgres, type ObservedPostgres, type ObservedState } from "./diff.ts";
 
 /** Writes changes of the node and the cluster to the journal. What the node replays at startup produces no events. */

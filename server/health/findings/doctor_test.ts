@@ -1,13 +1,13 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
-import { AGENT_UNREACHABLE_TEXT } from "../../ha/schemas.ts";
+import type { FindingCode } from "../../status/finding_schemas.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../../status/schemas.ts";
 import type { LinkFacts } from "../measure/facts.ts";
 import type { SlotFacts } from "../measure/server_facts.ts";
-import { Findings } from "./findings.ts";
 import type { Facts } from "../rules/facts.ts";
 import type { DoctorJson } from "../schemas.ts";
+import { Findings } from "./findings.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

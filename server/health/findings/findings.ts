@@ -3,13 +3,8 @@
  *
  * @module
  */
-import {
-  type ClusterJson,
-  type FindingJson,
-  isNodeUnreachable,
-  type MemberJson,
-  type SymptomJson,
-} from "../../ha/schemas.ts";
+import type { FindingJson, SymptomJson } from "../../status/finding_schemas.ts";
+import { type ClusterJson, isNodeUnreachable, type MemberJson } from "../../status/schemas.ts";
 import type { Examination } from "../measure/facts.ts";
 import { DOCTOR_RULES } from "../rules/doctor/mod.ts";
 import { type Facts, isServing, type MemberFacts } from "../rules/facts.ts";

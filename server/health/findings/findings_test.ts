@@ -14,22 +14,16 @@ import {
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
-import { tagsToJson } from "../../ha/status/member.ts";
-import {
-  AGENT_UNREACHABLE_TEXT,
-  type ClusterJson,
-  JOB_RESPONSE,
-  type ServiceJson,
-  SEVERITIES,
-  type SymptomJson,
-} from "../../ha/schemas.ts";
+import { JOB_RESPONSE } from "../../operations/schemas.ts";
 import { rateCluster } from "../../sql/functions/health_monitor.ts";
+import { type FindingCode, SEVERITIES, type SymptomJson } from "../../status/finding_schemas.ts";
+import { tagsToJson } from "../../status/node.ts";
+import { AGENT_UNREACHABLE_TEXT, type ClusterJson, type ServiceJson } from "../../status/schemas.ts";
+import { findingsToAnnounce } from "../webhook/notifications.ts";
 import { Findings, withFindings, withMeasurements } from "./findings.ts";
+import { logFindings } from "./log.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
-import { findingsToAnnounce } from "../webhook/notifications.ts";
-import { logFindings } from "./log.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

@@ -4,7 +4,7 @@
  * @module
  */
 import type { EventLog } from "../../../base/mod.ts";
-import type { FindingJson, SymptomJson } from "../../ha/schemas.ts";
+import type { FindingJson, SymptomJson } from "../../status/finding_schemas.ts";
 import { ownTextOf } from "./symptoms.ts";
 
 /** Logs one event for each problem or warning, and one for each of its consequences, under the finding's own code. */

@@ -3,8 +3,8 @@
  *
  * @module
  */
-import type { FindingJson } from "../../ha/schemas.ts";
 import type { CollectedMetric, MetricSample } from "../../platform/observe/metrics.ts";
+import type { FindingJson } from "../../status/finding_schemas.ts";
 import { symptomsOf } from "./symptoms.ts";
 
 export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {

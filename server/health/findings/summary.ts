@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { describeSpareNodes } from "../../ha/availability/fault_tolerance.ts";
-import { ASYNCHRONOUS_SUMMARY } from "../../ha/messages/asynchronous_mode.ts";
-import { type ClusterJson, describeLayout } from "../../ha/schemas.ts";
+import { ASYNCHRONOUS_SUMMARY } from "../../ha/policy_messages.ts";
+import { describeSpareNodes } from "../../status/fault_tolerance.ts";
+import { type ClusterJson, describeLayout } from "../../status/schemas.ts";
 import type { OverviewJson } from "../schemas.ts";
 import { isWriteOutage, stopsWrites, symptomsOf } from "./symptoms.ts";
 

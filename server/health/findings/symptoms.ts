@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { type FindingJson, SEVERITIES, type SymptomJson } from "../../ha/schemas.ts";
+import { type FindingJson, SEVERITIES, type SymptomJson } from "../../status/finding_schemas.ts";
 import { type Cause, type Draft, WRITES_STOP } from "../rules/rule.ts";
 
 /** A comparator that sorts by descending severity. */

@@ -2,14 +2,15 @@ import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { member, membersById, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
 import { report } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import { troubleCodeOf } from "../../ha/messages/trouble.ts";
-import type { FindingJson, ServiceJson } from "../../ha/schemas.ts";
+import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
+import { troubleCodeOf } from "../../ha/policy_messages.ts";
+import type { FindingJson } from "../../status/finding_schemas.ts";
+import type { ServiceJson } from "../../status/schemas.ts";
+import { workOf } from "../rules/planned_work.ts";
+import { findingsToAnnounce } from "../webhook/notifications.ts";
 import { Findings } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
-import { findingsToAnnounce } from "../webhook/notifications.ts";
-import { workOf } from "../rules/planned_work.ts";
 
 /** A cluster whose last change of primary began at time 0. */
 function after(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {

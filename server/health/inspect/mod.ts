@@ -1,7 +1,7 @@
 /**
  * What an operator can inspect on one node: its logs (logs.ts) and its sessions (sessions.ts).
  *
- * May import: base, pg, server/ha, server/health, server/platform.
+ * May import: base, pg, server/health, server/platform, server/postgres.
  *
  * @module
  */

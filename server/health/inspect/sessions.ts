@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { InspectQuery } from "../../ha/postgres/inspect.ts";
+import type { InspectQuery } from "../../postgres/inspect.ts";
 import type { SessionJson } from "../schemas.ts";
 
 const MAX_SESSIONS = 500;

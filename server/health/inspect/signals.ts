@@ -7,9 +7,9 @@
  * @module
  */
 import { type Clock, messageOf, pollUntil } from "../../../base/mod.ts";
-import type { InspectQuery } from "../../ha/postgres/inspect.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import type { InspectQuery } from "../../postgres/inspect.ts";
 import { MAX_LOG_PAGE_LINES, type SignalJson } from "../schemas.ts";
 import { readServerLogPage } from "./logs.ts";
 import { CLIENT_ACTIVITY } from "./sessions.ts";

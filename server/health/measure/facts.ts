@@ -7,8 +7,8 @@
 import type { ProbeTotals } from "../../../pg/agent/mod.ts";
 import type { CopyObstacle } from "../../../pg/instance/mod.ts";
 import type { MissingExtension } from "../../catalog/extension_watch.ts";
-import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
-import type { Machine } from "../../ha/postgres/tuning.ts";
+import type { DatabaseFailure } from "../../postgres/database_check.ts";
+import type { Machine } from "../../postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
 import type { DelayingRouters } from "../../router/service.ts";
 import type { LockWaits, RoleDefault, ServerFacts, SubscriptionFacts } from "./server_facts.ts";

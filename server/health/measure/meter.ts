@@ -9,13 +9,13 @@
 import { isLoopback, messageOf, openFileLimit, shareResult, withTimeout } from "../../../base/mod.ts";
 import { ExtensionWatch } from "../../catalog/extension_watch.ts";
 import type { Ha } from "../../ha/ha.ts";
-import { jsonQueryOf } from "../../ha/postgres/inspect.ts";
-import { measureMachine } from "../../ha/postgres/resources.ts";
 import type { Members } from "../../members/members.ts";
 import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
 import { defineListenerMetrics } from "../../platform/node_metrics.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import { jsonQueryOf } from "../../postgres/inspect.ts";
+import { measureMachine } from "../../postgres/tuning.ts";
 import type { Routing } from "../../router/service.ts";
 import { type CommitCounters, commitRateBetween, type Examination, type Measured, type Vitals } from "./facts.ts";
 import { FileWatch } from "./file_watch.ts";

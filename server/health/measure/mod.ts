@@ -3,7 +3,7 @@
  * the measurements of all nodes.
  *
  * May import: base, pg, server/catalog, server/ha, server/health, server/health/inspect, server/members,
- * server/platform, server/router.
+ * server/platform, server/postgres, server/router.
  *
  * @module
  */

@@ -6,9 +6,9 @@
  */
 import { present } from "../../../base/mod.ts";
 import { parseApplicationName } from "../../../pg/cluster/mod.ts";
-import { ALTERED_SETTINGS } from "../../ha/local_settings.ts";
-import type { DatabaseFailure } from "../../ha/postgres/database_check.ts";
-import type { InspectQuery } from "../../ha/postgres/inspect.ts";
+import { ALTERED_SETTINGS } from "../../ha/config_calls.ts";
+import type { DatabaseFailure } from "../../postgres/database_check.ts";
+import type { InspectQuery } from "../../postgres/inspect.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "../inspect/sessions.ts";
 import type { SlotJson } from "../schemas.ts";
 

@@ -5,8 +5,7 @@
  * @module
  */
 import { assessFaultTolerance, assessWritability, type Writability } from "../../../pg/policy/mod.ts";
-import type { Evidence } from "../../ha/availability/evidence.ts";
-import { describeObstacle } from "../../ha/availability/fault_tolerance.ts";
+import { describeObstacle, type Evidence } from "../../status/fault_tolerance.ts";
 
 const RESTORE_A_STANDBY = "Bring a standby back online, or see synchronous_mode in docs/concepts/architecture.md";
 

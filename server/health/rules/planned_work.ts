@@ -5,8 +5,8 @@
  * @module
  */
 import { type ClusterState, countsForQuorum, type DatabaseNode, type MemberId } from "../../../pg/cluster/mod.ts";
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
-import type { MemberJson } from "../../ha/schemas.ts";
+import type { FindingCode } from "../../status/finding_schemas.ts";
+import type { MemberJson } from "../../status/schemas.ts";
 
 /** How long each operation may take before its side effects count as faults. */
 const BOOTSTRAP_MS = 120_000;

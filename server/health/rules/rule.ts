@@ -6,8 +6,7 @@
  *
  * @module
  */
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
-import type { FindingJson } from "../../ha/schemas.ts";
+import type { FindingCode, FindingJson } from "../../status/finding_schemas.ts";
 import type { Facts, MemberFacts } from "./facts.ts";
 
 /** A finding as a rule yields it. findings/findings.ts adds the node, the check and the start time. */

@@ -6,12 +6,11 @@
  */
 import { nullIf } from "../../../base/mod.ts";
 import { serverLogOf } from "../../ha/ha.ts";
-import { historyToJson } from "../../ha/status/history.ts";
-import { explainToJson } from "../../ha/status/explain.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
+import { explainToJson, historyToJson } from "../../status/failover.ts";
 import { type LogPageRequest, pageOfAgentLog, readServerLogPage } from "../inspect/logs.ts";
 import { redactConfig, redactDeeply, redactServerLog } from "../inspect/redaction.ts";
 import { type BUG_REPORT_RESPONSE, HEALTH_API } from "../schemas.ts";

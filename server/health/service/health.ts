@@ -10,7 +10,6 @@
 import { delayToNextTick, messageOf, nullIf, pause, shareResult, withTimeout } from "../../../base/mod.ts";
 import { newestConfig } from "../../../pg/cluster/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { ClusterJson } from "../../ha/schemas.ts";
 import type { Members } from "../../members/members.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
@@ -20,6 +19,7 @@ import { gaugeOf, type MetricRegistry } from "../../platform/observe/metrics.ts"
 import { type ExpiringToken, listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
 import type { MoveRisks } from "../../router/search/move_risks.ts";
 import type { Routing } from "../../router/service.ts";
+import type { ClusterJson } from "../../status/schemas.ts";
 import { EventRecorder } from "../events/recorder.ts";
 import { Findings, withFindings, withMeasurements } from "../findings/findings.ts";
 import { FINDINGS_GAUGE } from "../findings/metrics.ts";

@@ -4,14 +4,14 @@
  *
  * @module
  */
-import { isNodeUnreachable } from "../../ha/schemas.ts";
-import { historyRecordToJson } from "../../ha/status/history.ts";
 import { bindRoutes, jsonResponse, type Route } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { formatConnection } from "../../router/dsn.ts";
 import { routersToJson } from "../../router/routes.ts";
+import { historyRecordToJson } from "../../status/failover.ts";
+import { isNodeUnreachable } from "../../status/schemas.ts";
 import { summarizeCluster } from "../findings/summary.ts";
 import type { Disk, Vitals } from "../measure/facts.ts";
 import { HEALTH_API, type MemberVitalsJson, type OverviewJson } from "../schemas.ts";

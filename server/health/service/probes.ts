@@ -7,10 +7,10 @@
 import { isPostgresRunning } from "../../../pg/agent/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import { whyPrimaryRefusesLogins } from "../../ha/status/primary.ts";
 import type { JsonOf } from "../../platform/http/contract.ts";
 import type { READY_RESPONSE } from "../../platform/http/schemas.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
+import { whyPrimaryRefusesLogins } from "../../status/service.ts";
 import type { Health } from "./health.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */

@@ -5,13 +5,13 @@
  */
 import { shareResult } from "../../../base/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { InspectQuery } from "../../ha/postgres/inspect.ts";
-import { primaryToJson } from "../../ha/status/primary.ts";
 import { hasPermission } from "../../platform/http/permissions.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { MemberCall } from "../../platform/member_call.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import type { InspectQuery } from "../../postgres/inspect.ts";
+import { primaryToJson } from "../../status/service.ts";
 import { HEALTH_API, type StatisticsJson } from "../schemas.ts";
 
 const MAX_STATEMENTS = 10;

@@ -4,14 +4,21 @@
  *
  * @module
  */
-import { currentClusterConfig } from "../../ha/config/versions.ts";
+import { currentClusterConfig } from "../../cluster_config/versions.ts";
 import type { Ha } from "../../ha/ha.ts";
-import { measureMachine } from "../../ha/postgres/resources.ts";
-import { describeMachine, type Machine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../../ha/postgres/tuning.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../../platform/http/route.ts";
 import { MemberCall, type MemberResponses } from "../../platform/member_call.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import {
+  describeMachine,
+  type Machine,
+  measureMachine,
+  PRELOAD,
+  smallestOf,
+  tuneFor,
+  wasTuned,
+} from "../../postgres/tuning.ts";
 import { HEALTH_API } from "../schemas.ts";
 
 /**

@@ -3,7 +3,7 @@
  * to send, outbox.ts queues it in state.ts, and delivery.ts sends it.
  *
  * May import: base, pg, server/ha, server/health, server/health/findings, server/health/measure, server/members,
- * server/platform.
+ * server/platform, server/status.
  *
  * @module
  */

@@ -9,9 +9,8 @@
  */
 import type { NameOf } from "../../../base/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
-import { describeEpochEnd, describeLoss } from "../../ha/messages/history.ts";
-import type { FindingJson, SymptomJson } from "../../ha/schemas.ts";
+import { describeEpochEnd, describeLoss } from "../../ha/history_messages.ts";
+import type { FindingCode, FindingJson, SymptomJson } from "../../status/finding_schemas.ts";
 import { isWriteOutage, worstFirst } from "../findings/symptoms.ts";
 import { type AnnouncedFinding, findingKey, type WebhookNotification } from "./state.ts";
 

@@ -7,8 +7,8 @@
  *
  * @module
  */
-import type { SymptomJson } from "../../ha/schemas.ts";
 import { valuePart } from "../../platform/state/machine.ts";
+import type { SymptomJson } from "../../status/finding_schemas.ts";
 
 /** Beyond this, the oldest messages are dropped. */
 export const MAX_WAITING_MESSAGES = 100;

@@ -1,9 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
+import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { FACTS_MS, type FactsChange, factsWith, measuredWith } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
-import type { FindingCode } from "../../ha/schemas/finding_codes.ts";
 import { configureLogging } from "../../platform/observe/logging.ts";
+import type { FindingCode } from "../../status/finding_schemas.ts";
 import { Findings } from "../findings/findings.ts";
 import { webhookBody } from "./delivery.ts";
 import { findingNotifications, findingsToAnnounce, primaryChangeNotifications } from "./notifications.ts";

@@ -5,13 +5,13 @@
  * @module
  */
 import { currentUserAndGroup, findAccount, messageOf } from "../../../base/mod.ts";
-import { type SettingFault, validatePostgresSettings } from "../../ha/postgres/options.ts";
 import type { LoadConfigResult, ValidConfig } from "../../platform/config/load.ts";
 import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
 import { checkSecretAccess } from "../../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../../platform/config/sources.ts";
 import { certificateProblems } from "../../platform/tls/config_checks.ts";
+import { type SettingFault, validatePostgresSettings } from "../../postgres/options.ts";
 import { withoutPendingAutoTls } from "../credentials/auto_tls.ts";
 import { dueCertificate } from "../credentials/node_certificate.ts";
 import { privilegedPortSettings } from "./ports.ts";

@@ -6,9 +6,9 @@
  * @module
  */
 import { formatHostPort, ipBytes } from "../../../base/mod.ts";
-import { measureMachine } from "../../ha/postgres/resources.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { createConfigDirectory, mayExist, moveConfigFilesAside } from "../../platform/os/root_files.ts";
+import { measureMachine } from "../../postgres/tuning.ts";
 import { namedPlace } from "../admission_checks.ts";
 import type { Admission } from "../admission_messages.ts";
 import { deriveCaKey, generateCa } from "../credentials/certificates.ts";

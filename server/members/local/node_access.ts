@@ -6,9 +6,9 @@
  */
 import * as v from "valibot";
 import { messageOf, openSocketPath } from "../../../base/mod.ts";
-import { CLUSTER_RESPONSE, type ClusterJson } from "../../ha/schemas.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { lockDataDirectory } from "../../platform/os/node_lock.ts";
+import { CLUSTER_RESPONSE, type ClusterJson } from "../../status/schemas.ts";
 
 /** How long a command waits for a node that is starting, or for another command. */
 const LOCK_TIMEOUT_MS = 30_000;

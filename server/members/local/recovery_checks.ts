@@ -26,7 +26,7 @@ import {
   positionOf,
 } from "../../../pg/cluster/mod.ts";
 import type { Member, SingleMemberCluster } from "../../../raft/mod.ts";
-import { describeArchive } from "../../ha/messages/history.ts";
+import { describeArchive } from "../../ha/history_messages.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import type { NodeMachine } from "../../platform/state/machine.ts";

@@ -22,7 +22,7 @@ import {
   uncoveredRules,
 } from "../../../pg/cluster/mod.ts";
 import type { Member, NodeId } from "../../../raft/mod.ts";
-import { describeArchive, describeRule, formatPosition } from "../../ha/messages/history.ts";
+import { describeArchive, describeRule, formatPosition } from "../../ha/history_messages.ts";
 import { type SiteFacts, survivorPositions, type SurvivorView, whyNotRecoverSite } from "../site_recovery.ts";
 
 /** The facts from which a recovery after quorum loss is planned. */

@@ -5,10 +5,10 @@
  */
 import { plainTextLog } from "../../../base/mod.ts";
 import { createInstance, type Instance } from "../../../pg/instance/mod.ts";
-import { findDataBinaries } from "../../ha/postgres/binaries.ts";
-import { instanceOptions } from "../../ha/postgres/options.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { signalNode } from "../../platform/os/node_lock.ts";
+import { findDataBinaries } from "../../postgres/binaries.ts";
+import { instanceOptions } from "../../postgres/options.ts";
 import { readEjectionStage } from "./ejected.ts";
 import { lockLocalNode } from "./node_access.ts";
 

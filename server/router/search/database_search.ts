@@ -8,7 +8,7 @@
 import { type Clock, pollUntil } from "../../../base/mod.ts";
 import type { Instance, InstanceError } from "../../../pg/instance/mod.ts";
 import { encodeRawText } from "../../../pg/protocol/mod.ts";
-import { type InspectQuery, jsonQueryOf } from "../../ha/postgres/inspect.ts";
+import { type InspectQuery, jsonQueryOf } from "../../postgres/inspect.ts";
 import { type DatabaseMoveFacts, isOn, MOVE_SETTING } from "../data_path/scripts/database_facts.ts";
 import { LOCK_NOT_AVAILABLE } from "../data_path/scripts/exchange.ts";
 import { MoveBlocker } from "../data_path/scripts/move_blocker.ts";

@@ -14,7 +14,7 @@
  *
  * @module
  */
-import type { InspectQuery } from "../../ha/postgres/inspect.ts";
+import type { InspectQuery } from "../../postgres/inspect.ts";
 import { FUNCTIONS_VERSION } from "../data_path/scripts/database_facts.ts";
 import { MAX_SETTINGS } from "../data_path/wire/hidden_state.ts";
 import { NAME_PATTERNS, patternForServer, SQL_MARKERS } from "../data_path/wire/sql_patterns.ts";

@@ -2,7 +2,7 @@
  * Searches a database's catalogs for anything that keeps its sessions from moving to another server. Start with
  * database_search.ts.
  *
- * May import: base, pg, server/ha, server/platform, server/router/data_path.
+ * May import: base, pg, server/platform, server/postgres, server/router/data_path.
  *
  * @module
  */

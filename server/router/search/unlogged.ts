@@ -4,8 +4,8 @@
  *
  * @module
  */
-import type { InspectQuery } from "../../ha/postgres/inspect.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import type { InspectQuery } from "../../postgres/inspect.ts";
 import type { UnloggedRelation } from "../data_path/scripts/database_facts.ts";
 import { ROUTINES } from "./routines.ts";
 

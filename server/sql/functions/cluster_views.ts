@@ -4,7 +4,7 @@
  * @module
  */
 import { isoTime } from "../../../base/mod.ts";
-import { describeWinner } from "../../ha/messages/history.ts";
+import { describeWinner } from "../../ha/history_messages.ts";
 import { KV } from "../../kv/state.ts";
 import { namesIn } from "../../platform/state/member_table.ts";
 import type { BridgeOperation } from "./context.ts";

@@ -5,12 +5,12 @@
  */
 import { formatLsn, isoTime, type NameOf } from "../../../base/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
-import { describeEpochEnd, describeWinner } from "../../ha/messages/history.ts";
-import { switchOver } from "../../ha/requests/switchover.ts";
-import { explainToJson } from "../../ha/status/explain.ts";
-import { memberPostgresToJson } from "../../ha/status/member.ts";
-import { syncToJson } from "../../ha/status/primary.ts";
+import { describeEpochEnd, describeWinner } from "../../ha/history_messages.ts";
+import { switchOver } from "../../operations/switchover.ts";
 import { namesIn } from "../../platform/state/member_table.ts";
+import { explainToJson } from "../../status/failover.ts";
+import { memberPostgresToJson } from "../../status/node.ts";
+import { syncToJson } from "../../status/service.ts";
 import { requireNumberArgument } from "./call.ts";
 import type { BridgeOperation } from "./context.ts";
 

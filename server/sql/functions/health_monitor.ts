@@ -5,11 +5,12 @@
  * @module
  */
 import { delayToNextTick, isoTime, pause } from "../../../base/mod.ts";
-import type { ClusterJson, FindingJson } from "../../ha/schemas.ts";
 import { stopsWrites, symptomsOf } from "../../health/findings/symptoms.ts";
-import type { Health } from "../../health/service/health.ts";
 import { isServing } from "../../health/rules/facts.ts";
+import type { Health } from "../../health/service/health.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import type { FindingJson } from "../../status/finding_schemas.ts";
+import type { ClusterJson } from "../../status/schemas.ts";
 
 /** The cluster's health, with the extension's column names. */
 export interface ClusterHealth {

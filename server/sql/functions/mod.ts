@@ -2,8 +2,8 @@
  * The implementations of the extension's functions and views, one file for each subject. pg/sql declares their names,
  * columns and privileges. Start with execute.ts and context.ts.
  *
- * May import: base, pg, raft, server/ha, server/health, server/kv, server/members, server/platform,
- * server/sql/settings.
+ * May import: base, pg, raft, server/ha, server/health, server/kv, server/members, server/operations, server/platform,
+ * server/sql/settings, server/status.
  *
  * @module
  */

@@ -6,8 +6,8 @@
  * @module
  */
 import { messageOf, TaskQueue } from "../../../base/mod.ts";
-import type { ParameterChanges } from "../../ha/config/parameter_changes.ts";
-import { TIMING_SETTINGS } from "../../ha/config/setting_changes.ts";
+import type { ParameterChanges } from "../../cluster_config/parameters.ts";
+import { TIMING_SETTINGS } from "../../cluster_config/settings.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { type FileSettings, readFileSettings } from "./file_settings.ts";

@@ -6,9 +6,9 @@ import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clo
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { Ha } from "../../ha/ha.ts";
-import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
+import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { COPIED_AT_QUERY } from "./file_settings.ts";
 import { GucService } from "./guc_service.ts";
 

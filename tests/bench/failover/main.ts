@@ -6,7 +6,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
-import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import type { HistoryRecordJson } from "../../../server/status/schemas.ts";
 import { printText } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
@@ -18,8 +18,8 @@ import {
   startPgCluster,
 } from "../../kits/postgres/mod.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
-import { comparePgbench } from "../measure/pgbench.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
+import { comparePgbench } from "../measure/pgbench.ts";
 import { longestWriteGap } from "../measure/write_gap.ts";
 import { FAILURE_CLASSES, type FailureClass, type FailureRound, wantedLeader } from "./classes.ts";
 import { measureFloor } from "./floor.ts";

@@ -8,7 +8,7 @@ import { parseArgs } from "@std/cli";
 import { present } from "../../../base/mod.ts";
 import type { LabSession } from "../../../cli/lab/session.ts";
 import { StopListener } from "../../../cli/lab/stop_listener.ts";
-import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import type { HistoryRecordJson } from "../../../server/status/schemas.ts";
 import { print, say } from "../../kits/base/print.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { withInspectQuery } from "../../../server/ha/postgres/inspect.ts";
 import { queryServer } from "../../../server/health/measure/server_facts.ts";
+import { withInspectQuery } from "../../../server/postgres/inspect.ts";
 import { LIMIT_MS, PROGRAMS, STANDALONE, untilInstance, withKit } from "../../kits/pg/instance/instance_kit.ts";
 
 const HOUR_MS = 3_600_000;

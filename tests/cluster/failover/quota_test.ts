@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readProcessStat } from "../../../base/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { symptomsOf } from "../../../server/health/findings/symptoms.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound } from "../../kits/postgres/scenario_kit.ts";
-import { Pods, startBusyClients } from "./pods.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+import { Pods, startBusyClients } from "./pods.ts";
 
 const CORES = 0.15;
 const BUSY_BACKENDS = 30;

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { nullIfClosed, nullIfMissing, present } from "../../../base/mod.ts";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
@@ -17,10 +17,10 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
-import { PortProxies } from "./port_proxies.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 import { INSTANCE } from "../../wording/patterns/instance.ts";
+import { PortProxies } from "./port_proxies.ts";
 
 function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
   Deno.test(name, async () => {

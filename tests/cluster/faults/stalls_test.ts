@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
-import { AGENT_UNREACHABLE_TEXT } from "../../../server/ha/schemas.ts";
+import { AGENT_UNREACHABLE_TEXT } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
@@ -11,8 +11,8 @@ import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, post, underLoad } from "../../kits/postgres/scenario_kit.ts";
-import type { KillOrder, Victim } from "./step_killer.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
+import type { KillOrder, Victim } from "./step_killer.ts";
 
 const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
 

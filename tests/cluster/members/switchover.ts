@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";

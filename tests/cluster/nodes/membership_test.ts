@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
-import type { NodeJson } from "../../../server/ha/schemas.ts";
 import { AUTO_TLS_DIRECTORY } from "../../../server/platform/config/derived_defaults.ts";
+import type { NodeJson } from "../../../server/status/schemas.ts";
 import {
   type ClusterNode,
   giveToNodes,

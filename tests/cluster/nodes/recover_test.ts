@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";

@@ -6,7 +6,7 @@ import {
   RAMD_NODES_RESPONSE,
   RAMD_SYNC_RESPONSE,
 } from "../../../server/compat/ramd_schemas.ts";
-import { EXPLAIN_RESPONSE } from "../../../server/ha/schemas.ts";
+import { EXPLAIN_RESPONSE } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { curlNode, healthyPair, untilMetricLines, untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";

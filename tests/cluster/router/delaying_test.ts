@@ -1,5 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import type { ClusterJson, FindingJson } from "../../../server/ha/schemas.ts";
+import type { FindingJson } from "../../../server/status/finding_schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { authorityFileOf } from "../../kits/postgres/mod.ts";

@@ -7,11 +7,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { X509Certificate } from "node:crypto";
 import { present } from "../../../base/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { generateTlsKey, issueNodeCertificate } from "../../../server/members/credentials/certificates.ts";
 import { encryptJoinMessage, parseJoinToken } from "../../../server/members/credentials/join_token.ts";
-import { createPageLink } from "../../../server/web_ui/links.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
+import { createPageLink } from "../../../server/web_ui/links.ts";
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";

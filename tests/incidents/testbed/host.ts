@@ -1,6 +1,6 @@
 import { join, relative } from "node:path";
 import { present, quoteShellWord } from "../../../base/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { connectPostgres, readOrEmpty, type WireAddress, type WireConnection } from "../../kits/postgres/mod.ts";
 import { findProgram, runTool, type ToolResult, tryTool } from "../../kits/programs.ts";
 import { StandDisk } from "../../stand/machine.ts";

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import type { ClusterJson, HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson, HistoryRecordJson } from "../../../server/status/schemas.ts";
 import { serveDns } from "../../kits/base/dns.ts";
 import { NetworkNamespace } from "../../kits/base/network.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";

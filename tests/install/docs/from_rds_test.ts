@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { docBlock } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
 import { connectPostgres, type Ledger, LEDGER_TABLE, startLedger, type WireAddress } from "../postgres/mod.ts";

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import type { NodeJson } from "../../../server/ha/schemas.ts";
 import type { StatusJson } from "../../../server/platform/http/schemas.ts";
+import type { NodeJson } from "../../../server/status/schemas.ts";
 import type { ClusterNode } from "./cluster.ts";
 import { until } from "./until.ts";
 

@@ -2,7 +2,7 @@ import { dirname, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { killProcesses } from "../../../cli/lab/processes.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
-import type { ClusterJson, ExplainJson, HistoryRecordJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson, ExplainJson, HistoryRecordJson } from "../../../server/status/schemas.ts";
 import { allocatePorts } from "../base/ports.ts";
 import {
   type ClusterNode,

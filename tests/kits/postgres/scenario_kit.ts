@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import type { ClusterJson } from "../../../server/ha/schemas.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
+import { AGENT } from "../../wording/patterns/agent.ts";
 import { type NodeClientResult, okValue, until } from "../nodes/mod.ts";
 import { needing } from "../programs.ts";
 import { type PgCluster, type PgClusterOptions, type PrimaryEpoch, withPgCluster } from "./cluster.ts";
 import { type Ledger, startLedger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
 import { checkLedger, type LedgerVerdict } from "./verdict.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** The context of a fault scenario: a cluster under write load. */
 export interface FaultUnderLoad {

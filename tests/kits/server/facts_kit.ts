@@ -1,9 +1,9 @@
-import { CLUSTER_RESPONSE, type MemberJson } from "../../../server/ha/schemas.ts";
+import { withMeasurements } from "../../../server/health/findings/findings.ts";
 import type { Examination, Vitals } from "../../../server/health/measure/facts.ts";
 import type { ServerFacts, SlotFacts } from "../../../server/health/measure/server_facts.ts";
-import { withMeasurements } from "../../../server/health/findings/findings.ts";
 import type { Facts, MemberFacts } from "../../../server/health/rules/facts.ts";
 import type { ClusterView } from "../../../server/health/status.ts";
+import { CLUSTER_RESPONSE, type MemberJson } from "../../../server/status/schemas.ts";
 import { sampleOf } from "./api/sample_kit.ts";
 
 /** The time of all facts. */

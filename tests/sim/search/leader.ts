@@ -1,7 +1,7 @@
 import { present } from "../../../base/mod.ts";
 import { type Epoch, type GrantCommand, holdsLostWal, newestRule, positionOf } from "../../../pg/cluster/mod.ts";
 import { decide, type Observation } from "../../../pg/policy/mod.ts";
-import { describeRule } from "../../../server/ha/messages/history.ts";
+import { describeRule } from "../../../server/ha/history_messages.ts";
 import { alive, POLICY_SETTINGS, report, unheard } from "../../kits/pg/policy/policy_kit.ts";
 import { commit, everyRule, patch, type Server, spend, type Step, type World } from "./world.ts";
 

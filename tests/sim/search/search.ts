@@ -1,4 +1,4 @@
-import { describeRule } from "../../../server/ha/messages/history.ts";
+import { describeRule } from "../../../server/ha/history_messages.ts";
 import { copy, grantAt, member, membersById, openState, rule } from "../../kits/pg/cluster/state_kit.ts";
 import { everyView, leaderSteps } from "./leader.ts";
 import { serverSteps } from "./servers.ts";

@@ -10,7 +10,7 @@ import {
   positionOf,
   relationTo,
 } from "../../../pg/cluster/mod.ts";
-import { describeRule } from "../../../server/ha/messages/history.ts";
+import { describeRule } from "../../../server/ha/history_messages.ts";
 import {
   acknowledge,
   commit,

@@ -36,7 +36,11 @@ const ARROWS: Readonly<Record<string, readonly string[]>> = {
 /** The folders of `server/`. Each imports only those before it. The files directly in `server/` are the wiring. */
 const SERVER_FOLDERS = [
   "platform",
+  "postgres",
   "ha",
+  "status",
+  "cluster_config",
+  "operations",
   "upgrade",
   "members",
   "backup",

@@ -41,6 +41,7 @@ export const MAY_USE_FILES = [
   "server/backup",
   "server/ha",
   "server/health",
+  "server/postgres",
   "server/router",
   "server/sql/bridge.ts",
   "server/sql/tunnel/client_end.ts",

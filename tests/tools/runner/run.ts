@@ -2,7 +2,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
-import { findSharedPostgres } from "../../../server/ha/postgres/binaries.ts";
+import { findSharedPostgres } from "../../../server/postgres/binaries.ts";
 import { LANE_VARIABLE } from "../../kits/base/ports.ts";
 import { print } from "../../kits/base/print.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
@@ -12,10 +12,10 @@ import { pidsInDirectory } from "../../kits/postgres/mod.ts";
 import { noteSharedMemory } from "../../kits/postgres/shared_memory.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { testCommand } from "./command.ts";
+import { EXIT_INTERRUPTED, interruptSignal } from "./interrupt.ts";
 import type { TestJob } from "./jobs.ts";
 import { findMemory } from "./memory.ts";
 import { formatProblems, formatSlowest, formatTotals, type TestCase } from "./report.ts";
-import { EXIT_INTERRUPTED, interruptSignal } from "./interrupt.ts";
 
 export interface RunOptions {
   /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */

@@ -2,7 +2,7 @@
  * The rules that only `pgraft ctl health doctor` evaluates: advice about the setup, and checks whose input is expensive
  * to collect. They do not affect the cluster's health. setup.ts is a short example.
  *
- * May import: base, pg, server/ha, server/health/measure, server/health/rules, server/router.
+ * May import: base, pg, server/health/measure, server/health/rules, server/postgres, server/router.
  *
  * @module
  */

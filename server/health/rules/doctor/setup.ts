@@ -4,7 +4,7 @@
  * @module
  */
 import { formatRoundedBytes } from "../../../../base/mod.ts";
-import { findResourceConflict } from "../../../ha/postgres/tuning.ts";
+import { findResourceConflict } from "../../../postgres/tuning.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import { type Facts, MB, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";

@@ -6,12 +6,12 @@
  */
 import { formatHostPort, nodeArgument } from "../../../../base/mod.ts";
 import type { LinkRemedy } from "../../../../pg/policy/mod.ts";
-import { recoveryCommand } from "../../../ha/availability/outage.ts";
-import { isNodeUnreachable, type LayoutJson } from "../../../ha/schemas.ts";
+import { isNodeUnreachable, type LayoutJson } from "../../../status/schemas.ts";
+import { recoveryCommand } from "../../../status/service.ts";
 import { commandsFor } from "../deployment_commands.ts";
-import { EXPLAIN } from "../suggested_commands.ts";
 import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
 import type { Cause, Draft, Drafts, Rule } from "../rule.ts";
+import { EXPLAIN } from "../suggested_commands.ts";
 import { linkFaultsOf, outageOf } from "./causes.ts";
 
 const MAX_SITE_LAG_SECONDS = 30;

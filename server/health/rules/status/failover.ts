@@ -9,7 +9,7 @@
  */
 import type { NameOf } from "../../../../base/mod.ts";
 import type { HistoryRecord } from "../../../../pg/cluster/mod.ts";
-import { describeDamage, describeEpochEnd, describeLoss } from "../../../ha/messages/history.ts";
+import { describeDamage, describeEpochEnd, describeLoss } from "../../../ha/history_messages.ts";
 import { DAY_MS, type Facts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 

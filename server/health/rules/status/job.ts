@@ -4,7 +4,7 @@
  * @module
  */
 import { nodeArgument } from "../../../../base/mod.ts";
-import { isActiveJob } from "../../../ha/requests/schedule.ts";
+import { isActiveJob } from "../../../operations/schedule.ts";
 import type { Facts, MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 

@@ -4,10 +4,10 @@
  * @module
  */
 import { formatRoundedBytes, nodeArgument } from "../../../../base/mod.ts";
-import { isNodeUnreachable } from "../../../ha/schemas.ts";
-import { doubleParameter } from "../suggested_commands.ts";
+import { isNodeUnreachable } from "../../../status/schemas.ts";
 import { BUSY_SHARE, type Facts, type MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
+import { doubleParameter } from "../suggested_commands.ts";
 
 /** A node is reported if its processes wait this long to be scheduled. */
 const CPU_WAIT_MS = 1000;

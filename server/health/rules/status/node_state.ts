@@ -7,7 +7,7 @@
  * @module
  */
 import { nodeArgument } from "../../../../base/mod.ts";
-import { isNodeUnreachable } from "../../../ha/schemas.ts";
+import { isNodeUnreachable } from "../../../status/schemas.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import {
   type Facts,

@@ -4,7 +4,7 @@
  * @module
  */
 import { isFixedAtStart, ownedReason } from "../../../../pg/instance/mod.ts";
-import { ASYNCHRONOUS_DETAIL } from "../../../ha/messages/asynchronous_mode.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../../ha/policy_messages.ts";
 import type { Facts, MemberFacts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 

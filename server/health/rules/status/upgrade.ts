@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { ANALYSIS_ADVICE, describeLastEvent } from "../../../ha/messages/upgrade.ts";
+import { ANALYSIS_ADVICE, describeLastEvent } from "../../../ha/history_messages.ts";
 import type { Facts } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 import { FINISH_UPGRADE } from "../suggested_commands.ts";

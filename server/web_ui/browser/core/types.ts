@@ -9,7 +9,10 @@ import type { ResponseFrom, RouteName } from "../../../api/mod.ts";
 
 export type * from "../../../api/mod.ts";
 export type { BackupsJson } from "../../../backup/schemas.ts";
-export type * from "../../../ha/schemas.ts";
+export type * from "../../../cluster_config/schemas.ts";
+export type * from "../../../operations/schemas.ts";
+export type * from "../../../status/finding_schemas.ts";
+export type * from "../../../status/schemas.ts";
 export type * from "../../../health/schemas.ts";
 
 /** What to show: an element, a text, nothing, or several of these. */

@@ -1,7 +1,7 @@
 import { invariant } from "../../../../base/mod.ts";
 import { applyCommand, type ClusterState, type Tags } from "../../../../pg/cluster/mod.ts";
 import { decide, type Observation } from "../../../../pg/policy/mod.ts";
-import { explainFinding } from "../../../../server/ha/messages/policy.ts";
+import { explainFinding } from "../../../../server/ha/policy_messages.ts";
 import { member, membersById, rule, sealingState } from "../cluster/state_kit.ts";
 import { alive, policyInput, sealedReport } from "./policy_kit.ts";
 

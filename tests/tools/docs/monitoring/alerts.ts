@@ -1,4 +1,4 @@
-import type { FindingCode } from "../../../../server/ha/schemas/finding_codes.ts";
+import type { FindingCode } from "../../../../server/status/finding_schemas.ts";
 
 /** One alert, for deploy/prometheus/rules.yml and docs/reference/metrics.md. */
 export interface AlertRule {

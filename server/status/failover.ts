@@ -1,0 +1,249 @@
+/**
+ * Explains failovers: what the policy is waiting for, whether each node could be promoted, and the history of primary
+ * changes. It evaluates the policy on this node without acting on the decision.
+ *
+ * @module
+ */
+import { formatLsn } from "../../base/mod.ts";
+import {
+  argumentFor,
+  type ClusterState,
+  comparePositions,
+  currentPrimary,
+  type DatabaseNode,
+  dataDirIdOf,
+  type HistoryRecord,
+  isSameDataDir,
+  type MemberId,
+  nameOf,
+  newestRule,
+} from "../../pg/cluster/mod.ts";
+import type { Observation, PolicyInput } from "../../pg/policy/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import {
+  describeDamage,
+  describeEpochEnd,
+  describeLoss,
+  describeRule,
+  describeWinner,
+  formatPosition,
+} from "../ha/history_messages.ts";
+import { explainFinding, type Explanation, troubleTextOf } from "../ha/policy_messages.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
+import { bindRoutes, type Route } from "../platform/http/route.ts";
+import {
+  type ExplainJson,
+  type ExplanationJson,
+  FAILOVER_STATUS_API,
+  type HISTORY_RESPONSE,
+  type HistoryRecordJson,
+  type ServiceJson,
+} from "./schemas.ts";
+
+/** Returns the routes. `service` returns the cluster's current availability to clients. */
+export function failoverStatusRoutes(ha: Ha, service: () => ServiceJson | null): Route[] {
+  return bindRoutes(FAILOVER_STATUS_API, {
+    "GET /v1/explain": () => {
+      ha.node.requireJoined();
+      return { service: service(), ...explainToJson(ha) };
+    },
+    "GET /v1/failover/history": () => historyToJson(ha.joined()),
+  });
+}
+
+/** The policy's findings and next command (`/v1/explain`). */
+export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
+  const state = ha.state();
+  const { input, decision } = ha.policy.evaluate();
+  return {
+    phase: state.phase.kind,
+    epoch: "epoch" in state.phase ? state.phase.epoch : 0,
+    paused: state.paused,
+    mode: state.mode,
+    rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
+    flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
+    next: decision.command?.type ?? null,
+    findings: decision.findings.map((finding) => explainFinding(state, finding)).map(explanationToJson),
+    nodes: explainMembers(state, input).map(explanationToJson),
+  };
+}
+
+function explanationToJson({ member, code, text }: Explanation): ExplanationJson {
+  return { node_id: member, code, text };
+}
+
+/** Answers for each member: is it the primary, and if not, why not? */
+export function explainMembers(state: ClusterState, input: PolicyInput): Explanation[] {
+  return [...state.members.values()].toSorted((a, b) => a.id - b.id).map((member) =>
+    explainMember(state, member, input)
+  );
+}
+
+function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyInput): Explanation {
+  const { id } = member;
+  const observation = input.observations.get(id) ?? null;
+  const primary = currentPrimary(state);
+  if (isSameDataDir(primary, dataDirIdOf(state, id))) {
+    if (state.phase.kind === "open" && observation?.agent !== "alive") {
+      return explanation(id, "primary", `${nameOf(state, id)} is the last known primary; pgraft on it is unreachable`);
+    }
+    return state.phase.kind === "open"
+      ? explanation(id, "primary", `${nameOf(state, id)} is the primary`)
+      : explanation(id, "taking_over", `${nameOf(state, id)} is being promoted and is not accepting connections yet`);
+  }
+  return explainIneligible(state, member, observation) ?? explainStandby(state, id, observation, input);
+}
+
+/**
+ * Returns the reason why a member cannot be promoted now; null if it can. Only the first reason is shown. An
+ * unreachable agent must be checked before its report, which is stale in that case.
+ */
+function explainIneligible(
+  state: ClusterState,
+  { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DatabaseNode,
+  observation: Observation | null,
+): Explanation | null {
+  const name = nameOf(state, id);
+  if (observation === null || observation.agent !== "alive") {
+    const agentStatus = observation?.agent === "gone" ? "is down" : "is unreachable";
+    return explanation(id, "agent_lost", `${name} cannot be promoted: pgraft ${agentStatus}`);
+  }
+
+  // The member is reachable, but an operation or its configuration may exclude it.
+  if (state.upgrade?.kept?.id === id) {
+    return explanation(
+      id,
+      "no_data",
+      `${name} cannot be promoted: kept on the old PostgreSQL version until pgraft ctl upgrade finish`,
+    );
+  }
+  if (leaving) return explanation(id, "leaving", `${name} cannot be promoted: removal in progress`);
+  if (stopped) {
+    return explanation(
+      id,
+      "maintenance",
+      `${name} was stopped by an operator and may be needed for a failover: ` +
+        `run pgraft ctl node start ${argumentFor(state, id)}`,
+    );
+  }
+  if (maintenance) return explanation(id, "maintenance", `${name} cannot be promoted: in maintenance`);
+  if (isRemote) return explanation(id, "remote", `${name} cannot be promoted: not in the primary's site`);
+  if (tags.nofailover) return explanation(id, "nofailover", `${name} cannot be promoted: tagged nofailover`);
+
+  // The member is allowed to take over. It also needs a usable data directory.
+  const { report } = observation;
+  if (!report) return explanation(id, "no_report", `${name} has not reported its status yet`);
+  if (report.incarnation === null || report.position === null) {
+    const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
+    return explanation(id, "no_data", `${name} cannot be promoted: no valid data (${why})`);
+  }
+  // The incarnation identifies a data directory. A fresh clone counts only once the replicated state records it.
+  if (incarnation !== report.incarnation) {
+    return explanation(id, "not_entered", `${name} cannot be promoted: its data directory is not registered yet`);
+  }
+  // During a change of primary, a member must first "seal": stop streaming, and report where its WAL ends.
+  if (state.phase.kind === "sealing" && report.sealed !== state.phase.epoch) {
+    const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
+    return explanation(id, "not_sealed", `${name} has not reported its final WAL position yet: ${why}`);
+  }
+  return null;
+}
+
+/** Describes a node that could be promoted. Without a primary, it says whether another node has more WAL. */
+function explainStandby(
+  state: ClusterState,
+  id: MemberId,
+  observation: Observation | null,
+  { observations }: PolicyInput,
+): Explanation {
+  const position = observation?.report?.position;
+  if (!position) return explanation(id, "no_data", `${nameOf(state, id)} has no valid data`);
+
+  const where = formatPosition(position);
+  const primary = currentPrimary(state);
+  if (primary) {
+    const isSynchronous = newestRule(state)?.standbys.some((standby) => standby.id === id);
+    const syncStatus = isSynchronous ? "synchronous standby" : "asynchronous standby";
+    const trouble = observation?.report && troubleTextOf(state, observation.report);
+    const detail = trouble ?? `${nameOf(state, primary.id)} is the primary`;
+    return explanation(
+      id,
+      "standby",
+      `${nameOf(state, id)}: ${syncStatus}, ${where}. ${detail}`,
+    );
+  }
+
+  const ahead = observations.keys().find((other) => {
+    if (other === id || !state.members.has(other)) return false;
+    const otherPosition = observations.get(other)?.report?.position;
+    return otherPosition && comparePositions(otherPosition, position) > 0;
+  });
+  return ahead !== undefined
+    ? explanation(id, "behind", `${nameOf(state, id)} is at ${where}, behind ${nameOf(state, ahead)}`)
+    : explanation(id, "candidate", `${nameOf(state, id)} is at ${where}; no node has more recent WAL`);
+}
+
+function explanation(member: MemberId, code: string, text: string): Explanation {
+  return { member, code, text };
+}
+
+/** The changes of primary, newest first (`/v1/failover/history`). */
+export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
+  return { history: ha.state().history.toReversed().map((record) => historyRecordToJson(ha, record)) };
+}
+
+/**
+ * Converts one change of primary. Times are Unix milliseconds, and each phase is the interval between two of them:
+ *
+ *   lost --detect--> detected --seal--> granted --promote--> promoted --barrier--> barrier --open--> opened
+ *
+ * Members "seal" by reporting the final end of their WAL, the "grant" names the new primary, and the "barrier" is its
+ * first synchronous commit.
+ */
+export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
+  const nodeName = ha.node.nameOf;
+  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs, barrierAtMs, openedAtMs } = record;
+  return {
+    epoch: record.epoch,
+    kind: record.kind,
+    reason: record.reason,
+    detail: describeEpochEnd(record.detail, nodeName),
+    from: record.from,
+    to: record.to,
+    timeline: record.timeline,
+    start_lsn: formatLsn(record.startLsn),
+    selection_reason: describeWinner(record.why, nodeName),
+    overridden_sync_rules: record.gaveUp.map((rule) => describeRule(rule, nodeName)),
+    possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
+    damage: describeDamage(record.damage, nodeName) || null,
+    // A member without a WAL position is shown with epoch 0 and no LSN.
+    sealed: record.sealed.map(({ id, position }) => ({
+      id,
+      epoch: position?.epoch ?? 0,
+      lsn: position ? formatLsn(position.lsn) : null,
+    })),
+    lost_at_ms: lostAtMs,
+    detected_at_ms: detectedAtMs,
+    granted_at_ms: grantedAtMs,
+    promoted_at_ms: promotedAtMs,
+    barrier_at_ms: barrierAtMs,
+    opened_at_ms: openedAtMs,
+    phases_ms: {
+      detect: detectedAtMs - lostAtMs,
+      seal: durationMs(detectedAtMs, grantedAtMs),
+      promote: durationMs(grantedAtMs, promotedAtMs),
+      barrier: durationMs(promotedAtMs, barrierAtMs),
+      open: durationMs(barrierAtMs, openedAtMs),
+    },
+    downtime_ms: record.gapMs,
+    discarded_wal: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
+      ...wal,
+      may_be_acknowledged: mayBeAcknowledged,
+    })),
+  };
+}
+
+/** The time between two steps; null until both have happened. */
+function durationMs(from: number | null, to: number | null): number | null {
+  return from === null || to === null ? null : to - from;
+}
