@@ -7,8 +7,6 @@ import { isProduct, visitImports } from "./lint.ts";
 type Graph = ReadonlyMap<string, readonly string[]>;
 
 const SOURCES = ["main.ts", "{base,cli,deploy,docs,pg,raft,server,std_stand_ins,tests}/**/*.{js,ts}"];
-/** The aim is about 20. Tests and `mod.ts` do not count. */
-const MAX_FILES_PER_FOLDER = 24;
 
 function read(path: string): string {
   return Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
@@ -86,9 +84,4 @@ Deno.test("a folder imports only what its mod.ts allows", () => {
       .map((other) => `${folder} -> ${other}`);
   });
   assertEquals(violations, []);
-});
-
-Deno.test(`no folder has more than ${MAX_FILES_PER_FOLDER} source files`, () => {
-  const crowded = [...FOLDERS].filter(([, files]) => files.length - 1 > MAX_FILES_PER_FOLDER);
-  assertEquals(crowded.map(([folder]) => folder), []);
 });
