@@ -12,13 +12,13 @@ import { createMemoryStore } from "../../tests/kits/pg/archive/memory_store.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeMachine, StatePart } from "../platform/state/machine.ts";
+import { generateBackupKey } from "./key_files.ts";
 import { withEncoding } from "./repository/encoding.ts";
 import { Envelopes } from "./repository/envelope.ts";
-import { findRestorePlan } from "./repository/find_plan.ts";
-import { generateBackupKey } from "./key_files.ts";
-import { readReach } from "./restore/reach.ts";
 import type { RepositoryAccess } from "./repository/repository.ts";
 import type { WorkerPool } from "./repository/worker_pool.ts";
+import { findRestorePlan } from "./restore/find_plan.ts";
+import { readReach } from "./restore/reach.ts";
 
 const OBJECTS = 200_000;
 const OBJECT_BYTES = 64;

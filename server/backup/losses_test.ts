@@ -33,11 +33,11 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { REPOSITORY } from "../../tests/wording/patterns/repository.ts";
 import { RESTORE_PLAN } from "../../tests/wording/patterns/restore_plan.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./key_files.ts";
-import { describeState } from "./restore/summary.ts";
 import { writeEndNotice } from "./repository/marker.ts";
 import { accessRepository, type BackupRepository, createRepositoryMarker } from "./repository/repository.ts";
+import { findRestorePlan } from "./restore/find_plan.ts";
+import { describeState } from "./restore/summary.ts";
 
 const assertWording = wordingOf(import.meta.url);
 

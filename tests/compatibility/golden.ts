@@ -12,11 +12,11 @@ import { readPlannedManifest, readStockWalFile, unpackBackup } from "../../pg/ba
 import type { Binaries } from "../../pg/instance/mod.ts";
 import { createFileLogStore } from "../../raft/log/mod.ts";
 import { startSingleMemberCluster } from "../../raft/mod.ts";
-import { readClusterPast } from "../../server/backup/repository/cluster_records.ts";
-import { findRestorePlan } from "../../server/backup/repository/find_plan.ts";
 import { parseBackupKeys } from "../../server/backup/key_files.ts";
+import { readClusterPast } from "../../server/backup/repository/cluster_records.ts";
 import { readKvSnapshot } from "../../server/backup/repository/kv_snapshot.ts";
 import { accessRepository } from "../../server/backup/repository/repository.ts";
+import { findRestorePlan } from "../../server/backup/restore/find_plan.ts";
 import { STATE_PARTS } from "../../server/node.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { NodeMachine } from "../../server/platform/state/machine.ts";

@@ -6,7 +6,7 @@
  */
 import { nullIf, parseLsn, pollUntil, systemClock } from "../../../base/mod.ts";
 import type { RestoreTarget } from "../../../pg/backup/archive/mod.ts";
-import type { RestoreChoice } from "../../../server/backup/repository/archive_search.ts";
+import type { RestoreChoice } from "../../../server/backup/restore/archive_search.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import type { CtlClient } from "../../ctl/client.ts";
 import { CommandFailure } from "../../framework/failure.ts";

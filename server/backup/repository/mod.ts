@@ -3,8 +3,7 @@
  * archive's folder, compression (`encoding.ts`), authentication and encryption (`envelope.ts`), retries, and a driver
  * from `../storage`.
  *
- * Start with `repository.ts`, which assembles the layers. `monitor.ts` is how a running node obtains its repository,
- * and `find_plan.ts` is how a restore searches one.
+ * Start with `repository.ts`, which assembles the layers. `monitor.ts` is how a running node obtains its repository.
  *
  * May import: base, pg, server/backup, server/backup/storage, server/members, server/platform.
  *

@@ -32,8 +32,8 @@ import type { NodeMachine, StatePart } from "../../platform/state/machine.ts";
 import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { ARCHIVE, BackupMember } from "../member.ts";
+import { findRestorePlan } from "../restore/find_plan.ts";
 import { readArchiveReach } from "../restore/reach.ts";
-import { findRestorePlan } from "./find_plan.ts";
 import { RepositoryMonitor } from "./monitor.ts";
 import { probeRepository } from "./probe.ts";
 import {

@@ -11,10 +11,10 @@ import {
   mapTablespaces,
   readPlannedManifest,
 } from "../../../pg/backup/postgres/mod.ts";
-import type { RestoreChoice } from "../repository/archive_search.ts";
-import { findRestorePlan, type FoundPlan } from "../repository/find_plan.ts";
 import type { RepositoryAccess } from "../repository/repository.ts";
+import type { RestoreChoice } from "./archive_search.ts";
 import { accessSource, type ArchiveSource, readSourceKeys } from "./archive_source.ts";
+import { findRestorePlan, type FoundPlan } from "./find_plan.ts";
 
 /** Options of {@linkcode exportFromRepository}. */
 interface ExportOptions extends Omit<RestoreChoice, "to"> {

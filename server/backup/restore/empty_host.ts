@@ -15,8 +15,8 @@ import { cacheBackupSetup, withCachedCredentials } from "../../platform/config/b
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readRestoreKeys, storeKeys } from "../key_files.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
-import { findRestorePlan } from "../repository/find_plan.ts";
 import { accessRepository } from "../repository/repository.ts";
+import { findRestorePlan } from "./find_plan.ts";
 import { type NamedSecrets, withNamedSecrets } from "./named_secrets.ts";
 import type { RestoreOptions } from "./preparation.ts";
 

@@ -19,10 +19,10 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { resolveNodeBinaries } from "../../postgres/binaries.ts";
 import { instanceOptions } from "../../postgres/options.ts";
 import { readRestoreKeys } from "../key_files.ts";
-import type { RestoreChoice } from "../repository/archive_search.ts";
-import { findRestorePlan } from "../repository/find_plan.ts";
 import { accessRepository } from "../repository/repository.ts";
 import { lockRestore, temporaryDestinationOf } from "../scratch_directories.ts";
+import type { RestoreChoice } from "./archive_search.ts";
+import { findRestorePlan } from "./find_plan.ts";
 
 /** Options for the restore of a node. */
 export interface RestoreOptions extends RestoreChoice {

@@ -15,7 +15,7 @@ import { BACKUP_CREDENTIALS_FILE } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { storeKeys } from "../key_files.ts";
-import type { RestoreChoice } from "../repository/archive_search.ts";
+import type { RestoreChoice } from "./archive_search.ts";
 import { readKeyValues, readRestoredCluster, refuseLostEncryption } from "./archived_state.ts";
 import { refuseRunningMembers, refuseUsedNode, runRestorePreflight } from "./preflight.ts";
 import { type PreparedRestore, prepareRestore, type RestoreOptions } from "./preparation.ts";

@@ -19,11 +19,11 @@ import { DataDir } from "../../../pg/instance/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { instanceOptions } from "../../postgres/options.ts";
 import { readRestoreKeys } from "../key_files.ts";
-import type { RestoreChoice } from "../repository/archive_search.ts";
-import { findRestorePlan, type FoundPlan } from "../repository/find_plan.ts";
 import { accessRepository } from "../repository/repository.ts";
 import { lockRestore, requireScratchDirectory, temporaryDestinationOf } from "../scratch_directories.ts";
+import type { RestoreChoice } from "./archive_search.ts";
 import { binariesOfMajor } from "./backup_binaries.ts";
+import { findRestorePlan, type FoundPlan } from "./find_plan.ts";
 import { findDroppedTable, hideOtherDatabases, type TableName } from "./restored_catalog.ts";
 import { describeState } from "./summary.ts";
 

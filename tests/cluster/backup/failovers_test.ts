@@ -3,8 +3,8 @@ import { join } from "node:path";
 import { formatLsn, numbersBetween, present } from "../../../base/mod.ts";
 import { headOfHistory } from "../../../pg/backup/archive/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
-import { findRestorePlan } from "../../../server/backup/repository/find_plan.ts";
 import { accessRepository } from "../../../server/backup/repository/repository.ts";
+import { findRestorePlan } from "../../../server/backup/restore/find_plan.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import {
   assertHasRows,

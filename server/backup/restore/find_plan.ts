@@ -16,10 +16,10 @@ import {
   timelineEndLsn,
   whyShort,
 } from "../../../pg/backup/archive/mod.ts";
+import { requireArchives } from "../repository/archives.ts";
+import { readEndNotice } from "../repository/marker.ts";
+import { openForRestore, type RepositoryAccess } from "../repository/repository.ts";
 import { chooseArchive, type RestoreChoice } from "./archive_search.ts";
-import { requireArchives } from "./archives.ts";
-import { readEndNotice } from "./marker.ts";
-import { openForRestore, type RepositoryAccess } from "./repository.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {

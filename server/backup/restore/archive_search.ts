@@ -21,9 +21,9 @@ import {
   type RestorePlan,
   type RestoreTarget,
 } from "../../../pg/backup/archive/mod.ts";
-import { describeArchives, findLastOfUpgrades } from "./archives.ts";
-import type { Waivers } from "./envelope.ts";
-import type { BackupRepository } from "./repository.ts";
+import { describeArchives, findLastOfUpgrades } from "../repository/archives.ts";
+import type { Waivers } from "../repository/envelope.ts";
+import type { BackupRepository } from "../repository/repository.ts";
 
 /** An operator's restore request. */
 export interface RestoreChoice extends Waivers {
