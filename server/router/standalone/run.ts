@@ -4,14 +4,24 @@
  *
  * @module
  */
+import { once } from "node:events";
 import { join } from "node:path";
-import { type HostPort, present, releaseFreedMemory, systemClock, Waker } from "../../../base/mod.ts";
+import {
+  type Clock,
+  type HostPort,
+  pause,
+  present,
+  releaseFreedMemory,
+  systemClock,
+  Waker,
+} from "../../../base/mod.ts";
 import { readTls } from "../../../pg/instance/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { firstExpiry } from "../../platform/tls/chain.ts";
 import type { RouterCertificates } from "../data_path/io/openssl.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
 import { Router } from "../router.ts";
+import type { SentRoutes } from "../router_update.ts";
 import { ApiCredentials } from "./api_credentials.ts";
 import { writeRouterCertificate } from "./certificate.ts";
 import { serveHealthChecks } from "./health.ts";
@@ -46,72 +56,124 @@ const MAX_ENDING_MS = 30_000;
  *
  * @throws {Error} If a file can't be read, or it can't listen.
  */
-export async function runStandaloneRouter(
-  { settings, apis, tokenFile, caFile, tls, health, drainTimeoutMs, signal, force }: StandaloneRouterOptions,
-): Promise<void> {
+export async function runStandaloneRouter(options: StandaloneRouterOptions): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
-  const waker = new Waker(clock);
-  // Null until the first routes arrive. Only the loop below assigns it; the callbacks must handle both states.
-  let router: Router | null = null;
-  let isStopped = signal.aborted;
-  // The loop below keeps reloading the files until the drain is over.
-  signal.addEventListener("abort", async () => {
-    await router?.drain(drainTimeoutMs, force, gracePeriodMs(drainTimeoutMs));
-    isStopped = true;
-    waker.wake();
-  });
+  const credentials = await ApiCredentials.read(options.tokenFile, options.caFile);
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
+  stack.defer(() => Deno.remove(directory, { recursive: true }));
+  const certificates = await prepareCertificates(directory, options.tls);
 
-  const credentials = await ApiCredentials.read(tokenFile, caFile);
-  const source = stack.use(
-    new RemoteRoutes({
-      apis,
+  const standalone = stack.use(new StandaloneRouter(options, clock, credentials, certificates));
+  if (options.health) stack.use(await serveHealthChecks(options.health, clock, () => standalone.router));
+  await standalone.run();
+}
+
+/** Connects a router to the nodes' API. It polls the nodes from its construction until it is disposed of. */
+class StandaloneRouter {
+  readonly #source: RemoteRoutes;
+  /** Ends the wait for the first routes. */
+  readonly #waker: Waker;
+  #router: Router | null = null;
+  /** The content of the file `certificates.ca`; null until it is written. */
+  #writtenCa: string | null = null;
+
+  constructor(
+    private readonly options: StandaloneRouterOptions,
+    private readonly clock: Clock,
+    private readonly credentials: ApiCredentials,
+    private readonly certificates: RouterCertificates,
+  ) {
+    this.#waker = new Waker(clock);
+    this.#source = new RemoteRoutes({
+      apis: options.apis,
       clock,
       authorities: () => credentials.caCerts,
       token: () => credentials.token,
       rereadToken: () => credentials.readToken(),
-      report: () => router?.report() ?? null,
-      query: (query) => present(router, "a router that reports").query(query),
-      onChange: () => {
-        if (router) router.refreshRoutes();
-        else waker.wake();
-      },
-    }),
-  );
+      report: () => this.#router?.report() ?? null,
+      query: (query) => present(this.#router, "a router that reports").query(query),
+      onChange: () => this.#router ? this.#router.refreshRoutes() : this.#waker.wake(),
+    });
+  }
 
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
-  stack.defer(() => Deno.remove(directory, { recursive: true }));
-  const files = await prepareCertificates(directory, tls);
-  if (health) stack.use(await serveHealthChecks(health, clock, () => router));
+  /** Null until the first routes have arrived. */
+  get router(): Router | null {
+    return this.#router;
+  }
 
-  let writtenCa: string | null = null;
-  while (!isStopped) {
-    await credentials.reload();
-    await updateCertificateExpiry(source, files.cert);
+  /** Waits for routes, serves clients until the signal aborts, and then drains them. */
+  async run(): Promise<void> {
+    const routes = await this.#waitForRoutes();
+    if (routes === null) return;
 
-    const routes = source.latest;
-    // OpenSSL reads the cluster's CA from a file, which must exist before the router starts.
+    await using router = await this.#start(routes);
+    // The files are also reloaded during the drain, which can outlast a token.
+    const drained = new AbortController();
+    await Promise.all([
+      this.#drainOnSignal(router).finally(() => drained.abort()),
+      this.#keepReloadingFiles(drained.signal),
+    ]);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#source[Symbol.asyncDispose]();
+  }
+
+  /** Returns null if the signal aborts first. */
+  async #waitForRoutes(): Promise<SentRoutes | null> {
+    const { signal } = this.options;
+    signal.addEventListener("abort", this.#waker.wake);
+    while (!signal.aborted) {
+      await this.#reloadFiles();
+      if (this.#source.latest) return this.#source.latest;
+      await this.#waker.sleep(REREAD_MS);
+    }
+    return null;
+  }
+
+  async #start(routes: SentRoutes): Promise<Router> {
+    const source = this.#source;
+    await this.#writeClusterCa(routes);
+    this.#router = await Router.start({
+      settings: () => this.options.settings,
+      certificates: this.#writtenCa === null ? null : this.certificates,
+      access: routes.access,
+      electionTimeoutMs: () => (source.latest ?? routes).electionTimeoutMs,
+      clock: this.clock,
+      source,
+      onReport: () => source.sendReport(),
+    });
+    releaseFreedMemory();
+    source.sendReport();
+    return this.#router;
+  }
+
+  async #drainOnSignal(router: Router): Promise<void> {
+    const { signal, force, drainTimeoutMs } = this.options;
+    if (!signal.aborted) await once(signal, "abort");
+    await router.drain(drainTimeoutMs, force, gracePeriodMs(drainTimeoutMs));
+  }
+
+  async #keepReloadingFiles(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+      await this.#reloadFiles();
+      await this.#writeClusterCa(this.#source.latest);
+      await pause(this.clock, REREAD_MS, signal);
+    }
+  }
+
+  async #reloadFiles(): Promise<void> {
+    await this.credentials.reload();
+    await updateCertificateExpiry(this.#source, this.certificates.cert);
+  }
+
+  /** OpenSSL reads the cluster's CA from a file, which must exist before the router starts. */
+  async #writeClusterCa(routes: SentRoutes | null): Promise<void> {
     const clusterCa = routes?.authority ?? null;
-    if (clusterCa !== null && clusterCa !== writtenCa) {
-      await Deno.writeTextFile(files.ca, clusterCa);
-      writtenCa = clusterCa;
-    }
-
-    if (routes && !router) {
-      router = await Router.start({
-        settings: () => settings,
-        certificates: clusterCa === null ? null : files,
-        access: routes.access,
-        electionTimeoutMs: () => (source.latest ?? routes).electionTimeoutMs,
-        clock,
-        source,
-        onReport: () => source.sendReport(),
-      });
-      stack.use(router);
-      releaseFreedMemory();
-      source.sendReport();
-    }
-    await waker.sleep(REREAD_MS);
+    if (clusterCa === null || clusterCa === this.#writtenCa) return;
+    await Deno.writeTextFile(this.certificates.ca, clusterCa);
+    this.#writtenCa = clusterCa;
   }
 }
 
