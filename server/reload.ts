@@ -6,10 +6,10 @@
  */
 import { messageOf } from "../base/mod.ts";
 import type { EffectiveSettings } from "./platform/config/applied_settings.ts";
+import { changedSettings } from "./platform/config/config_entries.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
-import { changedSettings } from "./platform/config/config_entries.ts";
-import { CLUSTER_SETTING_NAMES } from "./platform/config/settings.ts";
+import { REPLICATED_SETTING_NAMES } from "./platform/config/sections/replicated.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
 import type { ReloadOutcome } from "./platform/node_host.ts";
 import { logger } from "./platform/observe/logger.ts";
@@ -19,7 +19,7 @@ const LOG = logger("node");
 /** Whether the file's value is used only to bootstrap the cluster, so that not even a restart applies it. */
 function isBootstrapOnly(name: string): boolean {
   return /^postgresql\.(?:hba|parameters)\./.test(name) ||
-    CLUSTER_SETTING_NAMES.some((key) => name === `cluster.${key}`);
+    REPLICATED_SETTING_NAMES.some((key) => name === `cluster.${key}`);
 }
 
 interface ReloadOptions {

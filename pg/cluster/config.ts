@@ -13,7 +13,10 @@ export const MAX_CONFIGS = 50;
  */
 export type SyncMode = "quorum" | "strict" | "off";
 
-/** The cluster-wide settings other than PostgreSQL's parameters. */
+/**
+ * The cluster-wide settings other than PostgreSQL's parameters. A new property must be optional, because earlier
+ * versions of the configuration lack it. server/platform/config/sections/replicated.ts defines their keys and defaults.
+ */
 export interface ClusterSettings {
   readonly synchronousMode: SyncMode;
   /** How much WAL mode `off` may lose in a forced failover. */

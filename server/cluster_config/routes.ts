@@ -13,6 +13,7 @@ import { type ConfigVersion, primaryId } from "../../pg/cluster/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { memberConfigToJson, type ParameterValues } from "../ha/config_calls.ts";
 import type { Ha } from "../ha/ha.ts";
+import { OPTIONAL_REPLICATED_NAMES } from "../platform/config/sections/replicated.ts";
 import { protectsBackups, SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { type CallerIdentity, hasPermission } from "../platform/http/permissions.ts";
@@ -141,8 +142,10 @@ type ChangeOptions = Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">;
 /** Returns the edit that restores a version. The settings that protect the backups are never rolled back. */
 function rollbackTo({ parameters, cluster, hba }: ConfigVersion): ConfigEdit {
   // Start with every optional setting unset, which removes those that were added since.
-  const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
-  const settings = Object.entries({ ...unset, preferred_zone: null, ...formatClusterSettings(cluster) });
+  const unset = Object.fromEntries(
+    [...SHARED_SETTINGS.keys(), ...OPTIONAL_REPLICATED_NAMES].map((name) => [name, null]),
+  );
+  const settings = Object.entries({ ...unset, ...formatClusterSettings(cluster) });
   return {
     parameters,
     replaces: true,

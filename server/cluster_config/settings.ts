@@ -6,9 +6,10 @@
  */
 import { didYouMean, MIN_HEARTBEATS } from "../../base/mod.ts";
 import type { ClusterSettings } from "../../pg/cluster/mod.ts";
+import { REPLICATED_PROPERTIES, REPLICATED_SETTINGS } from "../platform/config/sections/replicated.ts";
 import type { SettingType } from "../platform/config/sections/value_types.ts";
 import { whyRemoved } from "../platform/config/setting_names.ts";
-import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
+import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
   alwaysHasValue,
   isRepositorySetting,
@@ -51,12 +52,11 @@ export function changeClusterSettings(
   const next = { ...current };
   const shared = new Map(Object.entries(current.shared ?? {}));
   for (const [name, text] of Object.entries(changes)) {
-    const property = CLUSTER_PROPERTIES.find((candidate) => CLUSTER_SETTINGS[candidate].key === name);
+    const property = REPLICATED_PROPERTIES.find((candidate) => REPLICATED_SETTINGS[candidate].key === name);
     if (property) {
-      const { type, level } = CLUSTER_SETTINGS[property];
+      const { type, level } = REPLICATED_SETTINGS[property];
       if (text !== null) requireLevel(node, name, level);
-      // Of these properties, only the preferred zone can be unset.
-      const isUnset = property === "preferredZone" && text === null;
+      const isUnset = text === null && !alwaysHasValue(name);
       // The value comes from this property's own parser, a relation that the compiler cannot follow.
       Reflect.set(next, property, isUnset ? null : parseSetting(name, type, text));
       continue;

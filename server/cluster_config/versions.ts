@@ -6,8 +6,8 @@
  */
 import { type ClusterSettings, type ClusterState, type ConfigVersion, newestConfig } from "../../pg/cluster/mod.ts";
 import { hbaAsSettings } from "../platform/config/sections/hba.ts";
+import { REPLICATED_PROPERTIES, REPLICATED_SETTINGS } from "../platform/config/sections/replicated.ts";
 import type { SettingType } from "../platform/config/sections/value_types.ts";
-import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../platform/config/settings.ts";
 import { Problem } from "../platform/http/problem.ts";
 
 /** The content of a version, without its number, author and time. */
@@ -57,11 +57,11 @@ export function diffParameters(
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
   const formatted: Record<string, string> = {};
-  for (const property of CLUSTER_PROPERTIES) {
+  for (const property of REPLICATED_PROPERTIES) {
     const value = settings[property];
     if (value === null || value === undefined) continue;
 
-    const definition: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
+    const definition: { key: string; type: SettingType<unknown> } = REPLICATED_SETTINGS[property];
     formatted[definition.key] = definition.type.format(value);
   }
   return { ...formatted, ...settings.shared };

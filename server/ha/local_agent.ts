@@ -19,6 +19,7 @@ import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
 import type { Binaries } from "../../pg/instance/mod.ts";
 import type { AgentReport, RoleChange, RouterReport } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { replicatedValuesOf } from "../platform/config/sections/replicated.ts";
 import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -99,6 +100,7 @@ export class LocalAgent {
 
     const { log } = LOG;
     node.scope.spawn(() => keepMembersResolved(node));
+    const { synchronousMode, ...initialValues } = replicatedValuesOf(cluster);
     const hook = new RoleHook(node, log);
     const tuning = postgresql.tune ? { tune: () => tuneNewCluster(node.config, local.binaries) } : {};
     const agent = await startAgent({
@@ -115,15 +117,8 @@ export class LocalAgent {
       address: postgresql.advertise,
       name: node.name,
       place: node.place,
-      mode: cluster.synchronousMode,
-      cluster: {
-        maximumLagBytes: cluster.maximumLagBytes,
-        failoverTimeoutMs: cluster.failoverTimeoutMs,
-        kvQuotaBytes: cluster.kvQuotaBytes,
-        survive: cluster.survive,
-        preferredZone: cluster.preferredZone,
-        shared: initialSharedSettings(node.settings.own),
-      },
+      mode: synchronousMode,
+      cluster: { ...initialValues, shared: initialSharedSettings(node.settings.own) },
       parameters: postgresql.parameters,
       hba: postgresql.hba,
       adopt: cluster.adopt,

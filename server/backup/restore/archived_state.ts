@@ -7,6 +7,7 @@
 import { ArchiveDamage, type RestorePlan } from "../../../pg/backup/archive/mod.ts";
 import type { RestoredCluster } from "../../members/restored.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { replicatedValuesOf } from "../../platform/config/sections/replicated.ts";
 import { changedBackupTexts } from "../../platform/config/shared_settings.ts";
 import { findResourceConflict, measureMachine } from "../../postgres/tuning.ts";
 import { readClusterPast } from "../repository/cluster_records.ts";
@@ -48,7 +49,6 @@ export async function readRestoredCluster(
   flags: readonly string[],
   atMs: number,
 ): Promise<{ cluster: RestoredCluster; notes: RestoreNote[] }> {
-  const { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone } = config.cluster;
   const { parameters, hba } = config.postgresql;
   const restored = restoredClusterOf({
     // A restored database is never older than the end of its backup, so neither is its configuration.
@@ -57,7 +57,7 @@ export async function readRestoredCluster(
     local: {
       parameters: Object.fromEntries(parameters),
       hba,
-      cluster: { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone },
+      cluster: replicatedValuesOf(config.cluster),
     },
     encrypts: config.backup.encrypt,
     backupTexts: isSameCluster ? changedBackupTexts(config) : {},

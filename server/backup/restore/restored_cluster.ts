@@ -8,7 +8,7 @@ import type { BackupManifest } from "../../../pg/backup/postgres/mod.ts";
 import type { ConfigVersion, NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import { TIMING_SETTINGS } from "../../cluster_config/settings.ts";
 import type { RestoredCluster } from "../../members/restored.ts";
-import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../../platform/config/settings.ts";
+import { REPLICATED_PROPERTIES, REPLICATED_SETTINGS } from "../../platform/config/sections/replicated.ts";
 import { type ClusterPast, withoutArchiving } from "../repository/cluster_records.ts";
 import { infoNote, type RestoreNote, warningNote } from "./summary.ts";
 
@@ -149,8 +149,8 @@ function mergeClusterSettings(sources: RestoreSources): RestoredCluster["cluster
   const wasShared = Boolean(newest?.config.cluster.shared?.[ENCRYPT]);
   if (encrypts && (isFlag(sources, ENCRYPT) || wasShared)) shared[ENCRYPT] = "true";
 
-  const overrides = CLUSTER_PROPERTIES
-    .filter((name) => isFlag(sources, `cluster.${CLUSTER_SETTINGS[name].key}`))
+  const overrides = REPLICATED_PROPERTIES
+    .filter((name) => isFlag(sources, `cluster.${REPLICATED_SETTINGS[name].key}`))
     .map((name) => [name, local.cluster[name]]);
   return { ...archived, shared, ...Object.fromEntries(overrides) };
 }

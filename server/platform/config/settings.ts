@@ -1,7 +1,7 @@
 /**
  * The table of settings, {@linkcode CONFIG_SECTIONS}. It is the only list of them: the type `NodeConfig`, the flags,
- * the environment variables, the help and the reference are all derived from it. The three largest sections are in
- * `sections/`.
+ * the environment variables, the help and the reference are all derived from it. The largest sections, and the
+ * replicated part of `[cluster]`, are in `sections/`.
  *
  * `SettingDefinition` documents the fields of an entry. Most aliases are the names that pgraft's predecessors used (the
  * daemon ramd and the legacy extension). A `derived` default is only described here: derived_defaults.ts computes it.
@@ -9,9 +9,10 @@
  *
  * @module
  */
-import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./sections/alias_rewrites.ts";
+import { addressFromUrl, membersFromPeers } from "./sections/alias_rewrites.ts";
 import { BACKUP_SETTINGS } from "./sections/backup.ts";
 import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
+import { REPLICATED_SETTINGS } from "./sections/replicated.ts";
 import { ROUTER_SETTINGS } from "./sections/router.ts";
 import {
   ADDRESS_TYPE,
@@ -136,65 +137,8 @@ export const CLUSTER_SETTINGS = {
     help:
       "File containing the shared secret required to join the cluster; a node that bootstraps alone creates one in data_dir",
   }),
-  synchronousMode: defineSetting({
-    key: "synchronous_mode",
-    type: enumSettingType(["quorum", "strict", "off"]),
-    default: "quorum",
-    help: "Synchronous replication mode; used only at bootstrap, then stored in the cluster configuration",
-    aliases: [{ name: "synchronous_replication", rewrite: modeFromBoolean }],
-  }),
-  maximumLagBytes: defineSetting({
-    key: "maximum_lag_on_failover",
-    type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
-    default: "1MB",
-    help:
-      "Maximum amount of WAL that failover --allow-data-loss may lose with synchronous_mode = off; used only at bootstrap, then stored in the cluster configuration",
-  }),
-  failoverTimeoutMs: defineSetting({
-    key: "failover_timeout",
-    type: durationType({ min: 1000, max: 600_000 }, "s"),
-    default: "10s",
-    help:
-      "How long the primary must be continuously unreachable, hung or failing before a failover starts; used only at bootstrap, then stored in the cluster configuration",
-    aliases: [{ name: "failover_timeout_ms", rewrite: (text) => /^\d+$/.test(text) ? `${text}ms` : text }],
-  }),
-  survive: defineSetting({
-    key: "survive",
-    type: enumSettingType(["node", "zone"]),
-    default: "node",
-    help:
-      "Failure domain that commits must survive; with zone, every commit waits for a second zone; used only at bootstrap, then stored in the cluster configuration",
-  }),
-  preferredZone: defineSetting({
-    key: "preferred_zone",
-    type: optionalType(NAME_TYPE, "none"),
-    default: "",
-    help:
-      "Preferred zone for the primary, restored by automatic switchover; used only at bootstrap, then stored in the cluster configuration",
-  }),
-  kvQuotaBytes: defineSetting({
-    key: "kv_quota",
-    type: byteSizeType({ min: MB, max: 1024 * MB }),
-    default: "64MB",
-    help:
-      "Size limit of the key-value store, and of the retained replicated log; used only at bootstrap, then stored in the cluster configuration",
-  }),
+  ...REPLICATED_SETTINGS,
 };
-
-/** The `[cluster]` settings that live in the replicated configuration. The file only sets their initial values. */
-export const CLUSTER_PROPERTIES = [
-  "synchronousMode",
-  "maximumLagBytes",
-  "failoverTimeoutMs",
-  "kvQuotaBytes",
-  "survive",
-  "preferredZone",
-] as const;
-
-/** Their keys, as `ctl config set` accepts them. */
-export const CLUSTER_SETTING_NAMES: readonly string[] = CLUSTER_PROPERTIES.map((property) =>
-  CLUSTER_SETTINGS[property].key
-);
 
 /** `[raft]`: consensus between the nodes. */
 export const RAFT_SETTINGS = {

@@ -5,8 +5,8 @@
  * @module
  */
 import { configValue, type NodeConfig } from "./node_config.ts";
+import { OPTIONAL_REPLICATED_NAMES, REPLICATED_SETTING_NAMES } from "./sections/replicated.ts";
 import { KNOWN_SETTINGS, type KnownSetting } from "./setting_names.ts";
-import { CLUSTER_SETTING_NAMES } from "./settings.ts";
 
 /** The shared settings, by `section.key`. */
 export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
@@ -32,20 +32,20 @@ export const ROUTER_PARAMETERS = [
 
 /** All names of pgraft that `ctl config set` takes. */
 export const SETTABLE_NAMES: readonly string[] = [
-  ...CLUSTER_SETTING_NAMES,
+  ...REPLICATED_SETTING_NAMES,
   ...SHARED_SETTINGS.keys(),
   ...ROUTER_PARAMETERS,
 ];
 
 /** Whether a name is one of pgraft's settings in the cluster's configuration. */
 export function isClusterSetting(name: string): boolean {
-  return CLUSTER_SETTING_NAMES.includes(name) || SHARED_SETTINGS.has(name);
+  return REPLICATED_SETTING_NAMES.includes(name) || SHARED_SETTINGS.has(name);
 }
 
 /** Whether a setting of the cluster can only be changed, and not be unset. */
 export function alwaysHasValue(name: string): boolean {
   if (name === BACKUP_REPOSITORY_SETTING) return true;
-  return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone";
+  return REPLICATED_SETTING_NAMES.includes(name) && !OPTIONAL_REPLICATED_NAMES.includes(name);
 }
 
 /** Whether a setting says where the backup repository is, or how it is reached. */

@@ -9,12 +9,12 @@ import { ARCHIVE } from "../../backup/member.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
 import { KV, REPLICATED_LOG } from "../../kv/state.ts";
+import { CLUSTER_SECRET } from "../../members/credentials/secret_state.ts";
 import { STATE_PARTS } from "../../node.ts";
 import { TOKENS } from "../tokens.ts";
 import { encodePartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NodeMachine } from "./machine.ts";
-import { CLUSTER_SECRET } from "../../members/credentials/secret_state.ts";
 import { MEMBER_TABLE, type MemberInfo } from "./member_table.ts";
 
 const assertWording = wordingOf(import.meta.url);
