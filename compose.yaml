@@ -12,8 +12,7 @@ x-node: &node
     PGRAFT_API_UI_URL: http://localhost:${UI_PORT:-8008}
     PGRAFT_API_ROUTE_TOKEN_FILE: /tmp/pgraft/route_token
     # Applied cluster-wide at bootstrap. Change it later with pgraft ctl backup setup.
-    # PGRAFT_BACKUP_TARGET is the former name of this variable.
-    PGRAFT_BACKUP_REPOSITORY: ${PGRAFT_BACKUP_REPOSITORY-${PGRAFT_BACKUP_TARGET-/var/backups/pgraft}}
+    PGRAFT_BACKUP_REPOSITORY: ${PGRAFT_BACKUP_REPOSITORY-/var/backups/pgraft}
     PGRAFT_RESTORE_TO: ${PGRAFT_RESTORE_TO:-}
     PGRAFT_RESTORE_OPTIONS: ${PGRAFT_RESTORE_OPTIONS:-}
   networks:

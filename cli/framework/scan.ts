@@ -25,9 +25,6 @@ const RAMCTRL_OPTIONS: ReadonlyMap<string, string> = new Map([
   ["--verbose", "--wide"],
 ]);
 
-/** Former names of options that recovery scripts use. They still work, but the help omits them. */
-const FORMER_OPTIONS: ReadonlyMap<string, string> = new Map([["--target", "--repository"]]);
-
 /** Options of ramctrl that are positional arguments here, with the placeholders that they can fill. */
 const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
   ["--node-id", ["ID", "NODE", "TARGET"]],
@@ -129,7 +126,7 @@ export class CommandScan {
       const isShortName = spec.short !== undefined && flag === `-${spec.short}`;
       if (isShortName || flag === longOptionName(key)) return { key, spec };
     }
-    const equivalent = RAMCTRL_OPTIONS.get(flag) ?? FORMER_OPTIONS.get(flag);
+    const equivalent = RAMCTRL_OPTIONS.get(flag);
     return equivalent ? this.#findOption(equivalent) : null;
   }
 
@@ -174,7 +171,7 @@ export class CommandScan {
 
   #descend(word: string, rest: readonly string[]): void {
     const next = this.node.find(word);
-    if (!next) throw unknownCommand(this.node, word, rest[0]);
+    if (!next) throw unknownCommand(this.node, word);
     this.node = next;
   }
 }

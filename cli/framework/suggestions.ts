@@ -6,7 +6,6 @@
 import { didYouMean, editDistance, findNearestWord } from "../../base/mod.ts";
 import type { CommandNode } from "./command.ts";
 import { type CommandFailure, usageFailure } from "./failure.ts";
-import { RENAMED_COMMANDS } from "./old_commands.ts";
 import { longOptionName } from "./options.ts";
 import { quoteInput } from "./text.ts";
 
@@ -43,33 +42,31 @@ export const FOREIGN_COMMANDS: ReadonlyMap<string, string> = new Map(
   }).flatMap(([equivalent, words]) => words.map((word) => [word, equivalent] as const)),
 );
 
-/** Commands that no longer exist, with their replacements. */
-const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
-  ["ctl drill", "ctl switchover, or kill the primary's postmaster and read pgraft ctl history"],
-  ["ctl list", "ctl status"],
-  ["ctl topology", "ctl replication status"],
-  ["ctl show-config", "ctl config show"],
-  ["ctl edit-config", "ctl config edit"],
-  ["ctl reload", "ctl config reload"],
-  ["ctl reinit", "ctl node reinit"],
-  ["ctl flush", "ctl restart cancel or pgraft ctl switchover cancel"],
-  ["ctl remove", "ctl node remove"],
-  ["ctl node rotate-key", "init --replace"],
+/** The commands of patronictl that have another name here. */
+const PATRONICTL_COMMANDS: ReadonlyMap<string, string> = new Map([
+  ["list", "ctl status"],
+  ["topology", "ctl replication status"],
+  ["show-config", "ctl config show"],
+  ["edit-config", "ctl config edit"],
+  ["reload", "ctl config reload"],
+  ["reinit", "ctl node reinit"],
+  ["flush", "ctl restart cancel or pgraft ctl switchover cancel"],
+  ["remove", "ctl node remove"],
+  ["pause", "ctl failover pause"],
+  ["resume", "ctl failover resume"],
+  ["query", "ctl sql query"],
 ]);
 
-/** Options that no longer exist. Each applied to the commands that have the option or argument `key`. */
-const REMOVED_OPTIONS = [
-  { flags: ["--scheduled"], key: "at", replacement: "--at" },
-  { flags: ["--primary"], key: "leader", replacement: "--leader" },
-  { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
-  { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
-  { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl token secret show after the removal" },
-  { flags: ["--any"], key: "pending", replacement: "the argument NODE" },
-  { flags: ["-W"], key: "watch", replacement: "--watch" },
-  { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
-  { flags: ["--right"], key: "permission", replacement: "--permission" },
-  { flags: ["--member"], key: "node", replacement: "--node" },
-  { flags: ["--end-sessions"], key: "terminateSessions", replacement: "--terminate-sessions" },
+/** The options of patronictl that have another name here, in the commands with the option or argument `key`. */
+const PATRONICTL_OPTIONS = [
+  { flags: ["--scheduled"], key: "at", equivalent: "--at" },
+  { flags: ["--primary"], key: "leader", equivalent: "--leader" },
+  { flags: ["--candidate"], key: "target", equivalent: "the argument TARGET" },
+  { flags: ["-e", "--extended"], key: "wide", equivalent: "--wide" },
+  { flags: ["--any"], key: "pending", equivalent: "the argument NODE" },
+  { flags: ["-W"], key: "watch", equivalent: "--watch" },
+  { flags: ["-p", "--pg"], key: "replace", equivalent: "pgraft ctl config set" },
+  { flags: ["--member"], key: "node", equivalent: "--node" },
 ];
 
 /** Verbs of commands that stop or remove something without a confirmation. */
@@ -82,11 +79,11 @@ const MIN_DISTINCTIVE_LENGTH = 8;
 /** The failure for an option that `node` does not have. */
 export function unknownOption({ options, definition }: CommandNode, flag: string): CommandFailure {
   const accepts = (key: string): boolean => options[key] !== undefined || definition.args?.[key] !== undefined;
-  const removed = REMOVED_OPTIONS.find(({ flags, key }) => flags.includes(flag) && accepts(key));
-  if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
+  const known = PATRONICTL_OPTIONS.find(({ flags, key }) => flags.includes(flag) && accepts(key));
+  if (known) return usageFailure(`Unknown option ${flag}; pgraft calls this ${known.equivalent}`);
 
-  const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
-  return usageFailure(`Unknown option ${flag}${didYouMean(suggestOption(flag, known))}`);
+  const ownFlags = [...Object.keys(options).map(longOptionName), "--help", "--version"];
+  return usageFailure(`Unknown option ${flag}${didYouMean(suggestOption(flag, ownFlags))}`);
 }
 
 function suggestOption(flag: string, known: readonly string[]): string | null {
@@ -96,16 +93,11 @@ function suggestOption(flag: string, known: readonly string[]): string | null {
 }
 
 /** The failure for a subcommand that `node` does not have. */
-export function unknownCommand(node: CommandNode, word: string, nextWord = ""): CommandFailure {
+export function unknownCommand(node: CommandNode, word: string): CommandFailure {
   // At the top level, the user may also have left out `ctl`.
-  const path = `${node.definition.path || "ctl"} ${word}`;
-  for (const oldPath of [`${path} ${nextWord}`, path]) {
-    const newPath = RENAMED_COMMANDS.get(oldPath);
-    if (newPath) return usageFailure(`${oldPath} was renamed; use pgraft ${newPath} instead`);
-  }
-
-  const replacement = REMOVED_COMMANDS.get(path);
-  if (replacement) return usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
+  const isUnderCtl = ["", "ctl"].includes(node.definition.path);
+  const equivalent = isUnderCtl ? PATRONICTL_COMMANDS.get(word) : undefined;
+  if (equivalent) return usageFailure(`Unknown command ${quoteInput(word)}; pgraft calls this pgraft ${equivalent}`);
   return usageFailure(`Unknown command ${quoteInput(word)}${didYouMean(suggestCommand(node, word))}`);
 }
 

@@ -39,8 +39,7 @@ export type SqlTopic =
   | "Log"
   | "Key-value store"
   | "Health and metrics"
-  | "Failover"
-  | "Removed";
+  | "Failover";
 
 /** A function of the extension. */
 export interface SqlFunction {

@@ -417,18 +417,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
         "clock of the node that recorded it.",
     },
   ]),
-  removedFunction("pgraft_execute", "sql text, kind text = 'custom'"),
-  removedFunction("pgraft_execute_result", "operation bigint"),
 ];
-
-/** A function that no longer exists, and raises an error that names the alternative. */
-function removedFunction(name: string, takes: string): SqlFunction {
-  const instead = "Run the statements on the primary; PostgreSQL replicates them.";
-  return {
-    ...declareSqlFunction("Removed", { name, takes, returns: "bigint", access: "admin", doc: instead }),
-    implementation: { kind: "refuse", why: `${name} was removed`, instead },
-  };
-}
 
 interface UnsupportedFunction {
   readonly name: string;

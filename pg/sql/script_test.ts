@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { SQL_API } from "../../tests/wording/patterns/sql_api.ts";
-import { SQL_FUNCTIONS } from "./functions.ts";
 import { EXTENSION_VERSION } from "./definitions.ts";
+import { SQL_FUNCTIONS } from "./functions.ts";
 import { extensionFiles, plainSql, signatureOf } from "./script.ts";
 import { SQL_VIEWS } from "./views.ts";
 
@@ -51,11 +50,5 @@ Deno.test("no two functions have one signature, and no two views one name", () =
 Deno.test("every row says what it is for", () => {
   for (const { name, doc } of [...SQL_FUNCTIONS, ...SQL_VIEWS]) {
     assertMatch(doc, /^\S[^]*\.$/, name);
-  }
-});
-
-Deno.test("a removed function raises an error with its replacement", () => {
-  for (const name of ["pgraft_execute", "pgraft_execute_result"]) {
-    assertMatch(plainSql(), SQL_API.removedFunctionBody(name));
   }
 });

@@ -9,7 +9,6 @@ import { didYouMean, findNearestWord } from "../../base/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { fixedSettings, ownedReason } from "../../pg/instance/mod.ts";
 import { HBA_PREFIX } from "../platform/config/sections/hba.ts";
-import { whyRemoved } from "../platform/config/setting_names.ts";
 import { isClusterSetting } from "../platform/config/shared_settings.ts";
 import { whyInvalidParameterName } from "../platform/config/suggestions.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -74,7 +73,7 @@ export function whyInvalid(name: string, value: string | null): string | null {
   if (reason !== null) return `${name} is managed by pgraft: ${reason}`;
   if (isClusterSetting(name)) return `${name} is a pgraft setting: send it in "cluster", not in "parameters"`;
 
-  const why = whyRemoved(name) ?? whyInvalidParameterName(name);
+  const why = whyInvalidParameterName(name);
   if (why !== null) return why;
   if (value === null) return null;
   if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;

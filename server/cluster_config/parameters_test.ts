@@ -25,7 +25,6 @@ Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, w
     ["backup.s3_credentials", true],
     ["api.listen", true],
     ["cluster.failover_timeout", true],
-    ["cluster.stall_timeout", true],
     ["postgresql.parameters.work_mem", true],
   ];
   const messages: Record<string, string> = {};

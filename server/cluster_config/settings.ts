@@ -8,7 +8,6 @@ import { didYouMean, MIN_HEARTBEATS } from "../../base/mod.ts";
 import type { ClusterSettings } from "../../pg/cluster/mod.ts";
 import { REPLICATED_PROPERTIES, REPLICATED_SETTINGS } from "../platform/config/sections/replicated.ts";
 import type { SettingType } from "../platform/config/sections/value_types.ts";
-import { whyRemoved } from "../platform/config/setting_names.ts";
 import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
   alwaysHasValue,
@@ -79,7 +78,7 @@ function normalizeSharedSetting(node: LocalNode, name: string, text: string | nu
   const setting = SHARED_SETTINGS.get(name);
   if (!setting) {
     const unknown = `Unknown cluster setting ${JSON.stringify(name)}${didYouMean(findNearestSetting(name))}`;
-    throw new Problem("bad_request", whyRemoved(name) ?? unknown);
+    throw new Problem("bad_request", unknown);
   }
 
   const { type, level } = setting.definition;

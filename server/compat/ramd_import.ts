@@ -110,9 +110,6 @@ function translateEntries(entries: readonly IniEntry[]): Imported & { readonly p
     }
 
     switch (target.kind) {
-      case "removed":
-        notes.push(target.message);
-        break;
       case "inert":
         notes.push(`${name}: ${target.reason}`);
         break;

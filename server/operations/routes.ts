@@ -117,15 +117,7 @@ export function operationRoutes(shared: Ha, readArchiveReach: ReadArchiveReach):
 }
 
 function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
-  if (!record) return { primary, epoch, record: null };
-  const json = historyRecordToJson(ha, record);
-  const formerNames = {
-    gap_ms: json.downtime_ms,
-    why: json.selection_reason,
-    gave_up: json.overridden_sync_rules,
-    given_up: json.discarded_wal,
-  };
-  return { primary, epoch, record: { ...json, ...formerNames } };
+  return { primary, epoch, record: record ? historyRecordToJson(ha, record) : null };
 }
 
 /** Fails at once without a Raft quorum. A failover cannot help then, even if it allows data loss. */

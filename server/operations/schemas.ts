@@ -22,22 +22,7 @@ const MAX_FAILOVER_PRIORITY = 1000;
 const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is accepting connections", {
   primary: UINT,
   epoch: UINT,
-  record: v.nullable(v.object({
-    ...HISTORY_RECORD_SCHEMA.entries,
-    gap_ms: described(v.nullable(v.number()), "The former name of `downtime_ms`, kept for scripts"),
-    why: described(
-      HISTORY_RECORD_SCHEMA.entries.selection_reason,
-      "The former name of `selection_reason`, kept for scripts",
-    ),
-    gave_up: described(
-      HISTORY_RECORD_SCHEMA.entries.overridden_sync_rules,
-      "The former name of `overridden_sync_rules`, kept for scripts",
-    ),
-    given_up: described(
-      HISTORY_RECORD_SCHEMA.entries.discarded_wal,
-      "The former name of `discarded_wal`, kept for scripts",
-    ),
-  })),
+  record: v.nullable(HISTORY_RECORD_SCHEMA),
 });
 /** The result of a switchover or failover. */
 export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;

@@ -39,11 +39,6 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(pagePort) });
   await assertRejects(() => shell.run("docker compose up"), Error, PACKAGING.needsEnvFile);
   const place = await writeSecrets(shell, port);
-  await t.step("PGRAFT_BACKUP_TARGET is the fallback of PGRAFT_BACKUP_REPOSITORY", async () => {
-    const config = "PGRAFT_BACKUP_TARGET=/old docker compose config";
-    assertMatch(await shell.run(config), /PGRAFT_BACKUP_REPOSITORY: \/old/);
-    assertMatch(await shell.run(`PGRAFT_BACKUP_REPOSITORY=/new ${config}`), /PGRAFT_BACKUP_REPOSITORY: \/new/);
-  });
   await shell.run(docBlock("docs/start/docker.md#up"));
   const nodes = nodesOf(shell);
   await untilContainersServe(nodes);

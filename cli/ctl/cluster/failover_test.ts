@@ -27,10 +27,6 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   lost_at_ms: 0,
   phases_ms: { detect: 0, seal: 31, promote: 20, barrier: 8, open: 1 },
   downtime_ms: 77,
-  gap_ms: 77,
-  why: "node 2 was asked for",
-  gave_up: [],
-  given_up: [{ id: 1, bytes: 2048, commits: 3, may_be_acknowledged: false }],
   discarded_wal: [{ id: 1, bytes: 2048, commits: 3 }],
 });
 const CHANGED = { primary: 2, epoch: 4, record: RECORD };

@@ -25,7 +25,6 @@ max_entry_size = 1EB
 raft_port = 7401
 [api]
 tls_cert = /c
-read_token_file = /r
 [postgresql]
 managed = maybe
 bin_dir = "open
@@ -86,7 +85,6 @@ const FROM_FLAGS: readonly (readonly [args: string[], errorCount: number])[] = [
   [["--postgresql-managed", "nope"], 1],
   [["--log-level"], 1],
   [["--log-level", "--log-format=json"], 1],
-  [["--cluster-stall-timeout=5s"], 1],
   [["-x"], 1],
   [["--"], 1],
   [["--config"], 1],

@@ -5,7 +5,7 @@
  */
 import { present } from "../../../base/mod.ts";
 import { whyInvalidHbaRule } from "./sections/hba.ts";
-import { IGNORED_KEYS, REMOVED_SETTINGS } from "./sections/obsolete_settings.ts";
+import { IGNORED_KEYS } from "./sections/ignored_keys.ts";
 import type { SettingDefinition } from "./sections/value_types.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 
@@ -42,7 +42,6 @@ export type NameTarget =
     readonly rewrite: (text: string) => string;
   }
   | { readonly kind: "free"; readonly section: FreeSection; readonly key: string }
-  | { readonly kind: "removed"; readonly message: string }
   /** A key of pgraft's predecessors (ramd and the legacy extension) that is accepted, but has no effect. */
   | { readonly kind: "inert"; readonly reason: string };
 
@@ -97,7 +96,7 @@ const VARIABLES: ReadonlyMap<string, string> = new Map(
 /** Names by flag. Only names with a section are listed, because a bare alias follows from its flag. */
 const FLAGS: ReadonlyMap<string, string> = new Map(
   ALL_SETTING_NAMES.toReversed()
-    .filter(([name, { kind }]) => kind === "removed" || (kind === "setting" && name.includes(".")))
+    .filter(([name, { kind }]) => kind === "setting" && name.includes("."))
     .map(([name]) => [flagOf(name), name]),
 );
 
@@ -133,9 +132,6 @@ function* listTargets(): Generator<[string, NameTarget]> {
   for (const section of FREE_SECTIONS) {
     for (const alias of section.aliases) yield [alias, { kind: "free", section, key: keyOfSetting(alias) }];
   }
-  for (const [name, replacement] of Object.entries(REMOVED_SETTINGS)) {
-    yield [name, { kind: "removed", message: `${name} was removed; use ${replacement} instead` }];
-  }
   for (const [reason, names] of Object.entries(IGNORED_KEYS)) {
     for (const name of names) yield [name, { kind: "inert", reason }];
   }
@@ -170,14 +166,7 @@ export function lookUpSettingName(name: string, key: string): NameTarget | null 
   return byWildcard?.target ?? null;
 }
 
-/** Returns the error for a removed setting, named as in `ctl config set`; null for any other name. */
-export function whyRemoved(name: string): string | null {
-  const fullName = Object.keys(REMOVED_SETTINGS).find((removed) => keyOfSetting(removed) === name);
-  const target = TARGETS.get(fullName ?? name);
-  return target?.kind === "removed" ? target.message : null;
-}
-
-/** Finds the setting, alias or removed setting that a flag stands for. */
+/** Finds the setting or alias that a flag stands for. */
 export function nameOfFlag(flag: string): string | null {
   return FLAGS.get(flag) ?? null;
 }

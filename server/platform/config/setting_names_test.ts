@@ -1,12 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
 import { suggestSettingName } from "./mistyped_names.ts";
-import { ALL_SETTING_NAMES, KNOWN_SETTINGS, lookUpSettingName, nameOfFlag, nameOfVariable } from "./setting_names.ts";
+import { ALL_SETTING_NAMES, KNOWN_SETTINGS, lookUpSettingName, nameOfVariable } from "./setting_names.ts";
 
 function targetOf(name: string, key = name): string {
   const target = lookUpSettingName(name, key);
   if (target === null) return "unknown";
   if (target.kind === "inert") return "inert";
-  if (target.kind === "removed") return target.message;
   if (target.kind === "free") return `${target.section.name}:${target.key}`;
   const part = target.part === "whole" ? "" : ` ${target.part}`;
   return target.setting.name + part;
@@ -115,17 +114,5 @@ Deno.test("suggestSettingName() names the setting that was meant", () => {
   ];
   for (const [name, nearest] of table) {
     assertEquals(suggestSettingName(name), nearest, name);
-  }
-});
-
-Deno.test("a renamed setting keeps its former key, flag and variable", () => {
-  const cases = [
-    ["backup.repository", "backup.target", "--backup-target", "PGRAFT_BACKUP_TARGET"],
-    ["api.ui_url", "api.page_url", "--api-page-url", "PGRAFT_API_PAGE_URL"],
-  ] as const;
-  for (const [current, former, flag, variable] of cases) {
-    for (const name of [former, nameOfFlag(flag), nameOfVariable(variable)]) {
-      assertEquals(targetOf(name ?? ""), current);
-    }
   }
 });

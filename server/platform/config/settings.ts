@@ -270,7 +270,6 @@ export const API_SETTINGS = {
     type: optionalType(WEB_UI_URL_TYPE, "the advertised address"),
     default: "",
     help: "External URL of the web UI, for example behind a load balancer; used in links",
-    aliases: ["api.page_url"],
   }),
   socket: defineSetting({
     key: "socket",

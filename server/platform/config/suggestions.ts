@@ -33,8 +33,6 @@ function describeMisusedName(name: string): string {
   const target = lookUpSettingName(name, name);
   if (target === null) return `${name} is not a pgraft setting${didYouMean(findNearestSetting(name))}`;
   switch (target.kind) {
-    case "removed":
-      return target.message;
     case "inert":
       return `${name} has no effect: ${target.reason}`;
     case "free": {

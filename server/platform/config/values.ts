@@ -79,8 +79,6 @@ export class SettingValues {
       this.#addSetting(target.setting, target.part, { ...raw, text: target.rewrite(text) });
     } else if (target.kind === "free") {
       this.#addFree(target.section, target.key, raw);
-    } else if (target.kind === "removed") {
-      this.errors.push({ origin, message: target.message });
     } else {
       const message = `${name} has no effect: ${target.reason}`;
       if (!this.warnings.some((warning) => warning.message === message)) this.warnings.push({ origin, message });

@@ -6,7 +6,6 @@
 import { messageOf } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
-import { whyRouteRemoved } from "./removed_routes.ts";
 import { jsonResponse, toHttpResponse } from "./route.ts";
 import type { RouteMatch } from "./route_table.ts";
 
@@ -35,10 +34,23 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
   return new Problem(code, error.message, { leader: error.leader, cause: error });
 }
 
+/** The routes of Patroni that change something, with their equivalents. */
+const PATRONI_ROUTES: ReadonlyMap<string, string> = new Map([
+  ["PATCH /config", "POST /v1/config, /v1/pause or /v1/resume"],
+  ["PUT /config", "POST /v1/config"],
+  ["POST /switchover", "POST /v1/switchover"],
+  ["POST /failover", "POST /v1/failover"],
+  ["POST /restart", "POST /v1/nodes/:id/restart"],
+  ["POST /reload", "POST /v1/nodes/:id/reload"],
+  ["POST /reinitialize", "POST /v1/nodes/:id/reinit"],
+  ["DELETE /switchover", "DELETE /v1/schedule/:id"],
+  ["DELETE /restart", "DELETE /v1/schedule/:id"],
+]);
+
 /** The problem for a request that matches no route: 405 if its path supports other methods, otherwise 404. */
 export function noRouteProblem(match: RouteMatch, method: string, path: string): Problem {
-  const removed = whyRouteRemoved(method, path);
-  if (removed) return new Problem("not_found", removed);
+  const equivalent = PATRONI_ROUTES.get(`${method} ${path}`);
+  if (equivalent) return new Problem("not_found", `Endpoint not found; pgraft calls this ${equivalent}`);
   if (match.kind !== "other_methods") {
     return new Problem("not_found", "Endpoint not found; see docs/reference/http-api.md");
   }

@@ -54,8 +54,6 @@ export const CLIENT_REFUSAL_REASONS = [
   "unreachable",
   /** Not a PostgreSQL client. */
   "bad_startup",
-  /** The startup packet sets a parameter that pgraft no longer supports. */
-  "removed_option",
   /** No startup packet arrived in time. */
   "startup_timeout",
 ] as const;

@@ -1,8 +1,8 @@
-import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertNotMatch } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
-import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
@@ -87,7 +87,6 @@ Deno.test("users may set hot_standby_feedback and the WAL timeouts, which have P
     const settings =
       "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout') || current_setting('wal_sender_timeout')";
     assertEquals(await valueOn(standby, settings), "off1min1min");
-    assertMatch((await tryCtl(cluster, "config set stall_timeout=60s")).err, SETTINGS.useFailoverTimeout);
     await runCtl(cluster, "config set hot_standby_feedback=true wal_receiver_timeout=2min wal_sender_timeout=3min");
     await until(async () => await valueOn(standby, settings) === "on2min3min" || null, { what: "they are in force" });
     await cluster.settled();

@@ -194,18 +194,6 @@ async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
   assertEquals(await reader.value(TWICE), "42");
 }
 
-async function rejectsReadAfter(cluster: PgCluster): Promise<void> {
-  const options = "-c pgraft.read_after=latest";
-  await assertRejects(
-    () => openTestSession(cluster.node(1).router.readOnly, { options, ...OVER_TLS }),
-    Error,
-    ROUTER.nodeRemoved,
-  );
-  for (const name of ["router.read_after", "pgraft.read_after"]) {
-    await assertRejects(() => runCtl(cluster, `config set ${name}=latest`), Error, ROUTER.useReadWritePort);
-  }
-}
-
 async function refusesWrongPassword(cluster: PgCluster): Promise<void> {
   const { readWrite } = cluster.node(1).router;
   for (const wrong of [{ password: "wrong" }, { user: "nobody" }]) {
@@ -270,6 +258,5 @@ export const SESSION_STEPS: readonly ClusterStep[] = [
     "pgbench",
   ],
   ["writers and readers outlive a rolling restart", outlivesRollingRestart, "pgbench"],
-  ["read_after is rejected as a startup option and as a setting", rejectsReadAfter],
   ["a failover ends sessions with an error", endsInFailover],
 ];

@@ -235,7 +235,6 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
     ["select pgraft_record_applied_index(1)", "0A000"],
     ["select pgraft_log_append(99, 'x')", "55000"],
     ["select pgraft_kv_put(E'\\xff', 'x')", "22021"],
-    ["select pgraft_execute_result(1)", "0A000"],
   ];
   for (const [sql, code] of fails) await assertFails(leader, sql, code);
 }

@@ -54,8 +54,6 @@ const EXPECTED: Readonly<Record<string, Row>> = {
   "pgraft_set_debug(boolean)": ["22004", "t", "t"],
   // NULL would switch over to the best standby, which another test covers.
   "pgraft_switchover(integer)": [null, "22023", "22023"],
-  "pgraft_execute(text, text)": ["0A000", "0A000", "0A000"],
-  "pgraft_execute_result(bigint)": ["0A000", "0A000", "0A000"],
 };
 
 /** A function's name with the types of its arguments. */
@@ -151,8 +149,6 @@ const LEADERLESS: Readonly<Record<string, string>> = {
   pgraft_kv_exists: "RF002",
   pgraft_kv_list_keys: "RF002",
   pgraft_log_sync_with_leader: "RF002",
-  pgraft_execute: "0A000",
-  pgraft_execute_result: "0A000",
   pgraft_switchover: "RF002",
   pgraft_force_election: "RF002",
   pgraft_kv_put_local: "0A000",

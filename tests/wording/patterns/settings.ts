@@ -31,7 +31,6 @@ export const SETTINGS = {
   authDelayNotAdoptable: /pre_auth_delay on node ?2.*--discard/i,
   startFails: /failed to start with configuration/,
   statStatementsSuggestion: /did you mean pg_stat_statements/,
-  useFailoverTimeout: /use failover_timeout instead/,
   valueUnusable: /could not use/,
   versionApplied: /^Version \d+ is applied\n[^\n]*\n$/,
   versionConflict: /review the changes and try again/,

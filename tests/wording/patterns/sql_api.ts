@@ -5,6 +5,4 @@ export const SQL_API = {
   invalidLogLevel: /loud.*allowed: debug/,
   logLevelKept: /code=sql_setting_rejected parameter=pgraft\.log_level value=loud current=info/,
   needsRestart: /requires a restart/,
-  removedFunctionBody: (name: string): RegExp =>
-    new RegExp(`RAISE EXCEPTION .*${name} was removed.*HINT = .*on the primary`),
 };

@@ -150,7 +150,6 @@ export const BACKUP_SETTINGS = {
     type: optionalType(REPOSITORY_TYPE, "no backups"),
     default: "",
     help: "Location of the backup repository",
-    aliases: ["backup.target"],
   }),
   encrypt: defineSetting({
     key: "encrypt",

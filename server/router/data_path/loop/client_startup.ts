@@ -165,7 +165,6 @@ function handleFirstPacket(session: Session): void {
 function onStartupPacket(session: Session): void {
   const login = readLogin(session.buffered);
   if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
-  if (login.setsReadAfter) return refuseClient(session, "removed_option");
   session.readable = new ReadableSession(session.buffered, login);
   passToServer(session);
 }

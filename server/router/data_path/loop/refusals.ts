@@ -18,7 +18,6 @@ const TOO_MANY_CONNECTIONS = "53300";
 const CONNECTION_FAILURE = "08006";
 const INVALID_AUTHORIZATION = "28000";
 const PROTOCOL_VIOLATION = "08P01";
-const INVALID_PARAMETER_VALUE = "22023";
 
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
@@ -115,12 +114,6 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
       };
     case "bad_startup":
       return { code: PROTOCOL_VIOLATION, message: `pgraft: protocol violation: ${detail}` };
-    case "removed_option":
-      return {
-        code: INVALID_PARAMETER_VALUE,
-        message: "pgraft: the parameter pgraft.read_after was removed",
-        hint: "Remove it from the connection options. To read your own writes, connect to the read-write port.",
-      };
     case "startup_timeout":
       return { code: PROTOCOL_VIOLATION, message: "pgraft: timed out waiting for the startup packet" };
   }

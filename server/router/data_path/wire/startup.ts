@@ -30,7 +30,6 @@ const MIN_CANCEL_BYTES = HEADER_BYTES + PID_BYTES + 4;
 const MAX_CANCEL_BYTES = HEADER_BYTES + PID_BYTES + 256;
 /** PostgreSQL truncates longer names. */
 const MAX_NAME_BYTES = 63;
-const READ_AFTER_OPTION = /\bpgraft\.read[_-]after=/i;
 
 /** A parsed cancel request. */
 export interface CancelRequest {
@@ -94,8 +93,6 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
 export interface StartupParameters extends HbaLogin {
   /** Whether this is a replication connection of any kind. */
   readonly isReplication: boolean;
-  /** Whether the client sets the removed `pgraft.read_after`, which PostgreSQL would accept and ignore. */
-  readonly setsReadAfter: boolean;
 }
 
 /**
@@ -119,9 +116,6 @@ export function readLogin(packet: Uint8Array): StartupParameters | null {
     database: parameters.get("database") || user,
     isPhysical,
     isReplication: isPhysical || replication === "database",
-    setsReadAfter: parameters.entries().some(([name, value]) =>
-      READ_AFTER_OPTION.test(name === "options" ? value : `${name}=`)
-    ),
   };
 }
 

@@ -65,20 +65,10 @@ for (const [text, expected] of LOGINS) {
     const bytes = [...new TextEncoder().encode(text)];
     assertEquals(
       readLogin(packet(8 + bytes.length, 196_608, bytes)),
-      expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text), setsReadAfter: false },
+      expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text) },
     );
   });
 }
-
-Deno.test("readLogin() finds pgraft.read_after, also among long options", () => {
-  for (
-    const words of ["pgraft.read_after\0latest", `options\0-c search_path=${LONG} -c pgraft.read_after=latest -c a=b`]
-  ) {
-    const bytes = [...new TextEncoder().encode(`user\0u\0${words}\0\0`)];
-    const login = readLogin(packet(8 + bytes.length, 196_608, bytes));
-    assertEquals(login?.setsReadAfter, true);
-  }
-});
 
 Deno.test("readLogin() does not read protocol 2", () => {
   assertEquals(readLogin(packet(8 + TEXT.length, 131_072, TEXT)), null);

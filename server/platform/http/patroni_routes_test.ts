@@ -5,10 +5,6 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const CASES = [
-  ["POST", "/v1/sql"],
-  ["GET", "/v1/sql/7"],
-  ["POST", "/v1/nodes/2/key"],
-  ["POST", "/v1/drill"],
   ["PATCH", "/config"],
   ["PUT", "/config"],
   ["POST", "/switchover"],
@@ -18,14 +14,9 @@ const CASES = [
   ["POST", "/reinitialize"],
   ["DELETE", "/switchover"],
   ["DELETE", "/restart"],
-  ["GET", "/page"],
-  ["POST", "/v1/page/links"],
-  ["POST", "/v1/page/session"],
-  ["DELETE", "/v1/page/session"],
-  ["POST", "/v1/router/survey"],
 ] as const;
 
-Deno.test("a removed route fails with its replacement", (t) =>
+Deno.test("a route of Patroni that changes something fails with pgraft's name for it", (t) =>
   withNode(async ({ ask }) => {
     const messages: Record<string, string> = {};
     for (const [method, path] of CASES) {

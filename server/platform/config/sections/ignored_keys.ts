@@ -1,7 +1,6 @@
 /**
  * Names that the loader recognizes although they set nothing, so that it can explain why. An ignored key causes a
  * warning, which keeps the files of pgraft's predecessors (the daemon ramd and the legacy extension) usable.
- * A removed setting is an error.
  *
  * @module
  */
@@ -178,14 +177,4 @@ export const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "node_*_port",
     "node_*_role",
   ],
-};
-
-/** Settings that no longer exist. Each value completes the error "NAME was removed; use VALUE instead". */
-export const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
-  "cluster.stall_timeout": "failover_timeout",
-  "router.read_after": "the read-write port",
-  "pgraft.read_after": "the read-write port",
-  "api.trust_loopback": "the local socket or a named token (pgraft ctl token create)",
-  "api.read_token_file": "a named token (pgraft ctl token create NAME --permission read)",
-  "raft.tls_optional": "tls_cert, tls_key and tls_ca on all nodes, and restart them together",
 };
