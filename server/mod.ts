@@ -5,6 +5,8 @@
  * The exports are for the commands that run on a node's machine. They load this module on demand, so that `pgraft ctl`
  * starts fast.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, raft, server/backup, server/catalog, server/cluster_config, server/compat, server/ha,
  * server/health, server/kv, server/members, server/operations, server/platform, server/postgres, server/router,
  * server/sql, server/status, server/upgrade, server/web_ui.

@@ -272,8 +272,8 @@ export class Node {
   /** Closes everything that the node runs, within a time limit. Returns the error that ended the node, if any. */
   async #shutDown(error: Error | null): Promise<Error | null> {
     const { scope, clock } = this.local;
-    // After a failure, the agent may never return. Leave PostgreSQL to the guard, a watchdog process that stops a
-    // primary unless an agent takes over within the grace period.
+    // After a failure, the agent may never return. Leave PostgreSQL to the guard, which stops a primary unless an agent
+    // takes over within the grace period.
     if (error && this.#onStop === "keep") this.#onStop = "leave_to_guard";
     const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
     if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;

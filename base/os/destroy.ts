@@ -4,8 +4,6 @@
  * pgraft must never destroy what may be the only good copy of a commit. So each caller has to state why that is not the
  * case, and the reason is logged. The lint rule `destroy-gate` rejects destructive calls that bypass this module.
  *
- * An epoch is one primary's tenure, as recorded in the Raft log. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { EventLog } from "../log.ts";

@@ -30,7 +30,7 @@ export interface DemoCheckReport {
   readonly killed: number;
   /** The ID of the new primary. */
   readonly primary: number;
-  /** The new primary's epoch, a number that grows with each change of primary. */
+  /** The new primary's epoch. */
   readonly epoch: number;
   readonly rows_acknowledged: number;
   /** Inserts that failed or timed out, and may or may not have committed. */

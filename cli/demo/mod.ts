@@ -4,6 +4,8 @@
  * Start with `run.ts`. `demo.ts` starts the cluster and its client, `live.ts` is the interactive mode, and
  * `check.ts` the unattended one.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, cli/ctl, cli/framework, cli/lab, server.
  *
  * @module

@@ -1,8 +1,7 @@
 /**
  * One node of a temporary cluster, as a child process that can be started, stopped, frozen and killed.
  *
- * A node consists of the agent (`pgraft serve`), PostgreSQL, and the guard, a small process that stops PostgreSQL if
- * the agent dies.
+ * A node consists of the agent (`pgraft serve`), PostgreSQL, and the guard.
  *
  * @module
  */

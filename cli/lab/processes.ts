@@ -31,7 +31,6 @@ function isPostgres([program = "", ...args]: readonly string[]): boolean {
 
 function isNodeOrGuard(words: readonly string[]): boolean {
   const isNode = words.some((word, index) => word === "serve" && words[index + 1] === "--config");
-  // The guard is the helper process that stops PostgreSQL if its node dies.
   const isGuard = words.includes("pgraft-guard");
   return isNode || isGuard;
 }

@@ -4,8 +4,6 @@
  * The loop decides nothing itself. `plan()` is a pure function of the replicated state and one observation, so an agent
  * that crashes at any point resumes from what it observes.
  *
- * References such as R8 are to docs/internals/rules.md.
- *
  * @module
  */
 import { backoffMs, delayToNextTick, messageOf, pause, Scope, withTimeout } from "../../base/mod.ts";
@@ -41,8 +39,8 @@ const REGISTER_INTERVAL_MS = 500;
  *
  * - `keep`: it keeps running, unless it is a primary that was about to be stopped.
  * - `stop`: it is shut down.
- * - `leave_to_guard`: the node has failed, and behaves as in a crash. The guard, a watchdog process, stops a primary
- *   unless an agent returns within the grace period (R8).
+ * - `leave_to_guard`: the node has failed, and behaves as in a crash. The guard stops a primary unless an agent returns
+ *   within the grace period (R8).
  */
 export type OnStop = "keep" | "stop" | "leave_to_guard";
 

@@ -33,7 +33,7 @@ export async function executeStep(components: Components, step: AgentStep, view:
 
     // Durable and replicated state.
     case "pledge":
-      // A pledge is the durable promise to follow no primary of an earlier epoch, so it must never decrease.
+      // A pledge is a promise, so it must never decrease.
       if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
       return;
     case "own":

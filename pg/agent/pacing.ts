@@ -2,11 +2,6 @@
  * Decides how often the agent's loop runs. Polling faster shortens a failover, but each observation costs a query and a
  * report to every member. So the agent polls fast only while the cluster may be waiting for this node.
  *
- * A change of primary has two phases. In `sealing`, each member disconnects from the old primary and reports its final
- * WAL position. In `granted`, the leader has chosen the new primary, which promotes and waits for its standbys.
- *
- * References such as R7 are to docs/internals/rules.md.
- *
  * @module
  */
 import { delayToNextTick } from "../../base/mod.ts";

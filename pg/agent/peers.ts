@@ -8,8 +8,6 @@
  *     silent  it has not, and the cause is unknown
  *     gone    its process was found to be down
  *
- * References such as R10 are to docs/internals/rules.md.
- *
  * @module
  */
 import type { Draft, MemberId } from "../cluster/mod.ts";

@@ -2,8 +2,6 @@
  * The "observe" part of the agent's loop: assembles a consistent `LocalView` from the components, and reports it to all
  * members.
  *
- * References such as R12 are to docs/internals/rules.md.
- *
  * @module
  */
 import { Mutex } from "../../base/mod.ts";

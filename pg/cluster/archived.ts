@@ -2,9 +2,6 @@
  * Compares the WAL archive with the surviving nodes before a forced failover or a recovery (R43). If the most advanced
  * nodes are lost, the archive may be the only place that still has their commits.
  *
- * A grant is the Raft log's record that a node may be the primary for one term (an epoch), with its timeline. Numbers
- * such as R43 refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn, Result } from "../../base/mod.ts";

@@ -5,18 +5,14 @@
  * Most name the epoch, version or number that they are based on, and are refused if it has changed (R10). `atMs` is the
  * proposer's wall-clock time in Unix milliseconds, because the reducer cannot read a clock.
  *
- * An epoch is the term of one primary. The primary changes by four commands:
+ * The primary changes by four commands:
  *
  * ```text
- * attempt    ends the epoch. Each node seals: it stops writing and receiving WAL, and reports its final position.
- * grant      gives the next epoch to the winner, a sealed node with the highest position.
+ * attempt    ends the epoch, after which each node seals.
+ * grant      gives the next epoch to a sealed node with the highest position.
  * promoted   reports that the winner's PostgreSQL has left recovery.
- * opened     admits clients after the barrier, a first commit that the required standbys have flushed.
+ * opened     admits clients after the barrier.
  * ```
- *
- * A sync rule names the standbys of which k must confirm each commit. It is covered if every commit acknowledged under
- * it is certain to be on a sealed node. An incarnation distinguishes the successive data directories of a member.
- * Numbers such as R10 refer to docs/internals/rules.md.
  *
  * @module
  */

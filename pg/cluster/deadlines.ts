@@ -2,11 +2,6 @@
  * The timeouts of a failover and of a switchover. They decide how soon the cluster acts. Whether a failover may happen
  * at all depends on no timeout, only on whether the remaining nodes have every acknowledged commit (R2).
  *
- * In an attempt to change the primary, each node seals: it stops writing and receiving WAL, and reports its final
- * position. The Raft leader then grants the role to a winner. The winner promotes, and opens to clients after the
- * barrier, a first commit confirmed by the standbys that its sync rule requires. Numbers such as R2 refer to
- * docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, newestConfig } from "./state.ts";

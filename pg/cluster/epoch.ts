@@ -1,10 +1,8 @@
 /**
  * The life cycle of an epoch, and the records that make a change of primary safe.
  *
- * An epoch is the term of one primary. An *attempt* ends it and begins the next, for which every node *seals*: it stops
- * receiving WAL and reports its final position. The Raft leader then *grants* the epoch to the *winner*, a node that
- * has every acknowledged commit. The winner promotes, and accepts clients once its synchronous standbys have flushed a
- * first commit, the *barrier*.
+ * An attempt ends an epoch and begins the next, for which every node seals. The Raft leader then grants the epoch to a
+ * node that has every acknowledged commit. That node promotes, and accepts clients once it has passed the barrier.
  *
  * ```text
  * unformed -> bootstrapping -> granted --barrier--> open
@@ -13,8 +11,6 @@
  *                               |   v                |
  *                              sealing <-------------+
  * ```
- *
- * R numbers refer to docs/internals/rules.md.
  *
  * @module
  */

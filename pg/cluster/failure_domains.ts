@@ -2,10 +2,6 @@
  * Failure domains. Zones are close together, so commits can wait for a standby in another one (R45). Sites are far
  * apart: only the primary's site confirms commits, and the nodes of the others are remote (R46).
  *
- * A *sync rule* names a primary, its synchronous standbys, and how many of them must flush each commit.
- *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { SyncRule } from "./epoch.ts";

@@ -4,12 +4,6 @@
  * Reasons are stored as codes and member IDs, and are turned into messages only for display. A `text` field holds the
  * message of an error.
  *
- * An *epoch* is the term of one primary. In a change of primary, the members *seal* (stop replicating and report their
- * WAL positions), and the next epoch is *granted* to one of them, the *winner*. It promotes, waits until its standbys
- * have flushed a first commit (the *barrier*), and then *opens* to clients.
- *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";

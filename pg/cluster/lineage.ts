@@ -1,9 +1,9 @@
 /**
  * Locates a data directory's WAL in the tree of epochs.
  *
- * An epoch is the term of one primary. Its *grant* records that primary (`winner`), the parent epoch, and the LSN at
- * which it forks from the parent. The history of an epoch is its path to the root. Comparing a position with that path
- * tells whether a node can follow, must be rewound, or has WAL that must not be destroyed (R29, R38).
+ * An epoch's grant records its parent epoch, and the LSN at which it forks from the parent. The history of an epoch is
+ * its path to the root. Comparing a position with that path tells whether a node can follow, must be rewound, or has
+ * WAL that must not be destroyed (R29, R38).
  *
  * ```text
  * epoch 1  ---A---+---B
@@ -11,8 +11,6 @@
  * ```
  *
  * WAL that ends at A or C is a prefix of the history of epoch 2. WAL that ends at B has diverged at the fork.
- *
- * R and T numbers refer to docs/internals/rules.md.
  *
  * @module
  */

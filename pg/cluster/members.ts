@@ -1,10 +1,6 @@
 /**
  * What the replicated state records about each database node. `apply/members.ts` changes these records.
  *
- * A *sync rule* lists a primary's synchronous standbys, and how many of them must flush each commit.
- *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { DataIncarnation, MemberId } from "./identifiers.ts";

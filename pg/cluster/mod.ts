@@ -2,8 +2,9 @@
  * The replicated state of the PostgreSQL cluster, and the pure functions that change it: the primary, the sync rules
  * and their history.
  *
- * Start with `epoch.ts` for the protocol's concepts, then `state.ts` and `apply/reducer.ts`. Numbers such as R2 and T8
- * refer to docs/internals/rules.md.
+ * Start with `epoch.ts` for the protocol's concepts, then `state.ts` and `apply/reducer.ts`.
+ *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
  * May import: base.
  *

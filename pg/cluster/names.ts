@@ -1,8 +1,6 @@
 /**
  * The names of nodes: in messages, and in PostgreSQL's replication settings, slots and roles.
  *
- * R and T numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { nodeArgument, present } from "../../base/mod.ts";
@@ -54,9 +52,8 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
  * The `application_name` of a standby's replication connection (R3). Besides the member's ID, it contains:
  *
  * - The incarnation of the data directory, because a new clone may lack commits that its predecessor confirmed.
- * - The epoch (the primary's term), because an old conninfo still reaches a host that has become primary again. A
- *   standby that has not recorded the new epoch must not confirm its commits: it would report a position in the old
- *   one.
+ * - The epoch, because an old conninfo still reaches a host that has become primary again. A standby that has not
+ *   recorded the new epoch must not confirm its commits: it would report a position in the old one.
  */
 export function applicationName({ id, incarnation }: DataDirId, epoch: Epoch): string {
   return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;

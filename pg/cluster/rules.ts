@@ -4,14 +4,10 @@
  * A sync rule says that a primary acknowledges a commit only after k of its standbys have flushed it. k is `required`
  * in the code, and follows from n, the number of nodes that count for the quorum (R6).
  *
- * In a failover, nodes *seal*: they stop receiving WAL and report their final position. The sealed nodes *cover* a rule
- * if they must have every commit acknowledged under it (R2). With k = 2 of four standbys, any three standbys cover the
- * rule, because every commit is on at least one of them.
+ * In a failover, the sealed nodes *cover* a rule if they must have every commit acknowledged under it (R2). With k = 2
+ * of four standbys, any three standbys cover the rule, because every commit is on at least one of them.
  *
- * Once all rules are covered, a *grant* gives the next epoch (a primary's term) to one node, the *winner*. A *barrier*
- * is a commit that k standbys are seen to flush, which shows that they have all earlier WAL too.
- *
- * R numbers refer to docs/internals/rules.md.
+ * The next epoch is granted once all rules are covered.
  *
  * @module
  */

@@ -2,10 +2,7 @@
  * {@linkcode ClusterState}, with its basic queries and updates. The state is immutable: every update returns a new one,
  * and only `applyCommand()` decides which updates happen.
  *
- * An *epoch* is the term of one primary, and its *grant* names that primary (`winner`). A *sync rule* says which
- * standbys must flush a commit. `epoch.ts` describes their life cycle.
- *
- * R numbers refer to docs/internals/rules.md.
+ * `epoch.ts` describes the life cycle of an epoch.
  *
  * @module
  */

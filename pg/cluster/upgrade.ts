@@ -3,8 +3,6 @@
  *
  * `upgrade_state.ts` describes the stages. The *commit* is the point at which the cluster switches to the new version.
  *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { DataDirId } from "./identifiers.ts";

@@ -2,8 +2,8 @@
  * The replicated record of an in-place major upgrade (R44). It is a persisted format, which `apply/upgrade.ts` changes.
  *
  * The primary stops and runs `pg_upgrade --link`. Each standby then builds the same new data directory, with hard links
- * to its own table files; a node that has done so is *linked*. Once enough are, the upgrade commits, and the cluster
- * restarts on the new version.
+ * to its own table files. Once enough nodes are linked, the upgrade commits, and the cluster restarts on the new
+ * version.
  *
  * ```text
  * preparing -> holding -> paused -> committed -> open -> finished
@@ -12,8 +12,6 @@
  * preparing, holding or paused -> failed
  * committed or open            -> rolled_back
  * ```
- *
- * R numbers refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -73,7 +71,7 @@ export interface Upgrade extends UpgradeRequest, PreparationResults, PauseResult
   /** Counts the cluster's upgrades from 1. Commands name it, so that those of an earlier upgrade are refused. */
   readonly number: number;
   readonly stage: UpgradeStage;
-  /** The epoch (a primary's term) in which the upgrade began. */
+  /** The epoch in which the upgrade began. */
   readonly epoch: Epoch;
   /** That epoch's primary, which runs pg_upgrade. */
   readonly primary: DataDirId;

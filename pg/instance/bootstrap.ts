@@ -1,9 +1,7 @@
 /**
  * Gives a cluster its first data directory, with initdb or by adopting an existing one. Either way the result starts as
- * a *closed* standby, one whose pg_hba.conf rejects clients. It becomes primary only when the cluster appoints it, so a
- * start outside pgraft cannot create a second writable server (R25).
- *
- * R and T numbers refer to docs/internals/rules.md.
+ * a closed standby. It becomes primary only when the cluster appoints it, so a start outside pgraft cannot create a
+ * second writable server (R25).
  *
  * @module
  */

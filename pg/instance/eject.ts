@@ -2,8 +2,6 @@
  * Ejection: converts a stopped node's data directory to a standalone PostgreSQL that no longer needs pgraft. It needs
  * no quorum and no SQL connection, so it also serves as the last resort for a broken cluster.
  *
- * R and T numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { join } from "node:path";
@@ -71,7 +69,7 @@ export async function ejectDataDir(instance: Instance, options: EjectionOptions)
   // Write the settings again, because the replayed WAL may have raised limits such as max_connections (T30).
   const mayArchive = await mayKeepArchiving(data, options);
   await writePlainSettings(data, { ...await files.parameters.withStandbyLimits(), parameters }, { mayArchive });
-  // Fillers are placeholder history files, which made the recovery skip timeline IDs (R17).
+  // The fillers made the recovery skip timeline IDs (R17).
   await instance.wal.removeFillerHistory();
   await dropOwnSlots(data);
   await writePlainRules(data, rules);

@@ -2,8 +2,6 @@
  * The step of an ejection that turns a standby, or a crashed primary, into a cleanly stopped primary. It uses only
  * files and signals, so it works even if nobody can log in.
  *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { join } from "node:path";

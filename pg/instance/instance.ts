@@ -8,8 +8,6 @@
  * The *limits* are the settings, such as max_connections, that a hot standby needs at least as high as its primary
  * (T30). pg_control records the primary's values.
  *
- * R and T numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type Lsn, removeIfExists, sendSignal } from "../../base/mod.ts";

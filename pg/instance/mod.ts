@@ -1,7 +1,9 @@
 /**
  * One local PostgreSQL server: its binaries, data directory, configuration, processes and connections. This folder
  * provides the mechanisms; pg/policy decides when to use them. Start with instance.ts, which ties the subfolders
- * together. References such as R25 and T30 are to docs/internals.
+ * together.
+ *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
  * May import: base, pg/cluster, pg/instance/clone, pg/instance/config, pg/instance/host, pg/instance/server,
  * pg/instance/wal.

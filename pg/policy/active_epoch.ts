@@ -1,11 +1,6 @@
 /**
  * The leader's decisions while the primary is healthy. It proposes one command at a time, the most urgent first.
  *
- * An epoch is the tenure of one primary, and an `attempt` command ends it. A sync rule names the standbys of which k
- * must flush each commit.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

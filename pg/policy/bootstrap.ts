@@ -1,8 +1,6 @@
 /**
  * Chooses the node that creates the cluster's first database, or whose existing database is adopted (R34).
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, DEFAULT_SITE, type MemberId, siteOf } from "../cluster/mod.ts";

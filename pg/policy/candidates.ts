@@ -2,12 +2,6 @@
  * Decides which sealed nodes of an attempt may become primary (R16). Safety needs only that the winner has the highest
  * position in a set that covers every sync rule. This module picks such a set, and `choose_winner.ts` breaks ties.
  *
- * An attempt is the search for the next primary, its winner. A node is sealed once it has stopped receiving WAL and
- * reported its final position. A set of sealed nodes covers a sync rule (k of these standbys must flush each commit) if
- * it must hold every commit that was acknowledged under that rule.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../base/mod.ts";
@@ -156,7 +150,7 @@ export function canCatchUp(state: ClusterState, { position }: SealedMember, best
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }
 
-/** Converts a sealed member to the form stored in a grant, the Raft entry that names the winner. */
+/** Converts a sealed member to the form stored in a grant. */
 export function toSealedAt({ copy, position }: SealedMember): SealedAt & MemberPosition {
   return { ...copy, position };
 }

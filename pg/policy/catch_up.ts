@@ -2,11 +2,8 @@
  * Lets a node fetch missing WAL from another sealed node, so that it can win (R16). That is required if the most
  * advanced node is ineligible, and optional if an operator has named a target that is behind.
  *
- * During a change of primary, each node seals: it stops receiving WAL and reports its final position. Only the highest
- * position is sure to contain every acknowledged commit, so only a node that has it may win, that is, become primary.
- * The target of a catch-up copies WAL files from the source's agent, and then seals again.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * Only the highest position is sure to contain every acknowledged commit, so only a node that has it may win. The
+ * target of a catch-up copies WAL files from the source's agent, and then seals again.
  *
  * @module
  */

@@ -2,10 +2,6 @@
  * Breaks ties between candidates that have the same WAL position (R16). Any of them would be safe to promote, so
  * everything here is preference. The same table explains the choice in the history.
  *
- * The candidates are sealed, which means that they receive no more WAL. The winner becomes the next primary.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

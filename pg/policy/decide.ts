@@ -7,11 +7,6 @@
  *                             grant |   v      | attempt
  *                                  sealing <---+
  *
- * An epoch is the tenure of one primary, and an attempt ends it. While `sealing`, the nodes stop receiving WAL and
- * report their positions. A grant names the next primary, which admits clients once the phase is `open`.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {
@@ -101,8 +96,8 @@ function decideAttempt(
 ): Decision {
   const { reason, detail, cause } = assessment;
   const primary = primaryId(state);
-  // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
-  // The incarnation identifies the data directory, and differs if that was wiped or replaced.
+  // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33). The incarnation differs if the
+  // data directory was wiped or replaced.
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" || (state.paused && reason === "postmaster_exited");
   const isAllowedWhilePaused = isRestart && hasItsData;

@@ -2,9 +2,7 @@
  * The input and the output of the leader's `decide()`: observations of the agents go in, and a command with its
  * explanation comes out.
  *
- * Each member's agent manages its PostgreSQL and streams reports to the Raft leader. An epoch is one primary's tenure.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * Each member's agent streams its reports to the Raft leader.
  *
  * @module
  */
@@ -111,7 +109,7 @@ export type PolicyFinding =
       | "awaits_adoption"
       /** No candidate has reported a WAL position. */
       | "no_data"
-      /** More nodes are expected to seal: to stop receiving WAL and report their final position. */
+      /** More nodes are expected to seal. */
       | "awaits_seals"
       /** The outgoing primary would be chosen again, so its successor gets more time. */
       | "awaits_target"

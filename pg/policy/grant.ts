@@ -2,12 +2,6 @@
  * Builds the command that grants an epoch to its winner: the new timeline, the first sync rule, and the evidence, which
  * the reducer checks again and keeps in the history.
  *
- * An epoch is the tenure of one primary, the winner. It is chosen among the sealed members, which have stopped
- * receiving WAL. They cover a sync rule (k of these standbys must flush each commit) if they must hold every commit
- * that was acknowledged under it.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

@@ -2,12 +2,6 @@
  * Detects a primary whose disk has lost WAL (R38). Its recovery ends early without an error, and its seal alone covers
  * its sync rule. If it won, the standbys that still have those commits would be rewound.
  *
- * A node seals by ceasing to receive WAL and reporting its final position. Seals cover a sync rule (k of these standbys
- * must flush each commit) if those nodes must hold every commit acknowledged under it. An epoch is the tenure of one
- * primary.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

@@ -2,8 +2,9 @@
  * The pure decisions of high availability. This folder holds what the Raft leader decides about the cluster, and
  * `local/` what each agent decides about its own PostgreSQL.
  *
- * Start with `decide.ts`. A failover continues in `primary_failure.ts`, `sealing.ts` and `grant.ts`. Numbers such as R2
- * and T8 refer to docs/internals/rules.md.
+ * Start with `decide.ts`. A failover continues in `primary_failure.ts`, `sealing.ts` and `grant.ts`.
+ *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
  * May import: base, pg/cluster, pg/policy/report.
  *

@@ -8,8 +8,6 @@
  * A router is the proxy in front of PostgreSQL. It holds a session by making the client wait instead of disconnecting
  * it. Throughout this file, `preparedMs` is the time since the stop became prepared.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";

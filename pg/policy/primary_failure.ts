@@ -5,12 +5,6 @@
  * `failover_timeout`, or every VM pause would cause a failover. `successors.ts` then decides whether another node could
  * do better.
  *
- * An epoch is the tenure of one primary. In the phase `granted` that node, the winner, has been chosen but admits no
- * clients yet. Its sync rule names the standbys of which k (`required`) must flush each commit. An incarnation
- * identifies one data directory of a member.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { formatHostPort } from "../../base/mod.ts";

@@ -1,14 +1,11 @@
 /**
  * The leader's decisions during an attempt: wait until enough nodes have sealed, and then choose the next primary.
  *
- * A sealed node receives no more WAL, so its position is final. Once the sealed nodes cover every sync rule, one of
- * them has each acknowledged commit, and the old primary can get no further commit acknowledged (R2).
+ * Once the sealed nodes cover every sync rule, one of them has each acknowledged commit, and the old primary can get no
+ * further commit acknowledged (R2).
  *
- * A sync rule names the standbys of which k must flush each commit. It is covered if its primary is sealed, or fewer
- * than k of its standbys are unsealed. An attempt, the search for the next primary, ends with a grant: the Raft entry
- * that gives the next epoch (a primary's tenure) to the winner. The target is the node that was asked for, if any.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * A rule is covered if its primary is sealed, or fewer than k of its standbys are unsealed. The target is the node that
+ * was asked for, if any.
  *
  * @module
  */

@@ -2,12 +2,6 @@
  * Collects the evidence for choosing a primary: which nodes report that they have sealed for the current attempt, and
  * where their WAL ends (R12). `sealing.ts` decides from it.
  *
- * An attempt is the search for the primary of a new epoch. A node seals for it by ceasing to receive WAL, which makes
- * its position final. Seals cover a sync rule (k of these standbys must flush each commit) if no commit that was
- * acknowledged under it can exist only on the remaining nodes.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

@@ -7,8 +7,6 @@
  *
  * No commit waits for a remote site, so each agent makes this choice on its own, and they may briefly disagree.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";

@@ -2,12 +2,6 @@
  * Decides whether a failover would help a primary that has failed. It terminates every session, so a primary that is
  * still alive is replaced only if another node can do better (R39, R49).
  *
- * In a failover, nodes *seal*: they stop receiving WAL and report their final position. They *cover* a sync rule (a set
- * of synchronous standbys, k of which must flush each commit) if they must hold every commit acknowledged under it.
- * Once all rules are covered, the leader picks the *winner*, which promotes and then *opens* to clients.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

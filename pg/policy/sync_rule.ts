@@ -1,14 +1,11 @@
 /**
  * Chooses the synchronous standbys: the first sync rule of an epoch, and its changes as nodes join, fail and leave.
  *
- * A *sync rule* names the standbys' data directories, and the number k (`required`) of them that must flush each
- * commit. An *epoch* is the term of one primary, its *winner*. PostgreSQL and the Raft log cannot change atomically, so
- * an old rule stays in effect until the new one has passed a *barrier*: a commit that k of its standbys flush.
+ * PostgreSQL and the Raft log cannot change atomically, so an old rule stays in effect until the new one has passed a
+ * barrier.
  *
- * k follows from the membership, not from which nodes are alive (R6). Only mode `quorum` may weaken the rule after a
- * failure: in a cluster of two nodes, or when all other zones are lost (R45).
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * k (`required`) follows from the membership, not from which nodes are alive (R6). Only mode `quorum` may weaken the
+ * rule after a failure: in a cluster of two nodes, or when all other zones are lost (R45).
  *
  * @module
  */

@@ -6,10 +6,8 @@
  *
  *     preparing -> holding -> paused -> committed -> open
  *
- * In `paused`, the servers are stopped and each node builds a data directory for the new version from hard links. A
- * node that has finished is *linked*. Until the commit, the upgrade can be aborted and the old version restarted.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * In `paused`, the servers are stopped and each node builds a data directory for the new version from hard links. Until
+ * the commit, the upgrade can be aborted and the old version restarted.
  *
  * @module
  */

@@ -4,8 +4,6 @@
  *
  * Only the primary's site should vote, so that a broken link between the sites cannot take away its Raft quorum.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { activeSite, type ClusterState, type Locality, type MemberId, primaryId, siteOf } from "../cluster/mod.ts";

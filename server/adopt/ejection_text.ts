@@ -74,7 +74,6 @@ async function describeMissingCommits(
   }
 
   const { state, nameOf } = cluster;
-  // A grant records the choice of a primary, and its winner is the data directory that was chosen.
   const lastPrimary = newestGrant(state)?.winner;
   if (lastPrimary === undefined || database.systemId !== state.systemId) {
     return [
@@ -83,8 +82,8 @@ async function describeMissingCommits(
     ];
   }
 
-  // LSNs are comparable only within an epoch (one primary's term of office), and the agent's state tells which epoch
-  // this node followed. That only makes the description more precise, so damage to it must not prevent the ejection.
+  // LSNs are comparable only within an epoch, and the agent's state tells which epoch this node followed. That only
+  // makes the description more precise, so damage to it must not prevent the ejection.
   const [saved] = await Promise.allSettled([loadDurableState(join(node.dataDir, "ha"))]);
   const position = saved.status === "fulfilled" ? positionOf(state, saved.value.epoch, lsn) : null;
   const { flushed } = state;

@@ -2,9 +2,6 @@
  * The backup code's view of a database node: the replicated archive state, the node's role, and its local PostgreSQL.
  * All loops of the backup service share one {@linkcode BackupMember}.
  *
- * An epoch is one primary's term of office. It is open once that primary accepts clients. Its grant is the replicated
- * record that appointed the primary and assigned its timeline.
- *
  * @module
  */
 import { join } from "node:path";

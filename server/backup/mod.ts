@@ -9,6 +9,8 @@
  * - `restore/`: restores, temporary instances and exports
  * - `api/`: HTTP routes and metrics
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, server/ha, server/platform, server/postgres, server/status.
  *
  * @module

@@ -4,6 +4,8 @@
  *
  * Start with `patroni_status.ts` or `ramd_status_routes.ts` for the routes, and with `import.ts` for the files.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, server/cluster_config, server/ha, server/health, server/members, server/operations,
  * server/platform, server/status.
  *

@@ -107,7 +107,7 @@ export function patroniNodeOf(ha: Ha, facts: ServerFacts | null): PatroniNodeJso
 
 /** The role of a node other than the open primary, the one that accepts clients. */
 function nonPrimaryRoleOf(report: AgentReport | null): PatroniNodeJson["role"] {
-  // The incarnation identifies the node's data directory, and is null while there is none.
+  // The incarnation is null while the node has no data directory.
   if (report === null || report.incarnation === null) return "uninitialized";
   return report.role === "primary" ? "demoted" : "replica";
 }
@@ -217,7 +217,7 @@ function historyOf(ha: Ha): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
   for (const { epoch, reason, promotedAtMs, to } of state.history) {
     if (promotedAtMs === null) continue;
 
-    // A grant is the committed decision that makes a node the primary. It records the timeline and where it starts.
+    // The grant records the timeline and where it starts.
     const grant = grantOf(state, epoch);
     if (!grant) continue;
     const previous = grantOf(state, grant.parent);

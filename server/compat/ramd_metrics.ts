@@ -19,7 +19,7 @@ const REQUESTS = "pgraft_http_requests_total";
 
 /** Counts the changes of primary up to `epoch`. The history drops old records, but a counter must never decrease. */
 interface PrimaryChanges {
-  /** The last epoch that was counted. An epoch numbers one primary's tenure. */
+  /** The last epoch that was counted. */
   epoch: number;
   all: number;
   planned: number;

@@ -93,8 +93,8 @@ export async function readMemberWal(
   const segment = segmentOf(fromLsn, segmentBytes);
   const endLsn = Math.min(lsn, (segment + 1) * segmentBytes);
 
-  // A promotion within the segment leaves one file per timeline, and only the newest has the WAL up to `endLsn`.
-  // Each epoch (the tenure of one primary) has its own timeline, recorded in the grant that appointed the primary.
+  // A promotion within the segment leaves one file per timeline, and only the newest has the WAL up to `endLsn`. Each
+  // epoch has its own timeline, recorded in its grant.
   const endEpoch = positionOf(state, epoch, endLsn).epoch;
   const { timeline } = present(grantOf(state, endEpoch), "the grant of an epoch");
 

@@ -1,8 +1,6 @@
 /**
  * Registers the PostgreSQL cluster's state (pg/cluster) as a part of the node's replicated state machine.
  *
- * An epoch is the tenure of one primary, numbered from 1. It is "open" once that primary may accept clients.
- *
  * @module
  */
 import { encodeJson } from "../../base/mod.ts";

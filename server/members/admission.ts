@@ -136,7 +136,7 @@ async function findReplaced(
   const { id, kind } = replaced;
   const member = node.status().members.find((candidate) => candidate.id === id);
   refuseIf(await checkReplaceable(members.ha, id));
-  // A node that has already left Raft passes on only its ID. No incarnation (node directory) remains to be removed.
+  // A node that has already left Raft passes on only its ID. No incarnation remains to be removed.
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {
     throw new Problem(

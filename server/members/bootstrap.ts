@@ -5,7 +5,6 @@
  * the bootstrap ID, and it bootstraps when all report the same one. A quorum would not be enough: nodes that have lost
  * their disks could then form a second, empty cluster. bootstrapper.ts does the polling.
  *
- * An incarnation identifies one lifetime of a node's directory: a wiped node keeps its ID, but has a new incarnation.
  * A node's response passes through three stages:
  *
  *     stage                    bootstrapId   bootstrapped

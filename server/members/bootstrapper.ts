@@ -78,7 +78,7 @@ export class Bootstrapper {
         return "bootstrapped";
       }
 
-      // This node can propose a bootstrap ID only when it knows every member's incarnation (directory identity).
+      // This node can propose a bootstrap ID only when it knows every member's incarnation.
       const known = initialMembersOf(self, others, responses);
       const knowsAll = known.length === others.length + 1;
       const bootstrapId = knowsAll ? bootstrapIdOf(this.#clusterKey, known) : NO_BOOTSTRAP_ID;

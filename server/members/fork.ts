@@ -20,7 +20,7 @@ import { readWalEnd } from "./recovery_report.ts";
 
 /** The point at which the cluster's WAL diverges from the lost site's. */
 export interface Fork {
-  /** The last epoch, or primary's term of office, that both histories share. */
+  /** The last epoch that both histories share. */
   readonly epoch: Epoch;
   readonly timeline: Timeline;
   readonly lsn: Lsn;

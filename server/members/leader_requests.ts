@@ -104,8 +104,8 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
 }
 
 /**
- * Adds a joining node. An incarnation identifies a node's directory, so a known ID with a new incarnation is a node
- * that lost its disk. It replaces the former incarnation, unless that is still alive.
+ * Adds a joining node. A known ID with a new incarnation is a node that lost its disk. It replaces the former
+ * incarnation, unless that is still alive.
  */
 async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<void> {
   const timeoutMs = MEMBERSHIP_TIMEOUT_MS;

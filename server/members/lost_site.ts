@@ -1,7 +1,7 @@
 /**
  * Notifies the members of a lost site that another site was recovered without them (R48 in docs/internals/rules.md).
  * The notice says where the two WAL histories fork. With it, a lost member can count the commits that the cluster
- * lacks, and be rewound: see fork.ts. An epoch is the increasing number of an attempt to install a primary.
+ * lacks, and be rewound: see fork.ts.
  *
  * @module
  */

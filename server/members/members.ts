@@ -4,9 +4,6 @@
  * Raft only changes its configuration. This module does what must surround that: it checks new nodes, takes a leaving
  * node out of the sync rule first, invalidates the secret that it knows, and forwards requests to the leader.
  *
- * The sync rule says which standbys must confirm a commit. An incarnation identifies a node's directory, and changes
- * when that is wiped. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { messageOf, present } from "../../base/mod.ts";

@@ -32,9 +32,8 @@ export interface RecoveryReport {
 }
 
 /**
- * Reads the end of the local WAL, and the epoch (the numbered tenure of a primary) that the data directory followed
- * last. It scans the files, because PostgreSQL's own positions can omit unreplayed WAL or include a partial record
- * (R13).
+ * Reads the end of the local WAL, and the epoch that the data directory followed last. It scans the files, because
+ * PostgreSQL's own positions can omit unreplayed WAL or include a partial record (R13).
  *
  * Returns null if the node has no usable position: it is a witness, is being rewound, has no valid control file, or has
  * not followed any primary yet.

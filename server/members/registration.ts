@@ -2,8 +2,6 @@
  * After each start, a member publishes what may have changed while it was down: its Raft address in the Raft
  * configuration, and its name, version and other addresses in the member table.
  *
- * An incarnation identifies a node's data directory. It distinguishes a member from a replacement with the same ID.
- *
  * @module
  */
 import { isDeepStrictEqual } from "node:util";

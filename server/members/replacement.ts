@@ -2,7 +2,7 @@
  * Guards the replacement of a member by a node with the same ID and an empty directory (R34 in
  * docs/internals/rules.md). The cluster gives up the member's data with that step, so it must not be needed any more.
  *
- * The old and the new node differ in their incarnation, the number that identifies a data directory.
+ * The old and the new node differ in their incarnation.
  *
  * @module
  */

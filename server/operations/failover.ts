@@ -206,8 +206,8 @@ const OVERRIDE = "To fail over anyway, add ignore_lag (ctl: --ignore-lag)";
 export function whyLagIsTooHigh(state: ClusterState, observations: Observations): string | null {
   const { mode, rules } = state;
   const maximumLagBytes = newestConfig(state)?.cluster.maximumLagBytes;
-  // A sync rule names a primary and its epoch (its numbered tenure). It is kept until a successor accepts writes, so
-  // the oldest rule identifies the primary whose commits are at stake.
+  // A sync rule is kept until a successor accepts writes, so the oldest rule identifies the primary whose commits are
+  // at stake.
   const [rule] = rules;
   if (mode !== "off" || maximumLagBytes === undefined || !rule) return null;
 

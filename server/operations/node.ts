@@ -135,8 +135,8 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     checkSwitchover(ha, null);
   }
 
-  // Before a data directory is replaced, it must leave the sync rules, the lists of standbys that confirm commits.
-  // Otherwise the clone could erase the only replica of a commit (R4 in docs/internals/rules.md). A pause freezes them.
+  // Before a data directory is replaced, it must leave the sync rules. Otherwise the clone could erase the only replica
+  // of a commit (R4 in docs/internals/rules.md). A pause freezes them.
   const dataDirId = dataDirIdOf(state, id);
   const isSyncStandby = dataDirId !== null && isNamedInRules(state, dataDirId);
   if (kind === "reinit" && state.paused && isSyncStandby) {

@@ -41,7 +41,7 @@ interface CommonProgress {
 
 /** The progress of a switchover or a site switch. */
 interface SwitchoverProgress {
-  /** The epoch (a primary's tenure) in which the job started. A later one shows that a switchover was attempted. */
+  /** The epoch in which the job started. A later one shows that a switchover was attempted. */
   readonly epoch: number;
 }
 

@@ -18,7 +18,7 @@ const STDERR_TIMEOUT_MS = 200;
 
 interface RoleTransition {
   readonly role: ClientVisibleRole;
-  /** The number of the current primary's tenure; 0 if this node neither is nor follows a primary. */
+  /** The current primary's epoch; 0 if this node neither is nor follows a primary. */
   readonly epoch: number;
   readonly timeline: number;
 }

@@ -15,7 +15,7 @@ import type { ClusterDescription, RouterMembership } from "./router_update.ts";
 
 /** How long the CA file of PostgreSQL is cached. */
 const CA_CACHE_MS = 5000;
-/** The phases of an epoch (one primary's term of office). They must be in chronological order; see `progressOf`. */
+/** The phases of an epoch. They must be in chronological order; see `progressOf`. */
 const PHASES: readonly ClusterState["phase"]["kind"][] = ["unformed", "bootstrapping", "sealing", "granted", "open"];
 
 /** Whether the node currently knows a Raft leader. */
@@ -66,8 +66,8 @@ function membershipOf(node: LocalNode): RouterMembership {
   const { membership } = node.peers;
   const { index, members } = membership.current();
   const incarnations = members.map(({ incarnation }) => incarnation);
-  // Match by incarnation, the ID of a node's data directory. A replacement reuses the member ID, and until it
-  // registers, the table has the address of the machine that it replaces.
+  // Match by incarnation. A replacement reuses the member ID, and until it registers, the table has the address of the
+  // machine that it replaces.
   const databaseNodes = [...node.state(MEMBER_TABLE).values()]
     .filter(({ kind, incarnation = 0 }) => kind === "data" && incarnations.includes(incarnation));
   // Until a quorum has confirmed this node's state, its list may be outdated. Index 0 marks a list as unconfirmed.

@@ -1,12 +1,8 @@
 /**
  * The pure function that derives the routing table from the replicated state and the agents' reports.
  *
- * - An *epoch* is one primary's term of office. It begins with *sealing*, in which the members stop replicating and
- *   report their WAL positions. It is then *granted* to a *winner*, and is *open* once that has been promoted.
- * - A *planned stop* is a switchover or a restart of the primary. Routers *hold* (pause) their sessions during it, and
- *   then move them to the next primary.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * A *planned stop* is a switchover or a restart of the primary. Routers *hold* (pause) their sessions during it, and
+ * then move them to the next primary.
  *
  * @module
  */

@@ -18,7 +18,7 @@ const SECRET_OPTION = /\b(?:ldapbindpasswd|radiussecrets)=/;
 export interface RouterMembership {
   /** The log index of the member list; 0 unless the node knows that it is committed. */
   readonly index: number;
-  /** The members' incarnations. An incarnation identifies a node's data directory. */
+  /** The members' incarnations. */
   readonly incarnations: readonly number[];
   /** The API of each database node, as `HOST:PORT`. */
   readonly apis: readonly string[];

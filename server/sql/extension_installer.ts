@@ -36,8 +36,8 @@ end $$`;
 export class ExtensionInstaller {
   readonly #tasks: TaskQueue;
   /**
-   * The last epoch (the numbered tenure of one primary) in which this node has ensured that the extensions exist.
-   * `ownOpenEpoch` is 0 unless this node is the writable primary, so on other nodes it never exceeds this.
+   * The last epoch in which this node has ensured that the extensions exist. `ownOpenEpoch` is 0 unless this node is
+   * the writable primary, so on other nodes it never exceeds this.
    */
   #ensuredEpoch = 0;
   #consecutiveFailures = 0;

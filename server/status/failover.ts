@@ -137,11 +137,10 @@ function explainIneligible(
     const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
     return explanation(id, "no_data", `${name} cannot be promoted: no valid data (${why})`);
   }
-  // The incarnation identifies a data directory. A fresh clone counts only once the replicated state records it.
+  // A fresh clone counts only once the replicated state records it.
   if (incarnation !== report.incarnation) {
     return explanation(id, "not_entered", `${name} cannot be promoted: its data directory is not registered yet`);
   }
-  // During a change of primary, a member must first "seal": stop streaming, and report where its WAL ends.
   if (state.phase.kind === "sealing" && report.sealed !== state.phase.epoch) {
     const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
     return explanation(id, "not_sealed", `${name} has not reported its final WAL position yet: ${why}`);
@@ -196,9 +195,6 @@ export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
  * Converts one change of primary. Times are Unix milliseconds, and each phase is the interval between two of them:
  *
  *   lost --detect--> detected --seal--> granted --promote--> promoted --barrier--> barrier --open--> opened
- *
- * Members "seal" by reporting the final end of their WAL, the "grant" names the new primary, and the "barrier" is its
- * first synchronous commit.
  */
 export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
   const nodeName = ha.node.nameOf;

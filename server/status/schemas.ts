@@ -188,7 +188,6 @@ const LAYOUT = v.object({
 });
 export type LayoutJson = JsonOf<typeof LAYOUT>;
 
-/** A primary is "open" once it accepts clients. The "sync rule" is the source of `synchronous_standby_names`. */
 export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it", {
   name: v.string(),
   leader_id: described(UINT, "The Raft leader; 0 for none"),

@@ -323,7 +323,7 @@ export function recoveryCommand({ secondSite }: Pick<Evidence, "secondSite">): s
 /** The primary for `/v1/cluster`; null unless one is open, that is, promoted and accepting clients. */
 export function primaryToJson(ha: Ha): ClusterJson["primary"] {
   const state = ha.state();
-  // The grant is the Raft log entry that chose the primary. Its start LSN stands in until the primary reports.
+  // The grant's start LSN stands in until the primary reports.
   const grant = newestGrant(state);
   const primary = currentPrimary(state);
   if (state.phase.kind !== "open" || !grant || !primary) return null;

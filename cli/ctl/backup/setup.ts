@@ -1,8 +1,7 @@
 /**
  * The commands that enable, configure and disable backups for the whole cluster.
  *
- * The repository is the directory or bucket that stores the archive: the WAL and the
- * base backups. Changing the repository ends the current archive, and an empty one turns backups off.
+ * Changing the repository ends the current archive, and an empty one turns backups off.
  *
  * @module
  */

@@ -25,9 +25,8 @@ export function newPrimaryTimeoutOption(kind: keyof typeof TIMEOUTS): OptionSpec
 }
 
 /**
- * Explains why a refused failover could lose commits. It lists the nodes that are not sealed, meaning that they have
- * not confirmed that they accept no more WAL from the old primary. It also lists the sync rules (sets of synchronous
- * standbys) whose acknowledged commits may be on none of the reachable nodes.
+ * Explains why a refused failover could lose commits. It lists the nodes that are not sealed, and the sync rules whose
+ * acknowledged commits may be on none of the reachable nodes.
  */
 function lossHints(session: CtlSession, refusal: ApiFailure): string[] {
   const { missing = [], rules = [] } = refusal.problem.body;

@@ -2,9 +2,8 @@
  * `ctl failover`: promotes a standby without the old primary's cooperation. The cluster refuses if acknowledged
  * commits could be lost, unless the operator accepts that.
  *
- * Before a promotion, members are sealed: they stop accepting WAL from the old primary, and report how much they have.
- * A sync rule says which standbys had to confirm a commit. If too few of its members can be sealed, a commit may exist
- * only on the others, and `--allow-data-loss` is required.
+ * If too few members of a sync rule can be sealed, a commit may exist only on the others, and `--allow-data-loss` is
+ * required.
  *
  * @module
  */

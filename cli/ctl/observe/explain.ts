@@ -12,13 +12,7 @@ import { OPTIONAL_NODE_ARGUMENT } from "../node_names.ts";
 import type { CtlSession } from "../session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
-/**
- * The phases of an epoch, which is the tenure of one primary. A failover passes through the last three:
- *
- * - `sealing`: each member stops streaming from the old primary, and reports where its WAL ends.
- * - `granted`: the chosen member promotes, and makes one synchronous commit (the barrier) before it admits clients.
- * - `open`: clients can connect.
- */
+/** The phases of an epoch. A failover passes through the last three. */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["unformed", "waiting for bootstrap"],
   ["bootstrapping", "initializing the database"],

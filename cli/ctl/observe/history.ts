@@ -1,7 +1,7 @@
 /**
  * `ctl history`: past failovers and switchovers, with their downtime and the WAL that they discarded.
  *
- * Each change of primary begins a new epoch, whose number identifies the record.
+ * Each record is identified by the number of the epoch that it began.
  *
  * @module
  */
@@ -34,8 +34,7 @@ function describeDiscardedWal(
 
 /** Describes what a change of primary discarded: first what may have been acknowledged, then the rest. */
 function discardedLines(session: CtlSession, record: HistoryRecordJson): string[] {
-  // A sync rule says which standbys must confirm a commit. If a forced failover has waived one, the new primary may
-  // lack commits that were acknowledged under it.
+  // If a forced failover has waived a sync rule, the new primary may lack commits that were acknowledged under it.
   const waivedSyncRules = record.overridden_sync_rules;
   // The WAL that each member discarded in order to follow the new primary.
   const discardedWal = record.discarded_wal;

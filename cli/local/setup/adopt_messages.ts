@@ -11,7 +11,6 @@ import type { Io } from "../../framework/io.ts";
 import { DEFAULT_CONFIG_DIRECTORY } from "../node_flags.ts";
 import { formatJoinLines } from "./join_commands.ts";
 
-/** The barrier is the synchronous commit that a new primary makes before it admits clients. */
 const DURABILITY_NOTE =
   "pgraft protects acknowledged commits from the moment that its primary first accepts writes, unless " +
   "synchronous_mode is off.";

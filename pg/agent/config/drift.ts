@@ -2,8 +2,6 @@
  * Tracks outside changes, such as ALTER SYSTEM, to the settings that pgraft manages (R27). The log names the range of
  * WAL in which a change happened, because commits in it may not have waited for standbys.
  *
- * References such as R27 are to docs/internals/rules.md.
- *
  * @module
  */
 import { formatLsn, type Lsn } from "../../../base/mod.ts";

@@ -2,8 +2,6 @@
  * Tracks the parameters that are in PostgreSQL's files, but that a reload could not apply. Most wait for a restart. A
  * standby can lower some, such as `max_connections`, only after its primary has (T30).
  *
- * References such as T30 are to docs/internals/rules.md.
- *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";

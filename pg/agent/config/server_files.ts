@@ -5,10 +5,6 @@
  * Writing a file does not change the running server. So two states are tracked: `written` is in the files, and
  * `rendered` is what the server is known to have loaded. Decisions that affect safety use only the latter.
  *
- * A server is open if it admits clients, and closed if it admits only pgraft and replication.
- *
- * References such as R22 are to docs/internals/rules.md.
- *
  * @module
  */
 import { nullIf } from "../../../base/mod.ts";

@@ -4,8 +4,6 @@
  *
  * The getters return live values. A value that was destructured before an `await` may be outdated after it.
  *
- * References such as R37 are to docs/internals/rules.md.
- *
  * @module
  */
 import { type Clock, type HostPort, messageOf, pause, Scope, Waker } from "../../../base/mod.ts";

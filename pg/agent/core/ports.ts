@@ -2,10 +2,6 @@
  * The agent's dependencies on its node and on PostgreSQL. The server implements these interfaces for production, and
  * the simulator implements them on virtual time, so both run the same agent.
  *
- * An epoch is the numbered term of one primary.
- *
- * References such as R15 are to docs/internals/rules.md.
- *
  * @module
  */
 import type { Clock, HostPort, Lsn, Random } from "../../../base/mod.ts";

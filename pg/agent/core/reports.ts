@@ -1,8 +1,6 @@
 /**
  * Broadcasts this node's reports. They double as its heartbeat: the leader considers a node unreachable when they stop.
  *
- * References such as R10 are to docs/internals/rules.md.
- *
  * @module
  */
 import type { Draft } from "../../cluster/mod.ts";

@@ -1,10 +1,8 @@
 /**
  * Stores the agent's durable state and its replication password, as two JSON files in the agent's directory.
  *
- * The state includes the pledge: the promise to follow no primary of an earlier epoch (the numbered term of a primary).
- * If a restart lost it, a standby could reconnect to a deposed primary and confirm its commits (R15).
- *
- * References such as R15 are to docs/internals/rules.md.
+ * The state includes the pledge. If a restart lost it, a standby could reconnect to a deposed primary and confirm its
+ * commits (R15).
  *
  * @module
  */

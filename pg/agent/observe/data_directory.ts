@@ -2,10 +2,8 @@
  * Classifies the content of the data directory. The result decides whether a clone may replace it, so anything that
  * might be someone else's data, or might still be intact, bars a clone.
  *
- * A directory's identity is its incarnation, which is stored both in the agent's state and in a marker file within the
- * directory. The two differ if someone has replaced the directory.
- *
- * References such as R3 are to docs/internals/rules.md.
+ * A directory's incarnation is stored both in the agent's state and in a marker file within the directory. The two
+ * differ if someone has replaced the directory.
  *
  * @module
  */

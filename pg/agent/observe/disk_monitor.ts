@@ -1,8 +1,6 @@
 /**
  * Samples the free space of the data and WAL disks. It has a separate loop, so that a hung disk delays no other check.
  *
- * References such as R42 are to docs/internals/rules.md.
- *
  * @module
  */
 import { delayToNextTick } from "../../../base/mod.ts";

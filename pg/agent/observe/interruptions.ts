@@ -2,8 +2,6 @@
  * Counts how often a standby has recently lost all contact with the primary. Any message ends a silence, so a link that
  * keeps coming back never causes a failover (R7). The count lets the status report it instead (R51).
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { activeEpoch, type Epoch, primaryId } from "../../cluster/mod.ts";

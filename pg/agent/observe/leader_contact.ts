@@ -7,8 +7,6 @@
  *     unconfirmed --failure--> leaderless --success--> confirmed (final)
  *          +------------------success--------------------^
  *
- * References such as R15 are to docs/internals/rules.md.
- *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";

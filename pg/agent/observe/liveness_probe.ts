@@ -2,8 +2,6 @@
  * Detects a server that hangs although its processes exist (R9). A primary gets a write probe (`write_probe.ts`), and a
  * standby gets a new connection.
  *
- * References such as R9 are to docs/internals/rules.md.
- *
  * @module
  */
 import { delayToNextTick } from "../../../base/mod.ts";

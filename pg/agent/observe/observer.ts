@@ -9,8 +9,6 @@
  *     the query succeeds     -> primary, standby, or hung if new connections get no response
  *     the query fails        -> starting, primary, standby or hung
  *
- * References such as R37 are to docs/internals/rules.md.
- *
  * @module
  */
 import { type Draft, newestGrant, primaryId } from "../../cluster/mod.ts";

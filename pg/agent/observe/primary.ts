@@ -2,8 +2,6 @@
  * Builds the view of a primary from a query, the progress of its standbys and the write probe. Only the probe and the
  * system check decide that a primary has failed: a query may merely be waiting for a lock (R9).
  *
- * References such as R9 are to docs/internals/rules.md.
- *
  * @module
  */
 import type { ServerObservation } from "../../instance/mod.ts";

@@ -2,8 +2,6 @@
  * Remembers what the last successful query found on the local server. The plan and the report still need its slots,
  * roles and version while it does not respond (R37).
  *
- * References such as R37 are to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";

@@ -4,10 +4,7 @@
  * PostgreSQL's own positions are unreliable after a restart (T12). So while a standby does not stream, its end of WAL
  * is read from the files (R13).
  *
- * An epoch is the term of one primary, and its grant is the Raft entry that names that primary and its timeline. As in
- * PostgreSQL, an LSN of 0 means that the position is unknown. Parameters named `postmaster` are PIDs.
- *
- * References such as T12 are to docs/internals/rules.md.
+ * As in PostgreSQL, an LSN of 0 means that the position is unknown. Parameters named `postmaster` are PIDs.
  *
  * @module
  */

@@ -2,8 +2,6 @@
  * Tracks the standbys of a primary. `pg_stat_replication` alone is not enough: a machine that has lost power keeps its
  * walsender until that times out. So a standby that is behind and flushes nothing counts as absent too (R6, R40).
  *
- * References such as R6 are to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
@@ -47,9 +45,9 @@ export class StandbyProgress {
   }
 
   /**
-   * The standbys that are connected for this primary's term (its epoch). An `application_name` encodes the epoch and
-   * the standby's data directory (`copy`). A name with another epoch is not in `synchronous_standby_names`, and so
-   * confirms no commit (R3).
+   * The standbys that are connected for this primary's epoch. An `application_name` encodes the epoch and the standby's
+   * data directory (`copy`). A name with another epoch is not in `synchronous_standby_names`, and so confirms no commit
+   * (R3).
    */
   #connectedStandbys({ replication }: ServerObservation): StandbyView[] {
     const standbys: StandbyView[] = [];

@@ -2,8 +2,6 @@
  * Checks for local system errors, such as I/O errors, a read-only file system or a failed fork (R9). Standbys check
  * too, so that a cause which they share with the primary starts no failover.
  *
- * References such as R9 are to docs/internals/rules.md.
- *
  * @module
  */
 import { delayToNextTick } from "../../../base/mod.ts";

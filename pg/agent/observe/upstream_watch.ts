@@ -2,8 +2,6 @@
  * Measures whether a standby's upstream is alive, and whether its WAL arrives. The leader uses this evidence to tell a
  * dead primary from a dead agent (R7), and to replace a primary that its standbys cannot reach (R40).
  *
- * References such as R7 are to docs/internals/rules.md.
- *
  * @module
  */
 import { type Clock, type Lsn, type PortState, withTimeout } from "../../../base/mod.ts";

@@ -4,8 +4,7 @@
  * The probe commits locally, so an unreachable standby does not make the primary look hung. Whether standbys have
  * flushed it is checked afterwards, in `confirm()`.
  *
- * The sync rule names the synchronous standbys, and the number k of them that must flush each commit. A probe is
- * confirmed once k of them have flushed it. Rule numbers refer to docs/internals/rules.md.
+ * A probe is confirmed once k standbys of the sync rule have flushed it.
  *
  * @module
  */
@@ -91,7 +90,7 @@ export class WriteProbe {
     return this.#acknowledgedAtMs;
   }
 
-  /** Records that k standbys have just flushed a barrier, the test commit that verifies a sync rule. */
+  /** Records that k standbys have just flushed a barrier. */
   recordBarrier(): void {
     this.#acknowledgedAtMs = this.ctx.nowMs;
   }

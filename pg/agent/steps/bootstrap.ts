@@ -4,15 +4,15 @@
  * The leader may appoint another node meanwhile. Only the first accepted announcement counts, and a node that loses
  * this race moves its database aside.
  *
- * The data directory gets its incarnation, a random identity, only when the database is complete. A directory without
- * one is never announced. Rule numbers refer to docs/internals/rules.md.
+ * The data directory gets its incarnation only when the database is complete. A directory without one is never
+ * announced.
  *
  * @module
  */
 import type { Context } from "../core/context.ts";
 import { assignIncarnation } from "./incarnation.ts";
 
-/** An epoch is the term of one primary. This is the one that starts if the announcement is accepted. */
+/** The epoch that starts if the announcement is accepted. */
 const FIRST_EPOCH = 1;
 
 /** The bootstrap node's operations on its data directory. Each can be repeated after a crash. */

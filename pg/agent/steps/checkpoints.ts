@@ -2,8 +2,6 @@
  * A primary's two explicit checkpoints: one before a switchover, to shorten the shutdown (R32), and one after a
  * promotion, for pg_rewind (T17). Both may take minutes, so they run in the background.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
@@ -25,7 +23,7 @@ const CLIENTS_FIRST_MS = 200;
 
 /** Runs the checkpoints, and records which have finished. */
 export class Checkpoints {
-  /** The last epoch (a primary's term) whose checkpoint after the promotion has finished; 0 for none. */
+  /** The last epoch whose checkpoint after the promotion has finished; 0 for none. */
   #checkpointEpoch: Epoch = 0;
   /** The number of the last switchover that no longer waits for a checkpoint; 0 for none. */
   #preparedSwitchover = 0;

@@ -2,12 +2,9 @@
  * Switches over before the primary's node shuts down, so that the cluster need not detect a failure first (R32). The
  * node stops in any case, so every wait has a timeout, after which the next step follows.
  *
- * A switchover ends the epoch, which is the term of one primary, and takes the cluster through these phases:
+ * A switchover ends the epoch, and takes the cluster through these phases:
  *
  *     open -> sealing -> granted -> open
- *
- * A node seals by ceasing to write or receive WAL and reporting its final position. The leader then grants the next
- * epoch to one node, which is promoted and opens to clients. Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */

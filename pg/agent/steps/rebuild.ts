@@ -2,11 +2,8 @@
  * Clones and rewinds the data directory (R29).
  *
  * The agent may crash at any line here. So the durable state never claims more than the directory holds: the old
- * identity is dropped before the data is replaced, and the new identity or epoch is saved only after the data is
+ * incarnation is dropped before the data is replaced, and the new incarnation or epoch is saved only after the data is
  * complete.
- *
- * That identity is the directory's incarnation, and an epoch is the term of one primary. Rule numbers refer to
- * docs/internals/rules.md.
  *
  * @module
  */

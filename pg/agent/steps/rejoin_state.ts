@@ -9,7 +9,7 @@
  *     idle, fetching --- wal_fetched ---------------> fetching
  *     fetching --------- rejoined, archive_failed --> idle
  *
- * Failures are recorded per epoch, which is the term of one primary. Rule numbers refer to docs/internals/rules.md.
+ * Failures are recorded per epoch.
  *
  * @module
  */

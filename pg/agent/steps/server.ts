@@ -1,9 +1,8 @@
 /**
- * Controls a running PostgreSQL server: opens it to clients, closes it, and stops it. A closed server's pg_hba.conf
- * admits only pgraft and replication (R22). Whatever is known about a server is discarded when it stops, in `forget()`.
+ * Controls a running PostgreSQL server: opens it to clients, closes it, and stops it (R22). Whatever is known about a
+ * server is discarded when it stops, in `forget()`.
  *
- * A primary may open only after a barrier: a test commit that was flushed by enough of the synchronous standbys, which
- * the sync rule names. Rule numbers refer to docs/internals/rules.md.
+ * A primary may open only after a barrier.
  *
  * @module
  */

@@ -1,11 +1,8 @@
 /**
  * Starts the local PostgreSQL server.
  *
- * A server always starts closed, which means that pg_hba.conf admits only pgraft and replication (R22). Opening is a
- * separate step, which the plan takes once a standby streams or a primary has passed its barrier.
- *
- * The barrier is a test commit that the synchronous standbys must flush, and the sync rule names those standbys. Rule
- * numbers refer to docs/internals/rules.md.
+ * A server always starts closed (R22). Opening is a separate step, which the plan takes once a standby streams or a
+ * primary has passed its barrier.
  *
  * @module
  */
@@ -89,8 +86,8 @@ export class ServerStarter {
   }
 
   /**
-   * Restarts a cleanly stopped primary without recovery, which preserves its unlogged tables (R42). Its new epoch, or
-   * term as the primary, is saved before it can write WAL.
+   * Restarts a cleanly stopped primary without recovery, which preserves its unlogged tables (R42). Its new epoch is
+   * saved before it can write WAL.
    */
   async startPrimary(rule: SyncRule): Promise<void> {
     const { pg, store } = this.#ctx;

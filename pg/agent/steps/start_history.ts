@@ -5,8 +5,6 @@
  * - Hot standby needs more than plain recovery does, such as the locks of the primary's transactions. So after starts
  *   that failed, one is attempted as a warm standby, with `hot_standby` off (R19).
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { backoffMs, type Clock } from "../../../base/mod.ts";
@@ -37,7 +35,7 @@ export class StartHistory {
   #attempts = { hot: 0, warm: 0 };
   /** When a warm standby should try hot standby again. */
   #hotStandbyDueAtMs = -Infinity;
-  /** The last epoch (a primary's term) in which a stuck standby was restarted; 0 for none. */
+  /** The last epoch in which a stuck standby was restarted; 0 for none. */
   #restartedEpoch: Epoch = 0;
   #hasPromotionDied = false;
 

@@ -5,9 +5,6 @@
  * failover relies on that when it takes the standby's position as final (R12). So an upstream is saved before it is
  * configured, and cleared after the walreceiver has exited.
  *
- * An epoch is the term of one primary. A pledge to an epoch is this node's durable promise never to follow the primary
- * of an earlier one. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { applicationName, slotName, UNCOUNTED } from "../../cluster/mod.ts";

@@ -4,8 +4,6 @@
  * A task stays in the replicated state until its outcome is committed. The plan calls `runTask()` repeatedly until
  * then: first to start the task, and afterwards to check whether it has finished.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";

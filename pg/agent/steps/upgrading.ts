@@ -11,8 +11,6 @@
  *     discard       removes the new directory of an upgrade that was abandoned
  *     drop_former   removes the old version's directory
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { messageOf, pause, present } from "../../../base/mod.ts";

@@ -1,10 +1,6 @@
 /**
  * Fetches WAL segments that a standby cannot get by streaming: from the archive if its upstream has removed them (R41),
- * or from another node's agent during a failover (R16).
- *
- * A failover starts a new epoch, the term of one primary. In it every node seals: it stops receiving WAL and reports
- * its final position. If the candidate for promotion is behind another node, it copies the difference in a catch-up,
- * and seals again. Rule numbers refer to docs/internals/rules.md.
+ * or from another node's agent in a catch-up during a failover (R16).
  *
  * @module
  */

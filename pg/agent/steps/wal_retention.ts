@@ -3,8 +3,6 @@
  * their upstream. An unused slot never advances, so it is moved to the position that its member reports. Errors are
  * only logged, because slots must never block a failover.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type Lsn, messageOf } from "../../../base/mod.ts";
@@ -23,7 +21,7 @@ export async function retainWal(ctx: Context, epoch: Epoch): Promise<void> {
   }
 }
 
-/** The positions to which unused slots can advance, by slot name. `epoch` identifies the current primary's term. */
+/** The positions to which unused slots can advance, by slot name. `epoch` is that of the current primary. */
 function unusedSlotPositions({ options, ports, state }: Context, epoch: Epoch): Map<string, Lsn> {
   const positions = new Map<string, Lsn>();
   for (const id of state.members.keys()) {

@@ -2,9 +2,6 @@
  * The barrier is a test commit that k standbys of a sync rule must flush (R20). WAL is sequential, so they then have
  * every earlier commit too. Only after that may clients connect to a new primary, and older sync rules be retired.
  *
- * A sync rule names the synchronous standbys, and the number k of them that must flush each commit. The placeholder is
- * a value of `synchronous_standby_names` that no standby matches. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type Lsn, pollUntil } from "../../../base/mod.ts";
@@ -126,8 +123,8 @@ export class Barrier {
     for (const { name, flushLsn } of replication) {
       const named = parseApplicationName(name);
       const hasFlushed = flushLsn !== null && flushLsn >= lsn;
-      // A standby whose name has another epoch (a primary's term) does not count. In a failover it would report its
-      // position in that epoch, and could lose to a node with less WAL (R3).
+      // A standby whose name has another epoch does not count. In a failover it would report its position in that
+      // epoch, and could lose to a node with less WAL (R3).
       if (named?.epoch !== rule.epoch || !hasFlushed) continue;
       if (hasDataDir(rule.standbys, named.copy)) holders.add(name);
     }

@@ -1,6 +1,5 @@
 /**
- * Counts the failures of a takeover. A node takes over when the leader has granted it an epoch, a term as the primary.
- * It must then be promoted and pass the barrier, a test commit that its synchronous standbys flush.
+ * Counts the failures of a takeover.
  *
  * The agent's planner uses the count to back off, and finally to report that the node cannot open to clients, so that
  * the leader tries another (R49 in docs/internals/rules.md).

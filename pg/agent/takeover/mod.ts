@@ -8,6 +8,8 @@
  *
  * A running primary repeats steps 1 and 3, without closing, whenever its sync rule changes (R18).
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg/agent/config, pg/agent/core, pg/agent/observe, pg/agent/steps, pg/cluster, pg/instance,
  * pg/policy.
  *

@@ -2,9 +2,6 @@
  * The last step of a takeover: records in the Raft log that the barrier has passed, and admits clients. If the epoch
  * has ended meanwhile, the command is refused and the server stays closed (R20).
  *
- * An epoch is the term of one primary. The barrier is that primary's test commit, which shows that enough synchronous
- * standbys have all of its WAL. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type Epoch, recordOf } from "../../cluster/mod.ts";

@@ -1,9 +1,8 @@
 /**
  * Promotes the local standby, and commits the fork point of its new timeline to the Raft log (R17, R19).
  *
- * The leader's grant appoints this node as the primary for one term, or epoch. It assigns the timeline, and records the
- * WAL position for which the node was chosen. The server stays closed to clients until it has passed the barrier, a
- * test commit that the standbys named in the sync rule must flush. Rule numbers refer to docs/internals/rules.md.
+ * The grant assigns the timeline, and records the WAL position for which the node was chosen. The server stays closed
+ * to clients until it has passed the barrier.
  *
  * @module
  */

@@ -2,9 +2,6 @@
  * Applies a sync rule to PostgreSQL's `synchronous_standby_names`. The new list is not relied on until a barrier has
  * passed under it (R18, R20).
  *
- * A sync rule names the synchronous standbys of an epoch (one primary's term), and how many must flush each commit. A
- * barrier is a test commit that so many of them have flushed. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { describeQuorum } from "../../../base/mod.ts";

@@ -4,7 +4,7 @@
  * A job moves through the states waiting, assigned and running, and ends as done or failed. At most one job is active,
  * and it is always the last in `jobs`.
  *
- * An epoch is the term of one primary. `garbage` lists the IDs of backups whose objects still have to be removed.
+ * `garbage` lists the IDs of backups whose objects still have to be removed.
  *
  * @module
  */

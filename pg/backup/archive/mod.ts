@@ -5,6 +5,8 @@
  * Start with `types.ts` and `reducer.ts` for the state, and `layout.ts` for the repository. `wal_writer.ts` is the
  * write path, and `restore_plan.ts` the read path.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base.
  *
  * @module

@@ -5,8 +5,7 @@
  * This file handles the life cycle of archives and the progress of WAL archiving. Jobs and base backups are in
  * `job_reducer.ts`.
  *
- * An epoch is the term of one primary, and is open while that primary serves clients. The cluster writes to one current
- * archive. Former archives are those that it left at a major upgrade or its rollback.
+ * The cluster writes to one current archive. Former archives are those that it left at a major upgrade or its rollback.
  *
  * ```text
  * begin --> current --end, isFollowed--> former --expire--> expired --forget--> dropped

@@ -4,8 +4,7 @@
  * These types are stored in the Raft log, in snapshots and partly in the repository, so their field names are a
  * persisted format. In them, `target` means the backup repository.
  *
- * An archive holds the base backups and WAL of one database within a repository. An epoch is the term of one primary,
- * and is open while that primary serves clients. Times are Unix milliseconds.
+ * Times are Unix milliseconds.
  *
  * @module
  */

@@ -4,6 +4,8 @@
  * Start with `base_backup.ts` for a backup, and with `recovery.ts` for a restore. Both hand the heavy work to the tasks
  * in `tasks.ts`.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg/backup/archive, pg/cluster, pg/instance.
  *
  * @module

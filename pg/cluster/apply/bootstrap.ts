@@ -1,8 +1,6 @@
 /**
  * Applies the commands that give a cluster its first database (R34). The leader appoints a node, which creates or
- * adopts a database and announces it. That node becomes the first primary, whose term is epoch 1.
- *
- * R numbers refer to docs/internals/rules.md.
+ * adopts a database and announces it. That node becomes the primary of epoch 1.
  *
  * @module
  */

@@ -5,12 +5,6 @@
  * A command may come from a deposed leader or a delayed agent. So each function first checks that the state is still
  * the one that the command expects (R10), and otherwise returns the reason for refusing it.
  *
- * An epoch is the term of one primary. In an *attempt*, all nodes *seal*: they stop receiving WAL and report their
- * final position. The *grant* names the next primary, the *winner*. It *opens* to clients after a *barrier*: a commit
- * that its standbys have flushed as required by a *sync rule*, the replicated form of `synchronous_standby_names`.
- *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type {

@@ -1,12 +1,8 @@
 /**
- * Applies a grant, which names the next primary, the *winner* (R17). A wrong grant would lose acknowledged commits, so
- * the evidence on which the leader has made its choice is checked again here.
+ * Applies a grant (R17). A wrong grant would lose acknowledged commits, so the evidence on which the leader has made
+ * its choice is checked again here.
  *
- * The evidence is a list of *seals*: the final WAL positions of nodes that have stopped replicating. They *cover* a
- * sync rule (a primary's quorum of synchronous standbys) if one of them must have every commit acknowledged under it
- * (R2).
- *
- * R and T numbers refer to docs/internals/rules.md.
+ * The evidence is a list of seals, which must cover the sync rules (R2).
  *
  * @module
  */
@@ -18,9 +14,7 @@ import { isBelowFlushed, mayContinueTimeline } from "../lineage.ts";
 import { newestRule, uncoveredRules } from "../rules.ts";
 import { amendRecord, type ClusterState, grantOf, patchMember, recordOf, type Transition } from "../state.ts";
 
-/**
- * Gives an epoch (a primary's term) to its winner. That ends the phase `sealing`, so a second grant is refused (R10).
- */
+/** Gives an epoch to its winner. That ends the phase `sealing`, so a second grant is refused (R10). */
 export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn } = command;

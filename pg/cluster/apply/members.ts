@@ -2,11 +2,6 @@
  * Applies the commands that register, change and remove database nodes. Each function returns the next state, or the
  * reason for refusing the command.
  *
- * A *sync rule* names the data directories of a primary and its synchronous standbys. A data directory is identified by
- * its member and an *incarnation*, which changes with each clone.
- *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type {

@@ -3,8 +3,6 @@
  * from here must be deterministic. That includes the order of keys, which snapshots preserve and `tests/compatibility`
  * checks.
  *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { ClusterCommand, CommandResult } from "../commands.ts";

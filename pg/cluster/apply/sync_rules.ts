@@ -2,10 +2,6 @@
  * Applies the commands about an epoch's synchronous standbys. PostgreSQL cannot switch to a new sync rule atomically,
  * so a change takes two commands, and a failover between them must preserve the commits made under both (R18).
  *
- * A *sync rule* lists the standbys, and how many of them must flush each commit. An *epoch* is the term of one primary.
- *
- * R numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { FlushedCommand, ProposeRuleCommand, RetireRulesCommand } from "../commands.ts";

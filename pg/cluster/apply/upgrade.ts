@@ -1,10 +1,7 @@
 /**
  * The state transitions of an in-place major upgrade (R44). Start with {@linkcode applyUpgrade}.
  *
- * A node is *linked* once it has built its new data directory. The *kept* standby stays on the old version, for a
- * rollback.
- *
- * R numbers refer to docs/internals/rules.md.
+ * The *kept* standby stays on the old version, for a rollback.
  *
  * @module
  */

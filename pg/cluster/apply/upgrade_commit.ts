@@ -5,11 +5,7 @@
  * and sync rules. If a standby can be spared, it stays on the old version (`kept`), and the old grants are saved
  * (`former`). A rollback restores both. Releasing that standby upgrades it too, and makes the upgrade final.
  *
- * A *grant* records the primary of an epoch and where its WAL begins, and a *sync rule* lists its synchronous standbys.
- * A node is *linked* once it has built its new data directory. A member whose `incarnation` is null has no registered
- * data directory.
- *
- * R numbers refer to docs/internals/rules.md.
+ * A member whose `incarnation` is null has no registered data directory.
  *
  * @module
  */

@@ -2,6 +2,8 @@
  * Rebuilds a standby's data directory from another server, by a clone or a rewind. Start with rejoin.ts. file_pieces.ts
  * holds the file-level steps that clones share with backups and major upgrades.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg/instance/config, pg/instance/host, pg/instance/server, pg/instance/wal.
  *
  * @module

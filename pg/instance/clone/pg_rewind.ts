@@ -1,10 +1,6 @@
 /**
  * Runs pg_rewind. The program has a single exit code for all errors, so what happened has to be parsed from its output.
  *
- * The "fork" is the WAL position at which the local history diverges from that of the source server.
- *
- * Numbers such as T17 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { join } from "node:path";

@@ -3,10 +3,8 @@
  * directory, and replaces the old one only when it is complete. A rewind is much faster, but modifies the directory in
  * place, so an interrupted one must be followed by a clone.
  *
- * A marker file beside the data directory records that a rewind is in progress. Both operations leave a "closed
- * standby": a directory that starts in recovery and rejects clients, so that it cannot become a second primary.
- *
- * Numbers such as R29 refer to docs/internals/rules.md.
+ * A marker file beside the data directory records that a rewind is in progress. Both operations leave a closed standby,
+ * so that the directory cannot become a second primary.
  *
  * @module
  */

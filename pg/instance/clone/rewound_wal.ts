@@ -1,8 +1,6 @@
 /**
  * Cleans up `pg_wal` after pg_rewind, which undoes the diverged changes in the data files but keeps their WAL.
  *
- * Numbers such as T42 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { join } from "node:path";

@@ -7,11 +7,6 @@
  * `pgraft_hba.conf` and `pgraft_ident.conf` hold the current access rules, and only pgraft's command line names them.
  * The standard `pg_hba.conf` always rejects clients, so a server that someone else starts cannot serve any (R25).
  *
- * A server is "closed" while its access rules admit only the agent and the other members, and "open" once they admit
- * clients too.
- *
- * Numbers such as R27 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { join } from "node:path";

@@ -1,6 +1,6 @@
 /**
- * Generates pg_hba.conf and pg_ident.conf. These files are also how pgraft fences a server: a "closed" one admits only
- * the agent and the other members, and an "open" one also applies the user's rules.
+ * Generates pg_hba.conf and pg_ident.conf. These files are also how pgraft fences a server: the user's rules apply only
+ * while it is open.
  *
  * @module
  */

@@ -7,8 +7,6 @@
  * The "limits" are five settings, such as `max_connections`, that must be at least as high on a standby as on its
  * primary. pg_control records the primary's values.
  *
- * Numbers such as R24 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { STANDBY_LIMIT_NAMES } from "../host/control_file.ts";

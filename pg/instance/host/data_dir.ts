@@ -14,8 +14,6 @@
  *
  * A method that deletes data takes an `Expendable`, with which the caller states why the data is no longer needed.
  *
- * Numbers such as R13 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { basename, dirname, join } from "node:path";

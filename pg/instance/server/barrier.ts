@@ -5,8 +5,6 @@
  * The writes are logical messages, so they need no table. While wraparound protection blocks transactions,
  * `writeRecord()` takes the place of `commit()`, and `isListPublished()` that of `isCommitWaiting()`.
  *
- * Numbers such as R20 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { endOf, type Lsn, messageOf, parseLsn, present } from "../../../base/mod.ts";

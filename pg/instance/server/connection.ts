@@ -4,8 +4,6 @@
  * The agent must stay responsive when the server is not. So every statement has a deadline, waits for catalog locks are
  * cut short (R37), and unauthenticated clients are evicted if they occupy all connection slots.
  *
- * Numbers such as R37 refer to docs/internals/rules.md.
- *
  * @module
  */
 import { endOf, messageOf, nullIfClosed } from "../../../base/mod.ts";

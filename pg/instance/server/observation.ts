@@ -4,8 +4,6 @@
  *
  * Owned settings are the PostgreSQL parameters that pgraft controls. Rendering writes them to the configuration files.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type Lsn, parseLsn } from "../../../base/mod.ts";

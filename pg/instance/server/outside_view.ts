@@ -2,8 +2,6 @@
  * Observes a server without a query, from postmaster.pid, pg_control and process titles (R37). This works while it
  * accepts no connections, or while a lock on a catalog blocks every query.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type Lsn, parseLsn, pathExists } from "../../../base/mod.ts";

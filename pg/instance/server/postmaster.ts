@@ -2,8 +2,6 @@
  * Finds, pings and kills the postmaster of a data directory. PostgreSQL outlives the agent, so it is discovered from
  * `postmaster.pid` and /proc instead of being tracked as a child process.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { readCpuWaitMs, readProcessStat, readTextFileIfExists, removeIfExists, sendSignal } from "../../../base/mod.ts";

@@ -4,8 +4,6 @@
  * Backends are always terminated with SIGTERM, never cancelled with SIGINT: a commit that is cancelled while it waits
  * for standbys reports success (R26).
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { nullIf, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";

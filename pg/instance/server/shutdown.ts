@@ -10,8 +10,6 @@
  *     3. Kill the archiver, if it was suspended.
  *     4. After `timeoutMs`, kill whatever is left.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { nullIfSystemError, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";

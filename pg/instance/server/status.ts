@@ -1,8 +1,6 @@
 /**
  * Reports the state and health of a running server. It only gathers evidence; pg/policy decides what to do about it.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { nullIfSystemError } from "../../../base/mod.ts";

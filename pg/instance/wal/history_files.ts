@@ -1,7 +1,7 @@
 /**
  * Reads and writes the timeline history files in `pg_wal`. A real one lists where each ancestor timeline ended. A
- * "filler" lists nothing, and only makes PostgreSQL skip that timeline number at a promotion. That lets the cluster
- * give each primary a timeline number that no other has used.
+ * filler lists nothing, and only makes PostgreSQL skip that timeline number at a promotion. That lets the cluster give
+ * each primary a timeline number that no other has used.
  *
  * @module
  */

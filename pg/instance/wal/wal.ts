@@ -2,12 +2,9 @@
  * Inspects and edits an instance's `pg_wal` without querying the server.
  *
  * The cluster assigns each promotion its timeline number, whereas PostgreSQL picks the first number without a history
- * file. pgraft steers that choice with "fillers": placeholder history files for the numbers to skip (R17).
+ * file. pgraft steers that choice with fillers for the numbers to skip (R17).
  *
- * For example, to promote from timeline 5 to 9, it writes fillers for 6, 7 and 8. A timeline's fork is the LSN at which
- * it branches off from its parent.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * For example, to promote from timeline 5 to 9, it writes fillers for 6, 7 and 8.
  *
  * @module
  */

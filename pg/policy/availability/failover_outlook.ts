@@ -2,8 +2,6 @@
  * Predicts whether an automatic failover will end the present outage, and when. It is for display: the deadlines and
  * conditions are those of `primary_failure.ts`, which alone decides.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

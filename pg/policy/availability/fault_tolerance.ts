@@ -3,9 +3,6 @@
  * loss (`rehearsal.ts`), and checks the outcome against the reports. Each `why…` function returns the first blocker
  * that it finds, or null if there is none.
  *
- * The *sync rule* says which standbys, and how many, must flush each commit. A failover ends with a *grant*, which
- * gives the next epoch (a primary's term) to one node, the *winner*.
- *
  * @module
  */
 import { present } from "../../../base/mod.ts";

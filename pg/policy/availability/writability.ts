@@ -2,9 +2,6 @@
  * Derives from the agents' reports whether the cluster accepts writes. A positive result needs recent evidence; the
  * absence of errors is not enough.
  *
- * Each epoch (a primary's term) has three phases. The primary is chosen during `sealing`, promotes during `granted`,
- * and accepts clients in `open`.
- *
  * @module
  */
 import {

@@ -2,10 +2,6 @@
  * The state that an agent keeps on disk. It records what the node has promised, and which history its data directory is
  * on, so that both survive a crash.
  *
- * An *epoch* is the numbered term of one primary. A *position* is an epoch and an LSN in its history.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";

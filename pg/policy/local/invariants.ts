@@ -1,9 +1,6 @@
 /**
  * The last line of defense before the agent promotes, opens, rewinds or deletes. The executor checks every step here.
  *
- * A *grant* is the Raft entry that lets one node promote for an epoch. That node *opens* (accepts clients) only after a
- * *barrier*, a commit that its synchronous standbys have flushed. A *pledge* is a promise to ignore older epochs.
- *
  * @module
  */
 import { invariant } from "../../../base/mod.ts";

@@ -2,11 +2,7 @@
  * Relates the local data directory to the replicated state: whether it is registered, whether it holds the current
  * grant, and where its WAL ends in the history of epochs.
  *
- * An *epoch* is one primary's term. Its *grant* is the Raft entry that names that primary's data directory (the
- * *winner*), its timeline and its parent epoch. An *incarnation* tells a node's successive data directories apart. A
- * *position* is an epoch and an LSN. Timelines cannot serve for that, because two promotions may pick the same number.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * Positions use epochs instead of timelines, because two promotions may pick the same number.
  *
  * @module
  */

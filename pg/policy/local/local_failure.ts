@@ -2,11 +2,6 @@
  * A primary's own verdict on whether it can continue its epoch. The agent only reports a failure. The leader
  * decides whether a failover would help.
  *
- * A *grant* gives an epoch (a primary's term) to one node, the *winner*. In its *takeover*, the winner promotes, passes
- * a *barrier* (a commit that its synchronous standbys must flush), and then *opens* to clients.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, type FailoverDeadlines, type Grant, newestRule } from "../../cluster/mod.ts";

@@ -3,11 +3,6 @@
  * slots, and consumers receive only WAL that enough standbys have flushed. Otherwise a subscriber could hold rows that
  * the next primary lacks.
  *
- * The *sync rule* names the synchronous standbys, k of which must flush each commit. A primary is *open* once it
- * accepts clients.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

@@ -4,15 +4,6 @@
  *
  * Each planner returns the first step that is not done yet, so the order of its checks is the order of the protocol.
  *
- * An *epoch* is one primary's term, and an *attempt* is the search for the next primary. The phases are:
- *
- *     sealing   Each node *pledges* on disk to follow no older epoch. It then *seals*: it stops receiving WAL, and
- *               reports its final position.
- *     granted   The leader has committed a *grant* to one node, the *winner*, which promotes. The others follow it.
- *     open      The winner accepts clients. A server that rejects them is *closed*.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

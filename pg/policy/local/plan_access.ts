@@ -2,9 +2,7 @@
  * Keeps the replication roles and physical slots of the local server in line with the membership. A node that is being
  * removed keeps its access until no sync rule names it, because commits may still wait for it (R18).
  *
- * A *sync rule* is a committed list of synchronous standbys. Each planner returns null if there is nothing to do.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * Each planner returns null if there is nothing to do.
  *
  * @module
  */

@@ -2,14 +2,9 @@
  * Plans the steps that make a node a streaming standby of the epoch's primary. The grants, and not PostgreSQL's
  * timelines, decide whether its WAL is part of that primary's history (R29, T27).
  *
- * An *epoch* is one primary's term. Its *grant* is the Raft entry that names that primary, the *winner*. The winner
- * *opens* to clients after a *barrier*, a commit that its synchronous standbys must flush.
- *
  *     old epoch  ----A----+----B      A standby whose WAL ends at A can follow. One at B has diverged, and is
  *                         |           rewound to the fork. One whose history is unknown is cloned.
  *     new epoch           +--------
- *
- * Rule numbers refer to docs/internals/rules.md.
  *
  * @module
  */

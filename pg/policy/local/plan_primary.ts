@@ -4,16 +4,6 @@
  * A grant is good for one promotion. If the primary stops afterwards, it only reports that and waits for the next
  * attempt: crash recovery would expose commits that no standby has confirmed (R24).
  *
- * Terms:
- *
- * - An *epoch* is one primary's term. Its *grant* is the Raft entry that names that primary, the *winner*.
- * - In an *attempt* to choose the next winner, nodes *seal*: they stop receiving WAL and report where it ends.
- * - A *sync rule* names the synchronous standbys, k of which must flush each commit.
- * - A *barrier* is a commit that k standbys are seen to flush, which shows that they have all earlier WAL too.
- * - A server is *closed* while pg_hba.conf rejects clients, and *open* otherwise.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, continuesTimeline, isRuleChanging, newestRule, type SyncRule } from "../../cluster/mod.ts";

@@ -3,10 +3,7 @@
  * they wait until the new primary is known to be a usable source. A clone also waits until no commit depends on the old
  * data (R4).
  *
- * A *sync rule* names the synchronous standbys. A *barrier* is a commit that enough of them flush. A new primary needs
- * one before it accepts clients (phase `open`), and a new rule needs one before the older rules are retired.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * A new primary needs a barrier before it opens, and a new sync rule needs one before the older rules are retired.
  *
  * @module
  */

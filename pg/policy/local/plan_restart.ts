@@ -2,10 +2,6 @@
  * Detects a standby that runs, but will not make progress until PostgreSQL is restarted. A stuck standby is restarted
  * at most once per epoch, so that a cause which a restart does not fix leads to no restart loop.
  *
- * An *epoch* is one primary's term, and its *grant* records that primary and its timeline.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type ClusterState, grantOf, newestEpoch } from "../../cluster/mod.ts";

@@ -1,13 +1,10 @@
 /**
- * Plans how a node *seals*, or fixes the end of its WAL, for an *attempt* to choose the next primary (R12).
+ * Plans how a node seals, or fixes the end of its WAL, for an attempt (R12).
  *
  * A primary stops, and a standby disconnects. Only then may the node report its position: a standby that still streamed
  * could confirm a commit that the next primary lacks (T13).
  *
- * Before that, the node saves a *pledge* to follow no primary of an older epoch (term). If the leader's candidate lacks
- * WAL, the leader orders a *catch-up*, in which that node fetches the WAL from a sealed one.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * Before that, the node saves its pledge. If the leader's candidate lacks WAL, the leader orders a catch-up.
  *
  * @module
  */

@@ -6,8 +6,6 @@
  * its system identifier. Once the leader *commits* the upgrade, each node swaps that directory into place. One standby
  * may stay on the old version for a rollback. *Programs* are the binaries of one major version.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

@@ -2,10 +2,7 @@
  * Plans the upkeep around the main step: applying configuration, maintaining slots, and supervising
  * background work. Upkeep steps are independent of each other, and a failed one never blocks a failover.
  *
- * `steps.ts` describes each step. In phase `granted`, a new primary has been chosen. The phase becomes `open`, and
- * clients are accepted, after a *barrier*: a commit that enough synchronous standbys have flushed.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * `steps.ts` describes each step.
  *
  * @module
  */

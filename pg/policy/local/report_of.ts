@@ -2,11 +2,6 @@
  * Turns an agent's view into the report that it broadcasts. The leader grants an epoch on the strength of `sealed` and
  * `position`, so those must never claim more than the view proves.
  *
- * An *epoch* is one primary's term. During an *attempt* to choose the next primary, a node is *sealed* once it can
- * receive no more WAL, so that its *position* (the epoch and LSN at which its WAL ends) is final.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import {

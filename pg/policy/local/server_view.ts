@@ -4,8 +4,6 @@
  *
  * The fallback matters because a lock in the replayed WAL can block every login until the server is promoted.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";

@@ -44,7 +44,7 @@ export function isJobStale(
   const hasSource = kind === "clone" || kind === "rewind";
   if (!hasSource) return false;
 
-  // An epoch is one primary's term. Without an active one, there is no primary to retry from.
+  // Without an active epoch, there is no primary to retry from.
   const currentEpoch = activeEpoch(state);
   if (currentEpoch === 0) return false;
   const hasPrimaryChanged = epoch < currentEpoch;

@@ -1,16 +1,6 @@
 /**
  * The actions that a plan can request. They are plain values, which `pg/agent/executor.ts` executes.
  *
- * Terms:
- *
- * - An *epoch* is one primary's term, and an *attempt* is the search for the next primary.
- * - A *pledge* is a node's promise to follow no older epoch. A *sealed* node has also stopped receiving WAL.
- * - A *sync rule* names the synchronous standbys, k of which must flush each commit.
- * - A *barrier* is a commit that k standbys are seen to flush, which shows that they have all earlier WAL too.
- * - A server is *closed* while pg_hba.conf rejects clients, and *open* otherwise.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";

@@ -4,14 +4,7 @@
  * The view is an immutable snapshot, made of small groups. Each group has one producer in `pg/agent`, which its comment
  * names. To give the plan a new fact, add it to the group of the component that knows it.
  *
- * Terms:
- * - An epoch is one primary's term of office. A grant is the Raft entry that gives it to a member, the winner.
- * - A sync rule is a numbered value of `synchronous_standby_names`: which standbys confirm commits, and how many.
- * - A server is closed while pg_hba.conf admits only pgraft and replication, and open once it admits clients.
- * - A barrier is a test commit that the sync rule's standbys must confirm before a primary opens.
- * - A job is a long operation that runs in the background, such as a clone or a rewind.
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * A job is a long operation that runs in the background, such as a clone or a rewind.
  *
  * @module
  */

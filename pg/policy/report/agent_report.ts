@@ -5,11 +5,8 @@
  * This is a wire format. Flags and lists are omitted while they do not apply, which keeps the usual report small.
  * The report is one flat object, whose sections are declared in the files beside this one.
  *
- * An epoch is one primary's term of office. Before a new one begins, each node seals its data directory: it durably
- * pledges not to follow an earlier epoch, disconnects from the old primary, and only then reports where its WAL ends.
- * So it cannot confirm a commit beyond the reported position (R12).
- *
- * Rule numbers refer to docs/internals/rules.md.
+ * A node pledges and disconnects from the old primary before it reports where its WAL ends. So it cannot confirm a
+ * commit beyond the reported position (R12).
  *
  * @module
  */

@@ -2,14 +2,12 @@
  * The parts of an agent's report that carry the results of its checks: of the server, of client logins and of the
  * network. The checks are independent, so any combination of their fields may occur.
  *
- * A server is open if its pg_hba.conf admits clients, and closed if it admits only pgraft and replication.
- *
  * @module
  */
 import type { Epoch, EpochEndDetail, EpochEndReason, MemberId } from "../../cluster/mod.ts";
 import type { NodeCondition } from "./node_condition.ts";
 
-/** Why a primary cannot continue its epoch (its term as the primary). */
+/** Why a primary cannot continue its epoch. */
 export interface PrimaryFailure {
   readonly reason: EpochEndReason;
   readonly detail: EpochEndDetail;

@@ -1,13 +1,6 @@
 /**
  * The codes with which an agent explains why its node is not serving. The server turns them into messages.
  *
- * Many codes belong to a change of primary, which starts a new epoch in these steps:
- * 1. Each node seals: it pledges not to follow the old primary, disconnects, and reports where its WAL ends.
- * 2. The Raft leader commits a grant, which names the next primary (the winner).
- * 3. The winner promotes, waits for its synchronous standbys, and then opens to clients.
- *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import type { MemberId, Position } from "../../cluster/mod.ts";

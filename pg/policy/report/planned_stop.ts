@@ -43,7 +43,7 @@ export type RouterStage =
 
 /** What a primary's unlogged relations held when it shut down cleanly. */
 export interface UnloggedReport {
-  /** The epoch (term as the primary) that the shutdown ended. */
+  /** The epoch that the shutdown ended. */
   readonly epoch: Epoch;
   /** The files with content, as `DATABASE_OID/FILENODE`; null if they could not be listed. */
   readonly filled: readonly string[] | null;

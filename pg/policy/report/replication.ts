@@ -2,8 +2,7 @@
  * The parts of an agent's report that describe streaming replication. Both ends report on each stream, because either
  * may be hung or cut off without knowing it.
  *
- * An epoch is one primary's term of office. The sync rule is the cluster's `synchronous_standby_names`: a list of
- * standbys, and how many of them must confirm a commit. The write probe is a periodic test commit by the agent.
+ * The write probe is a periodic test commit by the agent.
  *
  * @module
  */

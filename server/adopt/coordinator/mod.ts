@@ -3,6 +3,8 @@
  *
  * Start with `procedures.ts`, and then `local.ts`, the simplest procedure. `attempt.ts` has what they all build on.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, server/adopt, server/members.
  *
  * @module

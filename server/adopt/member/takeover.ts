@@ -102,11 +102,11 @@ export async function takeOverData(
 /**
  * Creates the agent's state for an adopted standby, unless it has one.
  *
- * An epoch is one primary's term of office. The standby holds exactly the WAL from which the adopted primary starts
- * epoch 1, so it gets the state of a clone in that epoch, and cannot bootstrap the cluster.
+ * The standby holds exactly the WAL from which the adopted primary starts epoch 1, so it gets the state of a clone in
+ * that epoch, and cannot bootstrap the cluster.
  *
- * The incarnation is a random ID of this data directory. Commits are confirmed by data directories and not by members,
- * whose data can be replaced, so the standby counts only once the cluster has registered that ID (R3).
+ * Commits are confirmed by data directories and not by members, whose data can be replaced, so the standby counts only
+ * once the cluster has registered its incarnation (R3).
  */
 async function initStandbyState(
   instance: Instance,

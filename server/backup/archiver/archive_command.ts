@@ -47,7 +47,7 @@ const LOG = logger("backup");
  * 4. Commits the oldest unarchived file as the progress, for the next primary.
  */
 export class ArchiveCommandFeeder {
-  /** The epoch (one primary's term) for which the fields below were initialized. 0 before the first round. */
+  /** The epoch for which the fields below were initialized. 0 before the first round. */
   #epoch = 0;
   /**
    * What this epoch's primary has to do:

@@ -1,6 +1,6 @@
 /**
  * The entry points of WAL archiving on the primary: the periodic upload, and the final one before a shutdown. Both go
- * through the current session (`upload_session.ts`). There is one for each epoch, which is one primary's term.
+ * through the current session (`upload_session.ts`). There is one for each epoch.
  *
  * Uploads never wait for their position to be committed, so a primary that has lost its quorum or is shutting down
  * still archives its last WAL.

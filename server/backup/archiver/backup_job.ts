@@ -68,8 +68,7 @@ export async function takeBackup(
   const { member, job, archive, repository, signal, onProgress } = context;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
-  // The grant is the record that made this node the primary. Its incarnation identifies the data directory, which must
-  // be the same for an incremental backup and its parent.
+  // The data directory must be the same for an incremental backup and its parent.
   const { incarnation } = present(grantOf(member.ha.state(), job.epoch), "the job's grant").winner;
   let storedBytes = 0;
   const store = repository.archive(archive.id, (bytes) => {

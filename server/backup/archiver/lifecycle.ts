@@ -130,7 +130,7 @@ export async function manageArchive(
   if (!archive) return;
   // A closed archive is never written to again. Its successor is in the same repository.
   if (archive.closedBy !== null) return await beginArchive(member, serving, archive);
-  // A new epoch (a primary's term) continues the same archive, with its own timeline history.
+  // A new epoch continues the same archive, with its own timeline history.
   if (archive.epoch !== epoch) {
     return await member.propose({ type: "resume", epoch, history: timedHistory(member, serving) });
   }

@@ -33,7 +33,7 @@ const JOB_STEPS: readonly string[] = ["tend", "schedule", "job", "upload"] satis
 /** What the loops react to. These values are immutable, so a change shows as a new identity. */
 interface LoopInputs {
   readonly state: ArchiveState;
-  /** The number of the current primary's term. */
+  /** The current primary's epoch. */
   readonly epoch: number;
   readonly config: NodeConfig;
   readonly setup: SetupState;

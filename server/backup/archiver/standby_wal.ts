@@ -24,8 +24,8 @@ const LOG = logger("backup");
 const MAX_SEGMENTS = 4;
 
 /**
- * Derives the timeline history of an epoch (a primary's term) from the grants, the Raft records that appoint each
- * primary. Following this history excludes the WAL that a deposed primary archived beyond a fork.
+ * Derives the timeline history of an epoch from the grants. Following this history excludes the WAL that a deposed
+ * primary archived beyond a fork.
  */
 function historyOfEpoch(state: ClusterState, epoch: number): WalHistory {
   const grants = [...branchesOf(state, epoch).keys()]

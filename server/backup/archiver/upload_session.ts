@@ -56,7 +56,7 @@ interface CatchUp {
 /** The uploads of one primary to one archive, in one epoch. The caller must not run two at the same time. */
 export class UploadSession {
   readonly writer: WalWriter;
-  /** Identifies the archive and the epoch (the primary's term) that this session belongs to. */
+  /** Identifies the archive and the epoch that this session belongs to. */
   readonly #tenure: string;
   readonly #missingWal: MissingWalWait;
   #rounds = 0;

@@ -5,6 +5,8 @@
  *
  * Start with `repository.ts`, which assembles the layers. `monitor.ts` is how a running node obtains its repository.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, server/backup, server/backup/storage, server/members, server/platform.
  *
  * @module

@@ -5,6 +5,8 @@
  * `temporary_instance.ts` restores beside a running node, `archive_list.ts` and `archive_export.ts` list and export, and
  * `reach.ts` tells a forced failover how far the archive reaches.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, server/backup, server/backup/repository, server/cluster_config, server/ha, server/members,
  * server/platform, server/postgres.
  *

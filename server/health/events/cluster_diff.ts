@@ -2,9 +2,6 @@
  * Derives events from two versions of the replicated cluster state: changes of the primary, of the configuration and of
  * the database nodes.
  *
- * Each primary serves for one epoch. A change of primary passes through the phases `sealing` (members stop streaming
- * and report where their WAL ends), `granted` (one is chosen and promoted) and `open` (it accepts clients).
- *
  * The state is immutable, and shares its unchanged parts between versions. The comparisons with `===` rely on that.
  *
  * @module

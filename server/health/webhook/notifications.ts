@@ -3,7 +3,7 @@
  * been announced already. The functions are pure.
  *
  * A symptom is anything that a health rule reports. A finding is a symptom that no other one explains, and it lists the
- * symptoms that it explains as its consequences. An epoch is the increasing number of an attempt to install a primary.
+ * symptoms that it explains as its consequences.
  *
  * @module
  */

@@ -46,7 +46,7 @@ export interface WebhookState {
   readonly target: WebhookTarget | null;
   /** The number of messages ever queued. It serves as a version: see the `add` command. */
   readonly count: number;
-  /** The epoch (sequence number) of the last change of primary that was announced. */
+  /** The epoch of the last change of primary that was announced. */
   readonly epoch: number;
   /** The findings that were announced as begun, and not yet as ended. At most one for each `findingKey`. */
   readonly open: readonly AnnouncedFinding[];

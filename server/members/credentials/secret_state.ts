@@ -18,7 +18,7 @@ import { DONE, type NodeMachine, valuePart } from "../../platform/state/machine.
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import type { Proposer } from "../../platform/state/propose.ts";
 
-/** A replacement reuses a member's ID, so members are compared by incarnation, which identifies a data directory. */
+/** A replacement reuses a member's ID, so members are compared by incarnation. */
 type MemberIdentity = Pick<Member, "id" | "incarnation">;
 
 /** A member that knows the secret, and has left or is about to. */

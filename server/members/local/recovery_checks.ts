@@ -2,8 +2,6 @@
  * The safety checks of `pgraft recover`. From one node, a network partition looks like the loss of all others. So these
  * checks search for any sign that the rest of the cluster is alive, or has commits that the survivor lacks.
  *
- * Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { join } from "node:path";

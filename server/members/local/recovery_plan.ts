@@ -2,10 +2,6 @@
  * The decisions of `pgraft recover`, as pure functions of the facts that recovery_checks.ts gathers: whether it may
  * proceed, what may be lost, and which commands it commits.
  *
- * Each change of primary begins a numbered epoch. Members are first sealed: they stop following the old primary and
- * report their WAL position. A grant then names the winner, which may promote. A sync rule says which standbys had to
- * confirm a commit. Rule numbers refer to docs/internals/rules.md.
- *
  * @module
  */
 import { type NameOf, nodeArgument } from "../../../base/mod.ts";

@@ -2,8 +2,6 @@
  * The routing table: all that a router's loops know of the cluster. A node computes it on its main thread (see
  * ../compute_routes.ts), and sends it to its own loops and to standalone routers.
  *
- * An epoch is one server's term as primary. Epochs are numbered from 1, and each promotion begins a new one.
- *
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";

@@ -2,8 +2,7 @@
  * Decides which nodes a standalone router polls. It begins with the URLs of `--api`, and learns the members from their
  * responses. It must stop polling a removed node, which could otherwise send it routes and collect its token.
  *
- * Nodes are identified by their incarnation, a number that differs between a node and its replacement. The followed
- * node is the one whose routes the router currently uses.
+ * Nodes are identified by their incarnation. The followed node is the one whose routes the router currently uses.
  *
  * @module
  */

@@ -18,9 +18,8 @@ import type { BridgeOperation } from "./context.ts";
 const TARGET_RANGE = { min: 1, max: 1000 };
 
 /**
- * Describes the start of an epoch, the tenure of one primary. `detail` says why the previous epoch ended, and
- * `selection_reason` how the new primary was chosen. It was appointed at `granted_at`, and began to accept writes at
- * `opened_at`.
+ * Describes the start of an epoch. `detail` says why the previous epoch ended, and `selection_reason` how the new
+ * primary was chosen. It was appointed at `granted_at`, and began to accept writes at `opened_at`.
  */
 function historyRow(record: HistoryRecord, nameOf: NameOf): Record<string, unknown> {
   return {

@@ -6,6 +6,8 @@
  *
  * `../files.ts` concatenates the modules. So a new one must be listed there, and top-level names must be unique.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: server/web_ui/browser/core.
  *
  * @module

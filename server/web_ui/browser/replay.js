@@ -1,9 +1,7 @@
 /**
  * The view at `#/change/EPOCH`, which replays a change of primary step by step from its history record.
  *
- * After the loss of the primary is detected, the members are sealed: they stop streaming and report where their WAL
- * ends. One is promoted, and makes a test commit, the barrier, which its synchronous standbys must confirm. Only then
- * does it open to clients. In a record, `from` and `to` are the old and the new primary, or 0 for none.
+ * In a record, `from` and `to` are the old and the new primary, or 0 for none.
  *
  * @module
  */

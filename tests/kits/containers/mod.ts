@@ -1,6 +1,8 @@
 /**
  * Runs containers with Podman, on a machine that reaches no image registry.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * @module
  */
 export * from "./base_image.ts";

@@ -1,6 +1,8 @@
 /**
  * Mutation tests: deliberate bugs, applied as source patches, that the simulator must catch.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * @module
  */
 export { runPlanted } from "./main.ts";

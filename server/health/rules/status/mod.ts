@@ -2,6 +2,8 @@
  * The rules that determine whether a cluster is healthy. Every node evaluates them continuously. Each file covers one
  * subject and lists its rules at the top; limit.ts is a short example.
  *
+ * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
+ *
  * May import: base, pg, server/ha, server/health, server/health/measure, server/health/rules, server/operations,
  * server/status.
  *

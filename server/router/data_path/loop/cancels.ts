@@ -154,7 +154,7 @@ function isSameStatementRunning({ statement }: PendingCancel<Session>, verdict: 
   return session.stage === "open" && session.readable?.backend.readyCount === readyCount;
 }
 
-/** Drops held requests whose epoch, the term of their primary, has ended. */
+/** Drops held requests whose epoch has ended. */
 export function dropOldCancels(loop: Loop): void {
   for (const cancel of loop.cancels) {
     if (cancel.heldFor?.epoch !== loop.table.epoch) applyVerdict(loop, cancel, "over");

@@ -2,7 +2,7 @@
  * Applies a new routing table to existing sessions. A session on the primary must not outlive its epoch, nor a
  * read-only session its standby's promotion (see docs/internals/rules.md).
  *
- * An epoch is one server's term as primary. The table's epoch is 0 while no primary may have sessions.
+ * The table's epoch is 0 while no primary may have sessions.
  *
  * @module
  */

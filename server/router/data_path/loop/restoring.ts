@@ -3,8 +3,8 @@
  * client's next request stays unread in its socket until then, so it never runs twice. A session that would not be
  * equivalent is terminated (R36 in docs/internals/rules.md).
  *
- * A parked session has lost its server in a planned stop, and its client is still connected. `move.epoch` identifies
- * the term of its former primary, and is 0 if it was on a standby.
+ * A parked session has lost its server in a planned stop, and its client is still connected. `move.epoch` is the epoch
+ * of its former primary, and is 0 if it was on a standby.
  *
  * @module
  */
