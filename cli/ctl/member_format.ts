@@ -17,7 +17,7 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["stopped", "red"],
   ["failed", "red"],
   // The member has stopped accepting WAL from the old primary, as it does during a change of primary.
-  ["sealed", "red"],
+  ["waiting", "red"],
 ]);
 
 /** Formats a member's state as a table cell. */
@@ -33,18 +33,17 @@ export function stateCell(member: MemberJson): TableCell {
  * omits the remaining time, so that the text changes less often.
  */
 export function formatMemberState(
-  member: Pick<MemberJson, "state" | "copy">,
+  member: Pick<MemberJson, "state" | "transfer_progress">,
   stepPercent = 1,
 ): string {
-  const state = member.state === "sealed" ? "waiting" : member.state;
-  const progress = member.copy;
+  const { state, transfer_progress: progress } = member;
   if (!progress || progress.total_bytes === 0) return state;
   const share = progress.done_bytes / progress.total_bytes;
   const percent = Math.min(100, Math.floor(share * 100 / stepPercent) * stepPercent);
   const activity = state === "cloning" ? state : "catching up";
   const text = `${activity} ${percent} % from ${progress.source}`;
-  if (stepPercent !== 1 || progress.left_ms === null) return text;
-  return `${text}, ${formatTimeLeft(progress.left_ms)} left`;
+  if (stepPercent !== 1 || progress.remaining_ms === null) return text;
+  return `${text}, ${formatTimeLeft(progress.remaining_ms)} left`;
 }
 
 function lagText(member: MemberJson): string {
@@ -67,7 +66,7 @@ export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCe
 /** Lists a member's tags, maintenance mode and pending operator actions. */
 export function formatMemberNotes(member: MemberJson): string {
   const pending = member.config?.pending_restart ?? [];
-  const fault = member.config?.fault ?? null;
+  const fault = member.config?.error ?? null;
   const notes: string[] = [];
   if (member.leaving) notes.push("being removed");
   if (member.maintenance) notes.push("maintenance");

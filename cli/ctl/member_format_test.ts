@@ -8,7 +8,15 @@ import { formatPhases } from "./phases.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const PRIMARY = { id: 1, name: "node1", role: "primary", timeline: 2, lag_bytes: 0, trouble: null, trouble_code: null };
+const PRIMARY = {
+  id: 1,
+  name: "node1",
+  role: "primary",
+  timeline: 2,
+  lag_bytes: 0,
+  status_message: null,
+  status_code: null,
+};
 const STANDBY = {
   id: 2,
   name: "node2",
@@ -16,8 +24,8 @@ const STANDBY = {
   state: "streaming",
   timeline: 2,
   lag_bytes: 1536,
-  trouble: null,
-  trouble_code: null,
+  status_message: null,
+  status_code: null,
 };
 const WITNESS = { id: 3, name: "node3", role: "none" };
 
@@ -73,23 +81,28 @@ Deno.test("describeQuorum() names whom commits wait for", async (t) => {
 });
 
 Deno.test("a sealed node is shown as waiting", () => {
-  assertEquals(formatMemberState(sampleOf(MEMBER, { state: "sealed" })), "waiting");
+  assertEquals(formatMemberState(sampleOf(MEMBER, { state: "waiting" })), "waiting");
 });
 
 Deno.test("formatPhases() leaves out what is not known", async (t) => {
-  const phases_ms = { detect: 0, seal: 30, promote: null, barrier: null, open: null };
+  const phases_ms = { detect: 0, compare: 30, promote: null, verify: null, open: null };
   await assertWording(t, formatPhases({ phases_ms }));
   assertEquals(formatPhases(null), "");
 });
 
 Deno.test("formatMemberState() says how far a copy is, as soon as that is known", async (t) => {
-  const copyOf = (done_bytes: number, total_bytes: number, left_ms: number | null = null): MemberJson["copy"] => ({
+  const copyOf = (
+    done_bytes: number,
+    total_bytes: number,
+    remaining_ms: number | null = null,
+  ): MemberJson["transfer_progress"] => ({
     source: "node2",
     done_bytes,
     total_bytes,
-    left_ms,
+    remaining_ms,
   });
-  const cloning = (copy: MemberJson["copy"], step = 1): string => formatMemberState({ state: "cloning", copy }, step);
+  const cloning = (copy: MemberJson["transfer_progress"], step = 1): string =>
+    formatMemberState({ state: "cloning", transfer_progress: copy }, step);
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");
   assertEquals(cloning(copyOf(0, 0)), "cloning");
@@ -97,6 +110,6 @@ Deno.test("formatMemberState() says how far a copy is, as soon as that is known"
     "45.9 %": cloning(copyOf(459, 1000, 180_000)),
     "45.9 % in steps of 10": cloning(copyOf(459, 1000, 180_000), 10),
     "the source has grown": cloning(copyOf(9, 8)),
-    "running at 50 %": formatMemberState({ state: "running", copy: copyOf(1, 2) }),
+    "running at 50 %": formatMemberState({ state: "running", transfer_progress: copyOf(1, 2) }),
   });
 });

@@ -91,7 +91,7 @@ function memberNotFound(message: string): CommandFailure {
 /** Lists the members that run PostgreSQL. */
 export async function fetchDatabaseNodes({ client }: CtlSession): Promise<MemberJson[]> {
   const cluster = await client.cluster();
-  return cluster.members.filter((member) => member.kind === "data");
+  return cluster.members.filter((member) => member.kind === "database");
 }
 
 /** Reads a member with PostgreSQL. Throws if there is none with that ID. */

@@ -13,7 +13,7 @@ const NODE: FakeResponder = ({ method, path }) =>
   Response.json(
     method === "GET" && path === "/v1/nodes"
       ? { nodes: NODES }
-      : { members: [{ id: 1, kind: "data", role: "standby" }] },
+      : { members: [{ id: 1, kind: "database", role: "standby" }] },
   );
 
 const cases: Array<[string[], string, unknown]> = [

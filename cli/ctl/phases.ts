@@ -6,21 +6,12 @@
 import type { HistoryRecordJson } from "../../server/status/schemas.ts";
 
 /** The phases of a change of primary, in their order. */
-export const FAILOVER_PHASES = ["detect", "seal", "promote", "barrier", "open"] as const;
-
-/** The web UI and the documentation use the same names. */
-const PHASE_LABELS = {
-  detect: "detect",
-  seal: "compare",
-  promote: "promote",
-  barrier: "verify",
-  open: "open",
-};
+export const FAILOVER_PHASES = ["detect", "compare", "promote", "verify", "open"] as const;
 
 /** Formats the duration of each phase of a change of primary. */
 export function formatPhases(record: Pick<HistoryRecordJson, "phases_ms"> | null): string {
   return FAILOVER_PHASES.flatMap((phase) => {
     const ms = record?.phases_ms[phase] ?? null;
-    return ms === null ? [] : [`${PHASE_LABELS[phase]} ${Math.round(ms)} ms`];
+    return ms === null ? [] : [`${phase} ${Math.round(ms)} ms`];
   }).join(", ");
 }

@@ -82,7 +82,7 @@ export class CommandScan {
       }
 
       if (!run || this.#isSubcommand(token.word)) {
-        this.#descend(token.word, token.rest);
+        this.#descend(token.word);
         // Split the rest again, because which flags take a value depends on the command.
         return this.read(token.rest);
       }
@@ -169,7 +169,7 @@ export class CommandScan {
     this.#namedArguments.set(position, value);
   }
 
-  #descend(word: string, rest: readonly string[]): void {
+  #descend(word: string): void {
     const next = this.node.find(word);
     if (!next) throw unknownCommand(this.node, word);
     this.node = next;

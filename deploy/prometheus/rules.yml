@@ -67,7 +67,7 @@ groups:
           description: "Check connectivity on the Raft port in both directions. The node's log shows whether it was rejected, is still joining, or was removed."
 
       - alert: PgraftNodeUnreachable
-        expr: max by (job, node) (pgraft_findings{code="node_unreachable",cause="",severity!="work"}) unless on (job) (up == 0 or pgraft_has_leader == 0)
+        expr: max by (job, node) (pgraft_findings{code="node_unreachable",cause="",severity!="expected"}) unless on (job) (up == 0 or pgraft_has_leader == 0)
         for: 2m
         labels:
           severity: warning
@@ -76,7 +76,7 @@ groups:
           description: "Run the command that `pgraft ctl health` suggests. If the job does not scrape that node, add it."
 
       - alert: PgraftNoSpareNode
-        expr: max by (job) (pgraft_cluster_service{code=~"unprotected|protection_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1
+        expr: max by (job) (pgraft_cluster_service{code=~"not_fault_tolerant|fault_tolerance_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1
         for: 2m
         labels:
           severity: warning
@@ -85,7 +85,7 @@ groups:
           description: "Bring back the nodes that `pgraft ctl status` shows as missing, and do not restart any others. A two-node cluster needs a witness."
 
       - alert: PgraftNoFailoverCandidate
-        expr: max by (job) (pgraft_findings{code=~"no_candidate",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"no_candidate",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: critical
@@ -94,7 +94,7 @@ groups:
           description: "`pgraft ctl failover status` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag."
 
       - alert: PgraftDegraded
-        expr: max by (job) (pgraft_findings{code=~"degraded",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"degraded",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: critical
@@ -103,7 +103,7 @@ groups:
           description: "Bring the standby back online. Synchronous replication resumes when it has caught up. `pgraft ctl replication mode strict` blocks commits in this situation instead."
 
       - alert: PgraftFailoverPaused
-        expr: max by (job) (pgraft_findings{code=~"paused",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"paused",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 30m
         labels:
           severity: warning
@@ -130,7 +130,7 @@ groups:
           description: "Look for packet loss, slow disks and overloaded hosts. On a slow network, raise `election_timeout`."
 
       - alert: PgraftPostgresNotServing
-        expr: max by (job, node) (pgraft_findings{code="server",cause="",severity!="work"})
+        expr: max by (job, node) (pgraft_findings{code="server",cause="",severity!="expected"})
         for: 5m
         labels:
           severity: warning
@@ -139,7 +139,7 @@ groups:
           description: "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory."
 
       - alert: PgraftReplicationLag
-        expr: max by (job, node) (pgraft_findings{code="lag",cause="",severity!="work"})
+        expr: max by (job, node) (pgraft_findings{code="lag",cause="",severity!="expected"})
         for: 5m
         labels:
           severity: warning
@@ -148,7 +148,7 @@ groups:
           description: "Check the standby's network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
 
       - alert: PgraftReplayLag
-        expr: max by (job, node) (pgraft_findings{code="replay_lag",cause="",severity!="work"})
+        expr: max by (job, node) (pgraft_findings{code="replay_lag",cause="",severity!="expected"})
         for: 5m
         labels:
           severity: warning
@@ -175,7 +175,7 @@ groups:
           description: "pgraft recreates its own slots. Drop any other lost slot and reinitialize its consumer. Consider a higher `max_slot_wal_keep_size`."
 
       - alert: PgraftArchiveBehind
-        expr: max by (job) (pgraft_findings{code=~"backup_upload|backup_behind",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_upload|backup_behind",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 2m
         labels:
           severity: critical
@@ -184,7 +184,7 @@ groups:
           description: "`pgraft ctl backup list` shows the reason. Fix the repository before the unarchived WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
-        expr: max by (job) (pgraft_findings{code=~"backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
@@ -256,7 +256,7 @@ groups:
           description: "Replace the certificate before restarting anything: only established connections keep working after it expires. If it is already replaced, check the node's log for why the new one was rejected."
 
       - alert: PgraftTokenExpiresSoon
-        expr: max by (job) (pgraft_findings{code=~"token_expiry",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"token_expiry",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
@@ -265,7 +265,7 @@ groups:
           description: "Replace and then revoke the tokens that `pgraft ctl health` reports. A standalone router terminates its sessions when its token expires."
 
       - alert: PgraftKeysNearQuota
-        expr: max by (job) (pgraft_findings{code=~"kv_quota",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"kv_quota",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: warning
@@ -274,7 +274,7 @@ groups:
           description: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, key-value writes are rejected."
 
       - alert: PgraftRestartPending
-        expr: max by (job) (pgraft_findings{code=~"restart",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"restart",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 1h
         labels:
           severity: info
@@ -337,7 +337,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

@@ -60,9 +60,15 @@ for (
     ["three zones", zoned("abc", "node"), [rule([2, 3], 1)], 0, /^null/],
     ["two members and a witness", zoned("abC", "node"), [rule([2], 1)], 0, /^null/],
     ["two zones of two", zoned("aabbC", "zone"), [rule([3, 4], 1)], 0, /^null/],
-    ["those under the majority rule", zoned("aabbC", "node"), [rule([2, 3, 4], 2)], 0, /without zone a: commits_wait/],
-    ["those in mode strict", zoned("aabbC", "zone", "strict"), [rule([3, 4], 1)], 0, /without zone a: commits_wait/],
-    ["those with a standby down", zoned("aabbC", "zone"), [rule([3, 4], 1)], 2, /without zone b: commits_wait/],
+    [
+      "those under the majority rule",
+      zoned("aabbC", "node"),
+      [rule([2, 3, 4], 2)],
+      0,
+      /without zone a: commits_blocked/,
+    ],
+    ["those in mode strict", zoned("aabbC", "zone", "strict"), [rule([3, 4], 1)], 0, /without zone a: commits_blocked/],
+    ["those with a standby down", zoned("aabbC", "zone"), [rule([3, 4], 1)], 2, /without zone b: commits_blocked/],
     [
       "those before the barrier of a returning zone",
       zoned("aabbC", "zone"),

@@ -206,7 +206,7 @@ Deno.test("a forced attempt gives the live members time to seal (R31)", () => {
     phase: { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: null }, catchUp: null },
   });
   const sealing = { ...membersSealedAt({ 2: 50 }), 3: alive(report(3)) };
-  assertEquals(outcome(sealing, forced, 1999), ["forced", null]);
+  assertEquals(outcome(sealing, forced, 1999), ["awaits_seals", null]);
   assertEquals(outcome(sealing, forced, 2000), ["grant", 2]);
   const gone = { ...membersSealedAt({ 2: 50 }), 3: unheard("gone", 5) };
   assertEquals(outcome(gone, forced, 0), ["grant", 2]);
@@ -242,7 +242,7 @@ Deno.test("a switchover on a starved machine waits for its standbys, although th
     const state = sealingState({
       phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null },
     });
-    assertEquals(outcome(slow, state, 7999), ["planned", null]);
+    assertEquals(outcome(slow, state, 7999), ["awaits_target", null]);
     assertEquals(outcome(slow, state, 8000), ["grant", 1]);
     const gone = { ...slow, 2: unheard("gone", 5, report(2)), 3: unheard("silent", 2000, report(3)) };
     assertEquals(outcome(gone, state, 2000), ["grant", 1]);

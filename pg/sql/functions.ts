@@ -410,8 +410,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_failover_history",
       returns: {
         rows: "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
-          "start_lsn text, selection_reason text, lost_at timestamptz, detected_at timestamptz, " +
-          "granted_at timestamptz, promoted_at timestamptz, opened_at timestamptz, downtime_ms bigint",
+          "start_lsn text, selection_reason text, writes_stopped_at timestamptz, detected_at timestamptz, " +
+          "selected_at timestamptz, promoted_at timestamptz, writable_at timestamptz, downtime_ms bigint",
       },
       doc: "Lists the last 100 primary changes, newest first. Each timestamp comes from the " +
         "clock of the node that recorded it.",

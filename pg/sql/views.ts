@@ -29,7 +29,7 @@ const VIEWS: readonly ViewShorthand[] = [
     name: "cluster_overview",
     columns: "node_id integer, name text, kind text, role text, state text, raft text, is_leader boolean, " +
       "is_primary boolean, host text, port integer, timeline bigint, lsn text, lag_bytes bigint, " +
-      "sync boolean, last_contact_ms bigint, trouble text",
+      "sync boolean, last_contact_ms bigint, status_message text",
     doc: "One row per node, as in `/v1/cluster`.",
   },
   {
@@ -42,8 +42,8 @@ const VIEWS: readonly ViewShorthand[] = [
   {
     name: "failover_history",
     columns: "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
-      "start_lsn text, selection_reason text, lost_at timestamptz, detected_at timestamptz, " +
-      "granted_at timestamptz, promoted_at timestamptz, opened_at timestamptz, downtime_ms bigint",
+      "start_lsn text, selection_reason text, writes_stopped_at timestamptz, detected_at timestamptz, " +
+      "selected_at timestamptz, promoted_at timestamptz, writable_at timestamptz, downtime_ms bigint",
     operation: "pgraft_failover_history",
     doc: "The same as `pgraft_failover_history()`.",
   },
@@ -69,7 +69,7 @@ const VIEWS: readonly ViewShorthand[] = [
   },
   {
     name: "network_status",
-    columns: "node_id integer, name text, address text, is_reached boolean, sending boolean, receiving boolean, " +
+    columns: "node_id integer, name text, address text, is_reachable boolean, sending boolean, receiving boolean, " +
       "rtt_ms double precision, messages_received bigint, messages_queued bigint, messages_dropped bigint",
     doc: "Connections to the other nodes: stream status in each direction, last round-trip time, and message " +
       "counts since pgraft started.",

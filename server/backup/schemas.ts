@@ -50,7 +50,10 @@ export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;
 const BACKUP_KEY_RESPONSE = responseSchema("The key that authenticates new objects in the archive", {
   id: described(v.string(), "Key ID, which is not secret"),
   encrypts: v.boolean(),
-  is_kept: described(v.boolean(), "Whether an operator has confirmed that a copy of all backup keys is kept elsewhere"),
+  has_confirmed_copy: described(
+    v.boolean(),
+    "Whether an operator has confirmed that a copy of all backup keys is kept elsewhere",
+  ),
 });
 /** The backup key in use. */
 export type BackupKeyJson = JsonOf<typeof BACKUP_KEY_RESPONSE>;
@@ -219,7 +222,10 @@ export const BACKUP_SETUP_API = {
     response: responseSchema("The settings after the change", {
       ...BACKUP_SETTINGS_RESPONSE.entries,
       warnings: described(v.array(v.string()), "Limitations of the repository's storage"),
-      down: described(v.array(v.string()), "Unreachable nodes, which apply the change when they reconnect"),
+      unreachable_nodes: described(
+        v.array(v.string()),
+        "Unreachable nodes, which apply the change when they reconnect",
+      ),
     }),
     isIdempotent: true,
     isLong: true,

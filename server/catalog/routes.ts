@@ -60,7 +60,7 @@ export function catalogRoutes(ha: Ha): Route[] {
   async function collectExtensions(call: RouteCall, database: string): Promise<ExtensionInventory> {
     const id = await requirePrimaryId(ha, call);
     const primary = await extensions.ask(id, database);
-    const standbys = node.members().filter((member) => member.kind === "data" && member.id !== id);
+    const standbys = node.members().filter((member) => member.kind === "database" && member.id !== id);
     // Query the standbys in `postgres`: they may not have replayed a new database yet, and the files are the same.
     const { answers, missing } = await extensions.callEach(standbys, "postgres", (id) => ha.reports.isLost(id));
     return { primary, members: [{ node_id: id, answer: primary }, ...answers], missing };

@@ -247,7 +247,7 @@ async function checkRules({ node, settings }: Ha, current: ConfigValues, next: C
 
 /** Whether PostgreSQL uses TLS. A witness has no PostgreSQL, and infers it from its own Raft certificate. */
 function hasCertificates({ kind, config }: LocalNode): boolean {
-  return (kind === "data" ? config.postgresql : config.raft).tlsCert !== null;
+  return (kind === "database" ? config.postgresql : config.raft).tlsCert !== null;
 }
 
 function libraryNames({ parameters }: ConfigValues): Set<string> {

@@ -28,6 +28,17 @@ export interface Explanation {
   readonly text: string;
 }
 
+/** The API's codes for the policy's findings, where they differ from the policy's own. */
+const FINDING_CODES: Partial<Record<PolicyFinding["kind"], string>> = {
+  fine: "primary_healthy",
+  watch: "failover_deferred",
+  awaits_seals: "awaits_wal_positions",
+  best_copy: "awaits_most_advanced_node",
+  evidence: "awaits_wal_loss_check",
+  highest_unreachable: "newest_wal_unreachable",
+  uncovered: "commits_may_be_missing",
+};
+
 /** Explains a finding with the state that the policy was given. */
 export function explainFinding(state: ClusterState, finding: PolicyFinding): Explanation {
   const { phase, flushed } = state;
@@ -37,8 +48,9 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
   const name = nodeName("member" in finding ? finding.member : primaryId(state));
   // The intended successor. Only "best_copy" and "restart" use it, so the placeholder ID 0 is not shown.
   const target = nodeName(phase.kind === "sealing" ? targetOf(phase) ?? 0 : 0);
-  const aboutCluster = (text: string, code: string = finding.kind): Explanation => ({ member: null, code, text });
-  const aboutNode = (member: MemberId, text: string): Explanation => ({ member, code: finding.kind, text });
+  const ownCode = FINDING_CODES[finding.kind] ?? finding.kind;
+  const aboutCluster = (text: string, code = ownCode): Explanation => ({ member: null, code, text });
+  const aboutNode = (member: MemberId, text: string): Explanation => ({ member, code: ownCode, text });
   switch (finding.kind) {
     // The condition of the current primary.
     case "fine":
@@ -185,13 +197,13 @@ function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary
 /** The classes of reason that the API and the health rules distinguish. */
 export type TroubleCode =
   /** Normal progress, such as a start or a clone. */
-  | "work"
+  | "in_progress"
   /** An operator has stopped PostgreSQL. */
-  | "kept_stopped"
+  | "stopped_by_operator"
   /** PostgreSQL is running, but does not respond. */
-  | "unanswered"
+  | "postgresql_unresponsive"
   /** Any other reason. */
-  | "fault";
+  | "error";
 
 const PROGRESS_KINDS: readonly NodeCondition["kind"][] = [
   "job",
@@ -205,9 +217,9 @@ const PROGRESS_KINDS: readonly NodeCondition["kind"][] = [
 
 /** Classifies a report. A deliberate stop and normal progress come first, since both explain a lack of response. */
 export function troubleCodeOf({ trouble, isUnanswered }: AgentReport): TroubleCode {
-  if (trouble?.kind === "kept_stopped") return "kept_stopped";
-  if (trouble && PROGRESS_KINDS.includes(trouble.kind)) return "work";
-  return isUnanswered ? "unanswered" : "fault";
+  if (trouble?.kind === "kept_stopped") return "stopped_by_operator";
+  if (trouble && PROGRESS_KINDS.includes(trouble.kind)) return "in_progress";
+  return isUnanswered ? "postgresql_unresponsive" : "error";
 }
 
 /** Formats the reason in a report; null if it has none. */

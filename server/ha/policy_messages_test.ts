@@ -11,10 +11,10 @@ const STATE = openState({ members: membersById(member(1, { name: "berlin" }), me
 
 Deno.test("a member's trouble names the members, and only a fault is blamed on a server that does not answer", async (t) => {
   const table: [Partial<AgentReport>, string][] = [
-    [{ trouble: { kind: "unreached", member: 1 } }, "fault"],
-    [{ trouble: { kind: "error", text: "No answer" }, isUnanswered: true }, "unanswered"],
-    [{ trouble: { kind: "catching_up", member: 1 }, isUnanswered: true }, "work"],
-    [{ trouble: { kind: "kept_stopped" } }, "kept_stopped"],
+    [{ trouble: { kind: "unreached", member: 1 } }, "error"],
+    [{ trouble: { kind: "error", text: "No answer" }, isUnanswered: true }, "postgresql_unresponsive"],
+    [{ trouble: { kind: "catching_up", member: 1 }, isUnanswered: true }, "in_progress"],
+    [{ trouble: { kind: "kept_stopped" } }, "stopped_by_operator"],
   ];
   const texts: Record<string, string | null> = {};
   for (const [patch, code] of table) {

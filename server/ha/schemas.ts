@@ -28,7 +28,7 @@ export const MEMBER_CONFIG_SCHEMA = v.object({
   version: described(UINT, "The configuration version that the node has applied"),
   pending_restart: described(v.array(v.string()), "Parameters that need a restart"),
   pending_primary: described(v.array(v.string()), "Parameters that must be lowered on the primary first"),
-  fault: described(v.nullable(v.string()), "Why PostgreSQL rejected the configuration"),
+  error: described(v.nullable(v.string()), "Why PostgreSQL rejected the configuration"),
 });
 
 /** How far a member has applied the configuration. */

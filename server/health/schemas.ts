@@ -39,7 +39,7 @@ const MEASURED = v.nullable(v.number());
 const LOG_PAGE_RESPONSE = responseSchema("Log lines, oldest first", {
   lines: v.array(v.string()),
   cursor: described(v.string(), "Pass as `after` to get the next lines"),
-  gap: described(v.boolean(), "Whether requested lines may be missing before these"),
+  may_lack_lines: described(v.boolean(), "Whether requested lines may be missing before these"),
 });
 /** A part of the agent's or PostgreSQL's log. */
 export type LogPageJson = JsonOf<typeof LOG_PAGE_RESPONSE>;
@@ -55,7 +55,7 @@ const SESSION = v.object({
   state: described(v.nullable(v.string()), "As in pg_stat_activity"),
   state_ms: described(v.nullable(UINT), "Time in this state, in milliseconds"),
   transaction_ms: v.nullable(UINT),
-  wait: described(v.nullable(v.string()), "The wait event, as TYPE:NAME"),
+  wait_event: described(v.nullable(v.string()), "The wait event, as TYPE:NAME"),
   waits_for_standbys: v.boolean(),
   blocked_by: described(v.array(UINT), "PIDs of the blocking sessions; 0 means a prepared transaction"),
   blocking: described(v.boolean(), "Whether this session blocks another"),
@@ -140,7 +140,7 @@ export const BUG_REPORT_RESPONSE = responseSchema("Diagnostic data for a bug rep
 
 const SAMPLE = v.object({
   at_ms: v.number(),
-  writes: described(MEASURED, "Write transactions per second"),
+  writes_per_second: described(MEASURED, "Write transactions per second"),
   commit_ms: described(MEASURED, "Latency of a small commit in milliseconds, including synchronous replication"),
   lag_bytes: described(MEASURED, "Replay lag of the slowest standby, in bytes"),
   sessions: described(MEASURED, "Client sessions on all nodes"),
@@ -151,7 +151,7 @@ export type ChartSampleJson = JsonOf<typeof SAMPLE>;
 const MEMBER_VITALS = v.object({
   id: UINT,
   version: described(v.string(), "The pgraft version"),
-  runs: described(RUNS_AS, "How the node is deployed"),
+  deployment: described(RUNS_AS, "How the node is deployed"),
   is_reachable: described(v.boolean(), "Whether pgraft on the node is reachable"),
   sessions: v.nullable(UINT),
   connection_limit: v.nullable(UINT),
@@ -183,8 +183,8 @@ const OVERVIEW_RESPONSE = responseSchema("The data for the web UI's overview", {
   cluster: v.object(CLUSTER_RESPONSE.entries),
   members: v.array(MEMBER_VITALS),
   dsn: described(v.nullable(v.string()), "The connection string for applications; null without routers"),
-  origins: described(v.array(v.string()), "The API origins of the nodes, for browsers"),
-  change: described(v.nullable(HISTORY_RECORD_SCHEMA), "The latest primary change, which may be in progress"),
+  api_origins: described(v.array(v.string()), "The API origins of the nodes, for browsers"),
+  primary_change: described(v.nullable(HISTORY_RECORD_SCHEMA), "The latest primary change, which may be in progress"),
   sample: described(v.nullable(SAMPLE), "The latest chart sample"),
 });
 /** Everything on the web UI's first screen. */

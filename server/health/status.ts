@@ -135,14 +135,14 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
       raft_address: member.address,
       api,
       version,
-      max_level: maxLevel,
+      max_feature_level: maxLevel,
       leader: id === leaderId,
       match_index: member.matchIndex,
       last_contact_ms: node.lastContactMs(member),
       active: node.isReachable(member),
     };
   });
-  return { level: node.machine.level, nodes, configuration_index: configurationIndex };
+  return { feature_level: node.machine.level, nodes, configuration_index: configurationIndex };
 }
 
 function requireNode(node: LocalNode, id: number): NodeJson {

@@ -149,8 +149,8 @@ async function findReplaced(
   if (isKindKnown && kind !== replacesAs) {
     throw new Problem(
       "conflict",
-      `${node.nameOf(id)} is a ${kind === "data" ? "database node" : "witness"}, so its replacement requires ` +
-        `--postgresql-managed ${kind === "data"}`,
+      `${node.nameOf(id)} is a ${kind === "database" ? "database node" : "witness"}, so its replacement requires ` +
+        `--postgresql-managed ${kind === "database"}`,
     );
   }
   return { id, incarnation: member.incarnation };
@@ -198,7 +198,7 @@ function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | 
 
 function requireReadyCluster({ kind, machine }: LocalNode): void {
   // A new node lacks the first user's password, so it must not be the one that creates the database.
-  if (kind === "data" && machine.get(CLUSTER).systemId === null) {
+  if (kind === "database" && machine.get(CLUSTER).systemId === null) {
     throw new Problem("busy", "The cluster's database has not been initialized yet");
   }
 }

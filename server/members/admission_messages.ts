@@ -26,7 +26,7 @@ export const ADMISSION_REQUEST = v.object({
   /** The further names that its certificate must have. */
   tlsNames: v.optional(v.array(v.string())),
   /** The kind of the new node, if it replaces the member of the same name. */
-  replacesAs: v.optional(v.picklist(["data", "witness"])),
+  replacesAs: v.optional(v.picklist(["database", "witness"])),
   /** Its wall-clock time, to detect clock skew. */
   nowMs: v.number(),
   /** The range of cluster feature levels that its version supports. */

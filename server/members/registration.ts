@@ -69,7 +69,7 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
     maxLevel: LEVELS.max,
     runs: runsAs(Deno.env.toObject()),
   };
-  if (kind !== "data") return info;
+  if (kind !== "database") return info;
 
   const { host } = config.postgresql.advertise;
   const { readWrite, readOnly } = config.router;

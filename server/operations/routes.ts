@@ -51,7 +51,7 @@ export function operationRoutes(shared: Ha, readArchiveReach: ReadArchiveReach):
     call: RouteCall,
     request: MemberTaskRequest,
   ): Promise<ResponseOf<typeof OPERATIONS_API["POST /v1/nodes/:id/reload"]>> {
-    return { id: request.id, kind: request.kind, order: await requestMemberTask(shared.forCall(call), request) };
+    return { id: request.id, kind: request.kind, task_number: await requestMemberTask(shared.forCall(call), request) };
   }
 
   const routes = bindRoutes(OPERATIONS_API, {
@@ -214,7 +214,7 @@ export function jobToJson({ id, action, atMs, author, state, text, restarted }: 
   return {
     id,
     kind: action.kind,
-    what: describeAction(action),
+    description: describeAction(action),
     at_ms: atMs,
     author,
     state,

@@ -11,13 +11,13 @@ Deno.test("a node explains itself while there is no database, and has no history
     await assertWording(t, text);
     assertEquals([explain.status, explain.body], [200, {
       service: null,
-      phase: "unformed",
+      phase: "uninitialized",
       epoch: 0,
       paused: false,
       mode: "quorum",
-      rules: [],
+      sync_rules: [],
       flushed: null,
-      next: null,
+      next_action: null,
       findings: [{ node_id: null, code: "bootstrap", text }],
       nodes: [],
     }]);

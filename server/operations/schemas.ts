@@ -32,7 +32,7 @@ const MAINTENANCE_RESPONSE = responseSchema("The new value", { id: UINT, mainten
 export const JOB_RESPONSE = responseSchema("A switchover or rolling restart run by the Raft leader", {
   id: UINT,
   kind: v.picklist(["switchover", "restart", "site"]),
-  what: described(v.string(), "A description of the action and its options"),
+  description: described(v.string(), "A description of the action and its options"),
   at_ms: described(v.nullable(v.number()), "The scheduled start time; null to start immediately"),
   author: v.string(),
   state: v.picklist(["waiting", "running", "done", "failed", "cancelled"]),
@@ -95,14 +95,14 @@ export const DRY_RUN_BODY = v.variant("kind", [
   }),
 ]);
 
-/** Common to the routes that assign a task to one node's agent. `order` is the task's sequence number. */
+/** Common to the routes that assign a task to one node's agent. */
 const MEMBER_TASK = {
   params: MEMBER_ID,
   body: EMPTY_BODY,
   response: responseSchema("The task's number; GET /v1/cluster shows its outcome", {
     id: UINT,
     kind: TASK_KIND,
-    order: UINT,
+    task_number: UINT,
   }),
   isLong: true,
 };

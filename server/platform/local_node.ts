@@ -112,7 +112,7 @@ export class LocalNode {
     this.host = host;
     this.id = id;
     this.name = name;
-    this.kind = config.postgresql.managed ? "data" : "witness";
+    this.kind = config.postgresql.managed ? "database" : "witness";
     this.clusterName = cluster.name;
     this.clusterNumber = createHash("sha256").update(cluster.name).digest().readBigUInt64BE().toString();
     this.raftAddress = formatHostPort(raft.advertise);
@@ -280,7 +280,7 @@ export class LocalNode {
 
   /** What a member has registered, or a fallback until it has. */
   describe({ id, role }: Pick<MemberStatus, "id" | "role">): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
-    const defaultKind = role === "witness" ? "witness" : "data";
+    const defaultKind = role === "witness" ? "witness" : "database";
     const { kind = defaultKind, api = "" } = this.state(MEMBER_TABLE).get(id) ?? {};
     return { id, name: this.nameOf(id), kind, api };
   }

@@ -69,7 +69,7 @@ function membershipOf(node: LocalNode): RouterMembership {
   // Match by incarnation. A replacement reuses the member ID, and until it registers, the table has the address of the
   // machine that it replaces.
   const databaseNodes = [...node.state(MEMBER_TABLE).values()]
-    .filter(({ kind, incarnation = 0 }) => kind === "data" && incarnations.includes(incarnation));
+    .filter(({ kind, incarnation = 0 }) => kind === "database" && incarnations.includes(incarnation));
   // Until a quorum has confirmed this node's state, its list may be outdated. Index 0 marks a list as unconfirmed.
   const isConfirmed = node.hasConfirmed && membership.isCommitted();
   return {

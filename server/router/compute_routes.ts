@@ -67,7 +67,7 @@ export interface RoutingSettings {
 /**
  * Computes the routing table. Only the replicated state decides which sessions continue: the start of the next epoch
  * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions, or declare a
- * standby unfit.
+ * standby ineligible.
  */
 export function computeRoutingTable(
   state: ClusterState,
@@ -112,17 +112,17 @@ export function computeRoutingTable(
     if (observed?.agent !== "alive" || observed.report === null) return false;
     return isFitForReads(observed.report, epoch, minReplayLsn);
   });
-  const unfit = readers.filter((id) => !standbys.some((member) => member.id === id));
+  const ineligible = readers.filter((id) => !standbys.some((member) => member.id === id));
   const fallback = settings.readOnlyFallback ? primary : null;
   const isFallbackFit = fallback !== null && observations.get(winner)?.agent === "alive" && !report?.loginsRefused;
-  // Standbys are declared unfit only if their sessions have a better server to go to.
+  // Standbys are declared ineligible only if their sessions have a better server to go to.
   const hasFitServer = standbys.length > 0 || isFallbackFit;
 
   return {
     ...common,
     ...lineageOf(state, epoch),
     unlogged: [...observations.values()].flatMap(({ report }) => report?.unlogged ?? []),
-    unfit: hasFitServer ? unfit : [],
+    ineligible: hasFitServer ? ineligible : [],
     epoch,
     primary,
     why,

@@ -12,9 +12,9 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
     epoch: 7,
     waiting_reason: "A reason",
     sessions: [{ port: "read_write", node: 1, role: "primary", epoch: 7, count: unit }],
-    opening: unit,
+    connecting: unit,
     waiting: 2 * unit,
-    cancels: 3 * unit,
+    pending_cancels: 3 * unit,
     longest_wait_ms: 4 * unit,
     accepted: 6 * unit,
     refused: {
@@ -28,7 +28,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
       bad_startup: 0,
       startup_timeout: 0,
     },
-    ended: {
+    terminated: {
       primary_changed: 0,
       idle: unit,
       stalled: 0,
@@ -38,7 +38,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
       shutdown: 0,
     },
     moved: unit,
-    held_cancels: 7 * unit,
+    delayed_cancels: 7 * unit,
     dropped_cancels: 8 * unit,
     bytes_from_clients: 8 * unit,
     bytes_from_servers: 9 * unit,

@@ -32,7 +32,7 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
       })),
   ),
   gaugeOf("pgraft_router_waiting", "Clients waiting for an available node", field("waiting")),
-  gaugeOf("pgraft_router_opening", "Clients that have not sent their startup message yet", field("opening")),
+  gaugeOf("pgraft_router_connecting", "Clients that have not sent their startup message yet", field("connecting")),
   gaugeOf(
     "pgraft_router_clients",
     "Clients by thread",
@@ -51,16 +51,20 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
   gaugeOf("pgraft_router_drained", "Whether the router is drained and rejects new connections", field("drained")),
   counterOf("pgraft_router_accepted_total", "Accepted client connections", field("accepted")),
   counterOf("pgraft_router_refused_total", "Rejected client connections", ({ refused }) => byReason(refused)),
-  counterOf("pgraft_router_terminated_total", "Sessions terminated by the router", ({ ended }) => byReason(ended)),
+  counterOf(
+    "pgraft_router_terminated_total",
+    "Sessions terminated by the router",
+    ({ terminated }) => byReason(terminated),
+  ),
   counterOf(
     "pgraft_router_moved_total",
     "Sessions moved to another server after a switchover or restart",
     field("moved"),
   ),
   counterOf(
-    "pgraft_router_held_cancels_total",
+    "pgraft_router_delayed_cancels_total",
     "Cancel requests delayed because a commit was waiting for standbys",
-    field("held_cancels"),
+    field("delayed_cancels"),
   ),
   counterOf(
     "pgraft_router_dropped_cancels_total",

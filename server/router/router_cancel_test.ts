@@ -82,7 +82,9 @@ Deno.test("a flood of cancel requests from one address reaches a server a few ti
     const cancel = await scene.dial();
     await cancel.send(cancelPacket(at, at));
   }));
-  const { dropped_cancels } = await scene.until(({ accepted, opening }) => accepted === count + 1 && opening === 0);
+  const { dropped_cancels } = await scene.until(({ accepted, connecting }) =>
+    accepted === count + 1 && connecting === 0
+  );
   // A flood that takes a while has a few in each of its seconds.
   const seconds = Math.ceil((performance.now() - startedMs) / 1000) + 1;
   assert(count - dropped_cancels <= seconds * MAX_ADDRESS_CANCELS_PER_S, `${dropped_cancels}`);
@@ -94,8 +96,8 @@ Deno.test("a second cancel request for a statement changes nothing while the fir
   const again = await scene.dial();
   await again.send(cancelPacket(1, 1001));
   assertEquals(await again.rest(), "");
-  const { cancels, dropped_cancels } = await scene.router.stats();
-  assertEquals([cancels, dropped_cancels], [1, 1]);
+  const { pending_cancels, dropped_cancels } = await scene.router.stats();
+  assertEquals([pending_cancels, dropped_cancels], [1, 1]);
 });
 
 Deno.test("a router carries a cancel request whose sender has left", async () => {
@@ -122,7 +124,7 @@ async function hold(scene: RouterFixture): Promise<{
   scene.know({ waits: true });
   const cancel = await scene.dial();
   await cancel.send(cancelPacket(1, 1001));
-  await scene.until(({ cancels }) => cancels === 1);
+  await scene.until(({ pending_cancels }) => pending_cancels === 1);
   await untilCancelsLookedUp(scene);
   return { client, server, cancel };
 }
@@ -135,8 +137,8 @@ Deno.test("a router holds a cancel request while the commit waits, and drops it 
   scene.know({ waits: false });
   assertEquals(await cancel.rest(), "");
   assertEquals(primaryOf(scene).count(), 1);
-  const { held_cancels } = await scene.router.stats();
-  assertEquals(held_cancels, 1);
+  const { delayed_cancels } = await scene.router.stats();
+  assertEquals(delayed_cancels, 1);
 });
 
 Deno.test("a router carries a held cancel request on where the statement goes on after the wait", async () => {
@@ -154,6 +156,6 @@ Deno.test("a router drops a held cancel request when the epoch is over", async (
   assertEquals(await cancel.rest(), "");
   assertStringIncludes(await client.rest(), "08006");
   scene.know({ phase: openPhase(1), waits: false });
-  await scene.until(({ cancels }) => cancels === 0);
+  await scene.until(({ pending_cancels }) => pending_cancels === 0);
   assertEquals(primaryOf(scene).count(), 1);
 });

@@ -85,13 +85,13 @@ Deno.test("a TLS passthrough login counts as complete after the server's second 
 Deno.test("clients of one address that say nothing don't shut others out", async () => {
   await using scene = await openRouterFixture({ maxConnections: 200 });
   const silent = await Promise.all(Array.from({ length: 700 }, () => scene.dial()));
-  const { opening, refused } = await scene.until(({ accepted, refused }) =>
+  const { connecting, refused } = await scene.until(({ accepted, refused }) =>
     accepted + (refused.too_many ?? 0) + (refused.logins_full ?? 0) === silent.length
   );
   // The router is not full, and must not be reported as such.
-  assertEquals([opening, refused.logins_full, refused.too_many], [600, 100, 0]);
+  assertEquals([connecting, refused.logins_full, refused.too_many], [600, 100, 0]);
   for (const wire of silent) wire[Symbol.dispose]();
-  await scene.until(({ opening }) => opening === 0);
+  await scene.until(({ connecting: connecting }) => connecting === 0);
   const { client } = await establishSession(scene);
   assert(client);
 });

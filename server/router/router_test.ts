@@ -91,8 +91,8 @@ Deno.test("a router ends sessions of an epoch when it applies the attempt on the
   assertStringIncludes(await writer.client.rest(), "08006");
   assertEquals(await writer.server.rest(), "");
   await echo(reader.client, reader.server, "still here");
-  const { ended } = await scene.router.stats();
-  assertEquals(ended.primary_changed, 1);
+  const { terminated } = await scene.router.stats();
+  assertEquals(terminated.primary_changed, 1);
 });
 
 Deno.test("a login that a change of primary cuts off is told to connect again", async () => {
@@ -198,8 +198,8 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
   assertEquals(await strange.rest(), "");
   assertEquals(await flood, "cut");
   await echo(good.client, good.server, "unhurt");
-  const { refused, ended } = await scene.router.stats();
-  assertEquals([refused.startup_timeout, refused.bad_startup, ended.stalled], [2, 1, 1]);
+  const { refused, terminated } = await scene.router.stats();
+  assertEquals([refused.startup_timeout, refused.bad_startup, terminated.stalled], [2, 1, 1]);
 });
 
 Deno.test("a router forwards a half-close", async () => {
@@ -307,8 +307,8 @@ Deno.test("a router closes the connection instead of relaying the success of an 
     ),
   );
   assertEquals(await client.rest(), new TextDecoder().decode(protocolMessage("D", "a row")));
-  const { ended } = await scene.router.stats();
-  assertEquals(ended.cancelled_wait, 1);
+  const { terminated } = await scene.router.stats();
+  assertEquals(terminated.cancelled_wait, 1);
 });
 
 Deno.test("a router that is drained takes nobody new, and resumes", async () => {
@@ -327,8 +327,8 @@ Deno.test("a router ends idle sessions if that is configured", async () => {
   const { client } = await establishSession(scene);
   await scene.configure({ idleTimeoutMs: 300 });
   assertEquals(await client.rest(), "");
-  const { ended } = await scene.router.stats();
-  assertEquals(ended.idle, 1);
+  const { terminated } = await scene.router.stats();
+  assertEquals(terminated.idle, 1);
 });
 
 Deno.test("a router says that its port is taken", async () => {
@@ -352,7 +352,7 @@ Deno.test("a router leaks nothing over many short sessions", async () => {
       client[Symbol.dispose]();
       server[Symbol.dispose]();
     }
-    await scene.until(({ sessions, opening, waiting }) => sessions.length + opening + waiting === 0);
+    await scene.until(({ sessions, connecting, waiting }) => sessions.length + connecting + waiting === 0);
   };
   await round(20);
   const before = countFiles();

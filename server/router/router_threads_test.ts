@@ -66,8 +66,8 @@ Deno.test("a router's threads end all sessions of an epoch when the attempt on t
     assertStringIncludes(await client.rest(), "08006");
     assertEquals(await server.rest(), "");
   }
-  const { ended, threads } = await scene.router.stats();
-  assertEquals([ended.primary_changed, threads], [15, [0, 0, 0]]);
+  const { terminated, threads } = await scene.router.stats();
+  assertEquals([terminated.primary_changed, threads], [15, [0, 0, 0]]);
 });
 
 Deno.test("a router's threads share its limits, and release what is free again", async () => {
@@ -123,7 +123,7 @@ Deno.test("a cancel request reaches its session in whatever thread that is", asy
   await echo(reader.client, reader.server, "unhurt");
   assertEquals(fakeServerOf(scene, 1).count(), 2 * sessions.length);
   assertEquals(fakeServerOf(scene, 2).count(), 1);
-  await scene.until(({ cancels }) => cancels === 0);
+  await scene.until(({ pending_cancels }) => pending_cancels === 0);
 });
 
 Deno.test("a cancel request with a key that no thread knows goes once to every server with encrypted sessions", async () => {
@@ -157,12 +157,12 @@ async function holdCancels(scene: RouterFixture, count: number): Promise<Promise
   let closed = 0;
   for (let at = 0; at < count; at++) {
     // A request for another thread's session counts in both threads, so only an increase shows that it has arrived.
-    const before = (await scene.router.stats()).cancels + closed;
+    const before = (await scene.router.stats()).pending_cancels + closed;
     const wire = await scene.dial();
     await wire.send(cancelPacket(at + 1, 1001 + at));
     answers.push(wire.rest().finally(() => closed++));
     // The router closes the connection of a request that another thread has held for some seconds.
-    await scene.until(({ cancels }) => cancels + closed > before);
+    await scene.until(({ pending_cancels }) => pending_cancels + closed > before);
     // Threads answer in order, so the session's thread has the request after this.
     await scene.router.stats();
   }
@@ -186,7 +186,7 @@ Deno.test("a cancel request of another thread is held while the commit waits, an
   carried[Symbol.dispose]();
   for (const cancel of cancels) assertEquals(await cancel, "");
   assertEquals(fakeServerOf(scene, 1).count(), sessions.length + 1);
-  assertEquals((await scene.router.stats()).held_cancels, sessions.length);
+  assertEquals((await scene.router.stats()).delayed_cancels, sessions.length);
 });
 
 Deno.test("a cancel request of another thread is dropped when the epoch is over", async () => {

@@ -38,7 +38,7 @@ export function routerRoutes(routing: Routing): Route[] {
         const { survey, missing } = await routing.askRouters({ kind: "survey" });
         return {
           movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,
-          ending: survey.filter(({ reason }) => reason !== "movable"),
+          unmovable: survey.filter(({ reason }) => reason !== "movable"),
           missing,
         };
       },

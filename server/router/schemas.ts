@@ -88,15 +88,15 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
     epoch: UINT,
     count: UINT,
   })),
-  opening: described(UINT, "Clients that are still establishing their connection"),
+  connecting: described(UINT, "Clients that are still establishing their connection"),
   waiting: UINT,
   longest_wait_ms: UINT,
   accepted: UINT,
   refused: described(v.record(v.string(), UINT), "Rejected connections, by reason"),
-  ended: described(v.record(v.string(), UINT), "Sessions terminated by the router, by reason"),
+  terminated: described(v.record(v.string(), UINT), "Sessions terminated by the router, by reason"),
   moved: described(UINT, "Sessions moved to another server after a switchover or restart"),
-  cancels: described(UINT, "Cancel requests that are delayed or in progress"),
-  held_cancels: described(UINT, "Cancel requests delayed because a commit was waiting for standbys"),
+  pending_cancels: described(UINT, "Cancel requests that are delayed or in progress"),
+  delayed_cancels: described(UINT, "Cancel requests delayed because a commit was waiting for standbys"),
   dropped_cancels: described(UINT, "Cancel requests dropped because of an unknown key or too many requests"),
   bytes_from_clients: UINT,
   bytes_from_servers: UINT,
@@ -142,7 +142,7 @@ export const ROUTER_API = {
     body: EMPTY_BODY,
     response: responseSchema("Expected effect of a switchover on the primary's sessions", {
       movable: described(UINT, "Sessions that would move to the new primary"),
-      ending: v.array(
+      unmovable: v.array(
         v.object({
           reason: v.string(),
           text: described(v.string(), "Why the sessions cannot be moved to another server"),

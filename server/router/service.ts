@@ -147,7 +147,7 @@ export class Routing {
   /** Asks all routers about their sessions. A node that is known to be down is not waited for. */
   async askRouters(query: SessionQuery): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
     const { node, reports } = this.ha;
-    const members = node.members().filter(({ kind }) => kind === "data");
+    const members = node.members().filter(({ kind }) => kind === "database");
     const question = query.kind === "survey" ? this.#surveyCall : this.#sessionsCall;
     const { answers, missing } = await question.callEach(members, query, (id) => reports.isLost(id));
     return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };

@@ -16,7 +16,9 @@ export const STATEMENT_TIMEOUT_MS = 30_000;
 export const LOCK_TIMEOUT = "5s";
 
 /** The result of creating the functions in a database. The form `plain` is for a server that lacks the files. */
-type ExtensionCreateResult = Pick<ExtensionJson, "action" | "form" | "version">;
+type ExtensionCreateResult = Pick<ExtensionJson, "action" | "version"> & {
+  readonly form: ExtensionJson["installed_as"];
+};
 
 interface InstalledState {
   readonly inRecovery: boolean;

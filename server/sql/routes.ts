@@ -28,7 +28,7 @@ export function sqlRoutes(ha: Ha): Route[] {
       const instance = ha.local?.instance ?? null;
       if (!instance) throw new Problem("conflict", "This node does not manage a PostgreSQL server");
       const { files, action, form, version } = await installExtension(instance, database);
-      return { database, action, form, version, files };
+      return { database, action, installed_as: form, version, files };
     },
   });
 }

@@ -17,7 +17,7 @@ const EXTENSION_RESPONSE = responseSchema("The extension is installed", {
   // Only "created" changes the database. Otherwise it has this version or a newer one, or is read-only.
   action: v.picklist(["created", "current", "newer", "standby"]),
   // "extension", or "plain" for functions created without the extension's files. Null on a standby.
-  form: v.nullable(v.string()),
+  installed_as: v.nullable(v.string()),
   version: v.nullable(v.string()),
   files: v.object({
     kind: v.picklist(["installed", "newer", "not_writable"]),

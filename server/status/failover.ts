@@ -7,6 +7,7 @@
 import { formatLsn } from "../../base/mod.ts";
 import {
   argumentFor,
+  type ClusterCommand,
   type ClusterState,
   comparePositions,
   currentPrimary,
@@ -32,6 +33,7 @@ import { explainFinding, type Explanation, troubleTextOf } from "../ha/policy_me
 import type { JsonOf } from "../platform/http/contract.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import {
+  API_PHASES,
   type ExplainJson,
   type ExplanationJson,
   FAILOVER_STATUS_API,
@@ -39,6 +41,18 @@ import {
   type HistoryRecordJson,
   type ServiceJson,
 } from "./schemas.ts";
+
+/** The API's names for the commands that the policy proposes, where they differ from the protocol's. */
+const ACTION_NAMES: Partial<Record<ClusterCommand["type"], string>> = {
+  appoint: "select_bootstrap_node",
+  attempt: "start_primary_change",
+  count: "record_caught_up",
+  flushed: "record_flush_lsn",
+  forget: "finish_removal",
+  grant: "promote",
+  leave: "start_removal",
+  propose_rule: "change_synchronous_standbys",
+};
 
 /** Returns the routes. `service` returns the cluster's current availability to clients. */
 export function failoverStatusRoutes(ha: Ha, service: () => ServiceJson | null): Route[] {
@@ -55,14 +69,15 @@ export function failoverStatusRoutes(ha: Ha, service: () => ServiceJson | null):
 export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
   const state = ha.state();
   const { input, decision } = ha.policy.evaluate();
+  const { command } = decision;
   return {
-    phase: state.phase.kind,
+    phase: API_PHASES[state.phase.kind],
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
     paused: state.paused,
     mode: state.mode,
-    rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
+    sync_rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
-    next: decision.command?.type ?? null,
+    next_action: command && (ACTION_NAMES[command.type] ?? command.type),
     findings: decision.findings.map((finding) => explainFinding(state, finding)).map(explanationToJson),
     nodes: explainMembers(state, input).map(explanationToJson),
   };
@@ -89,7 +104,7 @@ function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyI
     }
     return state.phase.kind === "open"
       ? explanation(id, "primary", `${nameOf(state, id)} is the primary`)
-      : explanation(id, "taking_over", `${nameOf(state, id)} is being promoted and is not accepting connections yet`);
+      : explanation(id, "promoting", `${nameOf(state, id)} is being promoted and is not accepting connections yet`);
   }
   return explainIneligible(state, member, observation) ?? explainStandby(state, id, observation, input);
 }
@@ -106,7 +121,7 @@ function explainIneligible(
   const name = nameOf(state, id);
   if (observation === null || observation.agent !== "alive") {
     const agentStatus = observation?.agent === "gone" ? "is down" : "is unreachable";
-    return explanation(id, "agent_lost", `${name} cannot be promoted: pgraft ${agentStatus}`);
+    return explanation(id, "node_unreachable", `${name} cannot be promoted: pgraft ${agentStatus}`);
   }
 
   // The member is reachable, but an operation or its configuration may exclude it.
@@ -139,11 +154,11 @@ function explainIneligible(
   }
   // A fresh clone counts only once the replicated state records it.
   if (incarnation !== report.incarnation) {
-    return explanation(id, "not_entered", `${name} cannot be promoted: its data directory is not registered yet`);
+    return explanation(id, "not_registered", `${name} cannot be promoted: its data directory is not registered yet`);
   }
   if (state.phase.kind === "sealing" && report.sealed !== state.phase.epoch) {
     const why = troubleTextOf(state, report) ?? `its state is ${report.state}`;
-    return explanation(id, "not_sealed", `${name} has not reported its final WAL position yet: ${why}`);
+    return explanation(id, "no_final_wal_position", `${name} has not reported its final WAL position yet: ${why}`);
   }
   return null;
 }
@@ -194,7 +209,7 @@ export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
 /**
  * Converts one change of primary. Times are Unix milliseconds, and each phase is the interval between two of them:
  *
- *   lost --detect--> detected --seal--> granted --promote--> promoted --barrier--> barrier --open--> opened
+ *   lost --detect--> detected --compare--> granted --promote--> promoted --verify--> barrier --open--> opened
  */
 export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
   const nodeName = ha.node.nameOf;
@@ -211,24 +226,24 @@ export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecor
     selection_reason: describeWinner(record.why, nodeName),
     overridden_sync_rules: record.gaveUp.map((rule) => describeRule(rule, nodeName)),
     possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
-    damage: describeDamage(record.damage, nodeName) || null,
+    lost_wal: describeDamage(record.damage, nodeName) || null,
     // A member without a WAL position is shown with epoch 0 and no LSN.
-    sealed: record.sealed.map(({ id, position }) => ({
+    wal_positions: record.sealed.map(({ id, position }) => ({
       id,
       epoch: position?.epoch ?? 0,
       lsn: position ? formatLsn(position.lsn) : null,
     })),
-    lost_at_ms: lostAtMs,
+    writes_stopped_at_ms: lostAtMs,
     detected_at_ms: detectedAtMs,
-    granted_at_ms: grantedAtMs,
+    selected_at_ms: grantedAtMs,
     promoted_at_ms: promotedAtMs,
-    barrier_at_ms: barrierAtMs,
-    opened_at_ms: openedAtMs,
+    verified_at_ms: barrierAtMs,
+    writable_at_ms: openedAtMs,
     phases_ms: {
       detect: detectedAtMs - lostAtMs,
-      seal: durationMs(detectedAtMs, grantedAtMs),
+      compare: durationMs(detectedAtMs, grantedAtMs),
       promote: durationMs(grantedAtMs, promotedAtMs),
-      barrier: durationMs(promotedAtMs, barrierAtMs),
+      verify: durationMs(promotedAtMs, barrierAtMs),
       open: durationMs(barrierAtMs, openedAtMs),
     },
     downtime_ms: record.gapMs,

@@ -107,7 +107,7 @@ export function quorumSize(voters: GroupView["voters"]): number {
  * @param spareNodes How many nodes may fail without stopping writes.
  */
 export function describeSpareNodes(code: string, spareNodes: number): string {
-  if (code === "protection_unknown") return "Fault tolerance is unknown";
+  if (code === "fault_tolerance_unknown") return "Fault tolerance is unknown";
   if (spareNodes === 0) return "Writes may stop if a node is lost";
   return `Survives the loss of ${spareNodes === 1 ? "one node" : `${spareNodes} nodes`}`;
 }
@@ -147,7 +147,7 @@ export function describeObstacle(obstacle: FailoverBlocker, evidence: Evidence):
       return "no standby could be promoted";
     case "uncovered":
       return "acknowledged commits could be missing";
-    case "commits_wait":
+    case "commits_blocked":
       return "commits would wait for a synchronous standby";
     case "disk_full":
       return `${nameOf(obstacle.member)} could not vote, because its disk is full`;

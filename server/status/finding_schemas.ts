@@ -22,7 +22,7 @@ const SYMPTOM_SCHEMA = v.object({
     v.picklist(SEVERITIES),
     "The cluster is healthy if no finding is a problem. A notice requires no action",
   ),
-  is_work: v.optional(
+  is_expected: v.optional(
     described(
       v.boolean(),
       "Set if the finding is part of a bootstrap, join or switchover that is progressing normally",
@@ -65,7 +65,7 @@ type StatusCode =
   | "primary_intermittent" // The primary is often unreachable, but never for `failover_timeout`.
   | "degraded" // Commits wait for no standby, although the mode asks for one.
   | "no_candidate" // No standby may be promoted.
-  | "unprotected" // All nodes are healthy, but none may fail.
+  | "not_fault_tolerant" // All nodes are healthy, but none may fail.
   | "one_zone" // Commits would be lost with the primary's zone.
   | "zones" // Writes may stop if a zone is lost.
   | "site_votes"
@@ -94,9 +94,9 @@ type StatusCode =
   | "certificate_expiry"
   // Nodes
   | "node_unreachable" // The node's pgraft is unreachable.
-  | "upgrade_kept" // The node stays on the old major version until the upgrade is finished.
+  | "rollback_standby" // The node stays on the old major version until the upgrade is finished.
   | "server"
-  | "unmeasured"
+  | "state_unknown"
   | "extension"
   | "database_unavailable"
   | "uncopyable_file" // A backup or clone of the node would fail.
@@ -116,7 +116,7 @@ type StatusCode =
   | "backup_job"
   | "no_redundancy"
   | "failover"
-  | "damage" // A former primary's disk had lost WAL.
+  | "lost_writes" // A former primary's disk had lost WAL.
   | "job"
   | "upgrade"
   | "upgrade_statistics"
@@ -153,13 +153,13 @@ type DoctorCode =
   | "small_machine"
   | "no_tls"
   // Failover risks
-  | "slot_copy" // A logical slot is not synchronized to a standby.
+  | "slot_sync" // A logical slot is not synchronized to a standby.
   | "slot_failover"
   | "slot_unlimited"
-  | "weak_commits" // A role or database lowers synchronous_commit.
+  | "synchronous_commit_lowered" // A role or database lowers synchronous_commit.
   | "sessions_not_movable"
   | "unlogged"
-  | "unexamined";
+  | "databases_unchecked";
 
 /** What a node sends to the webhook directly, because it cannot write to the Raft log. */
 type IsolatedNodeCode = "no_leader" | "raft_disk";
@@ -173,7 +173,7 @@ type BackupCode =
   | "backup_upload"
   | "backup_behind"
   | "backup_unaudited"
-  | "backup_past_damaged"
+  | "backup_history_damaged"
   | "backup_damaged"
   | "backup_copy_damaged"
   | "backup_wal_missing"

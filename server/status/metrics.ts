@@ -74,7 +74,7 @@ const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_role_hook_failed",
     "Whether the last run of on_role_change failed",
-    ({ report }) => roleChangeToJson(report?.roleChange)?.trouble ? 1 : 0,
+    ({ report }) => roleChangeToJson(report?.roleChange)?.error ? 1 : 0,
   ),
   gaugeOf(
     "pgraft_postgresql_sync_waiters",

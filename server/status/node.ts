@@ -51,12 +51,12 @@ export function memberPostgresToJson(
     upstream_id: following?.streaming ? following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: trouble?.text ?? null,
-    trouble_code: trouble?.code ?? null,
-    copy: cloneProgressToJson(ha, report?.copy),
+    status_message: trouble?.text ?? null,
+    status_code: trouble?.code ?? null,
+    transfer_progress: cloneProgressToJson(ha, report?.copy),
     maintenance: member.maintenance,
     leaving: member.leaving,
-    order: member.task ? taskToJson(member.task) : null,
+    task: member.task ? taskToJson(member.task) : null,
     config: memberConfigToJson(report?.config),
     role_change: roleChangeToJson(report?.roleChange),
     tags: tagsToJson(member.tags),
@@ -77,7 +77,12 @@ function serverStateOf({ node, reports }: Ha, id: number): MemberJson["state"] {
   const { report } = observation;
   // A node can seal without a running server. If that server cannot start, the node is not merely waiting.
   if (report?.state === "sealed" && report.role === "none" && report.trouble?.kind === "error") return "failed";
-  return report?.state ?? "starting";
+  return report ? apiStateOf(report) : "starting";
+}
+
+/** The API's name for the state that an agent reports. */
+export function apiStateOf({ state }: Pick<AgentReport, "state">): MemberJson["state"] {
+  return state === "sealed" ? "waiting" : state;
 }
 
 /** Whether a primary is open and clients can log in there. */
@@ -86,7 +91,10 @@ export function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function cloneProgressToJson({ node }: Ha, progress: TransferProgress | undefined): MemberPostgresJson["copy"] {
+function cloneProgressToJson(
+  { node }: Ha,
+  progress: TransferProgress | undefined,
+): MemberPostgresJson["transfer_progress"] {
   if (!progress) return null;
 
   const { source, doneBytes, totalBytes, leftMs } = progress;
@@ -94,15 +102,15 @@ function cloneProgressToJson({ node }: Ha, progress: TransferProgress | undefine
     source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
     done_bytes: doneBytes,
     total_bytes: totalBytes,
-    left_ms: leftMs,
+    remaining_ms: leftMs,
   };
 }
 
-/** Describes a task that was requested of a member, such as a restart. The API calls it `order`. */
-export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
+/** Describes a task that was requested of a member, such as a restart. */
+export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["task"]> {
   const task = { number, kind, at_ms: atMs };
-  if (outcome === null) return { ...task, state: "running", why: "" };
-  return { ...task, state: outcome.done ? "done" : "refused", why: outcome.why ?? "" };
+  if (outcome === null) return { ...task, state: "running", reason: "" };
+  return { ...task, state: outcome.done ? "done" : "refused", reason: outcome.why ?? "" };
 }
 
 /** Describes the latest run of the `on_role_change` hook; null if it has not run. */
@@ -115,9 +123,9 @@ export function roleChangeToJson(change: RoleChange | undefined): MemberPostgres
     state,
     exit_code: exitCode,
     at_ms: atMs,
-    took_ms: tookMs,
-    said,
-    trouble: isRunningOrSucceeded ? null : describeHookFailure(change),
+    duration_ms: tookMs,
+    stderr: said,
+    error: isRunningOrSucceeded ? null : describeHookFailure(change),
   };
 }
 
@@ -154,7 +162,7 @@ const STALLED_TEXT =
   "The standby is not confirming WAL to the primary: its WAL receiver, its disk or the network is stalled";
 
 interface MemberTrouble {
-  readonly code: NonNullable<MemberPostgresJson["trouble_code"]>;
+  readonly code: NonNullable<MemberPostgresJson["status_code"]>;
   readonly text: string;
 }
 
@@ -172,7 +180,7 @@ function troubleOf(ha: Ha, id: number): MemberTrouble | null {
   if (observation?.agent !== "alive") {
     // The node that answers this request cannot be unreachable. Its agent has no current report.
     if (id === ha.node.id) {
-      return { code: "fault", text: "pgraft has no current status for this node and is waiting for a quorum" };
+      return { code: "error", text: "pgraft has no current status for this node and is waiting for a quorum" };
     }
     return { code: "unreachable", text: AGENT_UNREACHABLE_TEXT };
   }
@@ -181,12 +189,12 @@ function troubleOf(ha: Ha, id: number): MemberTrouble | null {
   if (report?.trouble) return { code: troubleCodeOf(report), text: describeTrouble(ha.state(), id, report.trouble) };
 
   // The node's own agent sees no fault, but the other nodes may.
-  if (whyUnconfirmed(observations, id) === "stalled") return { code: "fault", text: STALLED_TEXT };
+  if (whyUnconfirmed(observations, id) === "stalled") return { code: "error", text: STALLED_TEXT };
   const unreachable = whyUnreachable({ observations, nameOf: ha.node.nameOf }, id);
-  if (unreachable !== null) return { code: "fault", text: unreachable };
+  if (unreachable !== null) return { code: "error", text: unreachable };
 
   const unsafeSubscriptions = subscriptionTrouble(ha.state(), report);
-  return unsafeSubscriptions === null ? null : { code: "fault", text: unsafeSubscriptions };
+  return unsafeSubscriptions === null ? null : { code: "error", text: unsafeSubscriptions };
 }
 
 /**

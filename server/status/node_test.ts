@@ -74,7 +74,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       raft_address,
       api,
       version: "1.2.3",
-      max_level: 1,
+      max_feature_level: 1,
       leader: true,
       last_contact_ms: 0,
       active: true,

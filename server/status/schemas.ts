@@ -37,25 +37,24 @@ const MEMBER_POSTGRES = v.object({
   upstream_id: described(v.nullable(UINT), "The node from which a standby is streaming"),
   open: described(v.boolean(), "Whether the node is the primary and clients can log in"),
   sync_waiters: described(UINT, "Number of commits waiting for synchronous standbys"),
-  trouble: described(v.nullable(v.string()), "The node's current error, activity or reason for waiting"),
-  trouble_code: described(
-    v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "unreachable", "fault"])),
-    "The category of the `trouble` message: normal activity (work), stopped by an operator (kept_stopped), " +
-      "PostgreSQL not responding (unanswered), pgraft not responding (unreachable), or any other (fault)",
+  status_message: described(v.nullable(v.string()), "The node's current error, activity or reason for waiting"),
+  status_code: described(
+    v.nullable(v.picklist(["in_progress", "stopped_by_operator", "postgresql_unresponsive", "unreachable", "error"])),
+    "The category of `status_message`; `unreachable` means that pgraft on the node is not responding",
   ),
-  copy: described(
-    v.nullable(v.object({ source: v.string(), done_bytes: UINT, total_bytes: UINT, left_ms: v.nullable(UINT) })),
+  transfer_progress: described(
+    v.nullable(v.object({ source: v.string(), done_bytes: UINT, total_bytes: UINT, remaining_ms: v.nullable(UINT) })),
     "The progress of a running clone or WAL fetch from the archive",
   ),
   maintenance: v.boolean(),
   leaving: described(v.boolean(), "Whether the node is being removed"),
-  order: described(
+  task: described(
     v.nullable(v.object({
       number: UINT,
       kind: TASK_KIND,
       at_ms: v.number(),
       state: v.picklist(["running", "done", "refused"]),
-      why: v.string(),
+      reason: described(v.string(), "Why the task was refused; otherwise empty"),
     })),
     "The node's latest task",
   ),
@@ -66,9 +65,9 @@ const MEMBER_POSTGRES = v.object({
       state: v.picklist(["running", "done", "timed_out", "not_started"]),
       exit_code: v.nullable(v.number()),
       at_ms: v.number(),
-      took_ms: v.number(),
-      said: described(v.string(), "The beginning of the command's standard error"),
-      trouble: v.nullable(v.string()),
+      duration_ms: v.number(),
+      stderr: described(v.string(), "The beginning of the command's standard error"),
+      error: v.nullable(v.string()),
     })),
     "The latest run of on_role_change",
   ),
@@ -79,12 +78,11 @@ export type MemberPostgresJson = JsonOf<typeof MEMBER_POSTGRES>;
 export const MEMBER = v.object({
   id: UINT,
   name: v.string(),
-  kind: v.picklist(["data", "witness"]),
+  kind: v.picklist(["database", "witness"]),
   role: v.picklist(["primary", "standby", "none"]),
-  // A `sealed` member has stopped streaming for a change of primary, and has reported where its WAL ends.
   state: described(
-    v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
-    "The state of PostgreSQL on the node; an unreachable node is reported as stopped",
+    v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "waiting"]),
+    "The state of PostgreSQL on the node; an unreachable node is reported as stopped. A waiting node has stopped replicating for a primary change",
   ),
   raft: described(
     v.picklist(["leader", "follower", "learner", "unavailable"]),
@@ -101,14 +99,14 @@ export const MEMBER = v.object({
 /** A member in `/v1/cluster`. */
 export type MemberJson = JsonOf<typeof MEMBER>;
 
-/** A member's `trouble` while it sends no reports. */
+/** A member's `status_message` while it sends no reports. */
 export const AGENT_UNREACHABLE_TEXT = "pgraft is not responding";
 
 /** Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. */
 export function isNodeUnreachable(member: MemberJson): boolean {
   // A witness has none of the PostgreSQL fields, and its state is that of pgraft itself.
-  const isWitness = member.trouble_code === undefined;
-  return isWitness ? member.state === "stopped" : member.trouble_code === "unreachable";
+  const isWitness = member.status_code === undefined;
+  return isWitness ? member.state === "stopped" : member.status_code === "unreachable";
 }
 
 export const NODE_RESPONSE = responseSchema("The node", {
@@ -119,7 +117,10 @@ export const NODE_RESPONSE = responseSchema("The node", {
   raft_address: v.string(),
   api: v.string(),
   version: v.string(),
-  max_level: described(v.nullable(UINT), "The highest feature level that the node supports; null until reported"),
+  max_feature_level: described(
+    v.nullable(UINT),
+    "The highest feature level that the node supports; null until reported",
+  ),
   leader: v.boolean(),
   match_index: v.nullable(UINT),
   last_contact_ms: v.nullable(UINT),
@@ -129,7 +130,7 @@ export const NODE_RESPONSE = responseSchema("The node", {
 export type NodeJson = JsonOf<typeof NODE_RESPONSE>;
 
 export const NODES_RESPONSE = responseSchema("The nodes", {
-  level: described(UINT, "The cluster's feature level"),
+  feature_level: described(UINT, "The cluster's feature level"),
   nodes: v.array(v.object(NODE_RESPONSE.entries)),
   configuration_index: UINT,
 });
@@ -158,7 +159,7 @@ export const BACKUP_HEALTH_SCHEMA = described(
   v.nullable(
     v.object({
       text: v.string(),
-      claim: described(v.string(), "The backup summary in `text`, without the part about the last test restore"),
+      summary: described(v.string(), "The backup summary in `text`, without the part about the last test restore"),
       problems: v.array(v.string()),
     }),
   ),
@@ -232,6 +233,15 @@ export function describeLayout({ layout }: Pick<ClusterJson, "layout">): string[
 /** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */
 const STEP_MS = v.nullable(v.number());
 
+/** The API's names for the phases of the replicated state. */
+export const API_PHASES = {
+  unformed: "uninitialized",
+  bootstrapping: "bootstrapping",
+  sealing: "selecting_primary",
+  granted: "promoting",
+  open: "running",
+} as const;
+
 const EXPLANATION = v.object({
   node_id: described(v.nullable(UINT), "The ID of the affected node; null for the whole cluster"),
   code: v.string(),
@@ -242,17 +252,20 @@ export type ExplanationJson = JsonOf<typeof EXPLANATION>;
 
 export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster state", {
   service: SERVICE_SCHEMA,
-  phase: v.picklist(["unformed", "bootstrapping", "sealing", "granted", "open"]),
+  phase: v.picklist(Object.values(API_PHASES)),
   epoch: UINT,
   paused: v.boolean(),
   mode: SYNC_MODE_SCHEMA,
-  rules: described(v.array(v.string()), "The synchronous replication configurations in effect"),
+  sync_rules: described(v.array(v.string()), "The synchronous replication configurations in effect"),
   flushed: described(
     v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
     "A WAL position that the required standbys had flushed a few seconds ago. " +
       "Only a forced failover promotes a node that is behind it",
   ),
-  next: described(v.nullable(v.string()), "The next action that this node would take if it were the Raft leader"),
+  next_action: described(
+    v.nullable(v.string()),
+    "The next action that this node would take if it were the Raft leader",
+  ),
   findings: v.array(EXPLANATION),
   nodes: v.array(EXPLANATION),
 });
@@ -263,9 +276,9 @@ export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
  * One change of primary. `phases_ms` measures its five steps:
  *
  *   detect   The loss of the primary is noticed.
- *   seal     Members stop streaming and report where their WAL ends, and one is chosen.
+ *   compare  The nodes seal, and one is chosen by its WAL position.
  *   promote  The chosen standby is promoted.
- *   barrier  It makes one synchronous commit before it admits clients.
+ *   verify   It passes the barrier.
  *   open     It starts to accept clients.
  */
 export const HISTORY_RECORD_SCHEMA = v.object({
@@ -286,21 +299,24 @@ export const HISTORY_RECORD_SCHEMA = v.object({
     "The synchronous replication requirements that a forced failover overrode",
   ),
   possible_loss: described(v.nullable(v.string()), "Why acknowledged commits may be missing; null if none are"),
-  damage: described(
+  lost_wal: described(
     v.nullable(v.string()),
     "Description of WAL lost by a former primary's disk; null if none was lost",
   ),
-  sealed: described(
+  wal_positions: described(
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
     "The final WAL position of each node",
   ),
-  lost_at_ms: described(v.number(), "When writes stopped. Each timestamp uses the clock of the node that recorded it"),
+  writes_stopped_at_ms: described(
+    v.number(),
+    "When writes stopped. Each timestamp uses the clock of the node that recorded it",
+  ),
   detected_at_ms: v.number(),
-  granted_at_ms: STEP_MS,
+  selected_at_ms: STEP_MS,
   promoted_at_ms: STEP_MS,
-  barrier_at_ms: STEP_MS,
-  opened_at_ms: STEP_MS,
-  phases_ms: v.object({ detect: v.number(), seal: STEP_MS, promote: STEP_MS, barrier: STEP_MS, open: STEP_MS }),
+  verified_at_ms: STEP_MS,
+  writable_at_ms: STEP_MS,
+  phases_ms: v.object({ detect: v.number(), compare: STEP_MS, promote: STEP_MS, verify: STEP_MS, open: STEP_MS }),
   downtime_ms: described(
     v.nullable(v.number()),
     "Write downtime in milliseconds, since the cluster was last known to be writable",

@@ -102,7 +102,7 @@ export function describeService(evidence: Evidence): ServiceJson {
   const risk = describeFailoverRisk(evidence);
   if (risk) {
     const text = `Writable on ${nameOf(writability.primary)}, but ${risk}`;
-    return { code: "unprotected", writable: true, spare_nodes: 0, text };
+    return { code: "not_fault_tolerant", writable: true, spare_nodes: 0, text };
   }
 
   const { spareNodes, obstacle } = assessFaultTolerance(state, observations, group.voters);
@@ -110,7 +110,7 @@ export function describeService(evidence: Evidence): ServiceJson {
   const expectsFailover = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
   let code: ServiceCode = "writable";
   if (expectsFailover && spareNodes === 0 && obstacle) {
-    code = obstacle.kind === "unknown" ? "protection_unknown" : "unprotected";
+    code = obstacle.kind === "unknown" ? "fault_tolerance_unknown" : "not_fault_tolerant";
   }
 
   const tolerance = describeTolerance(state, code, spareNodes);
@@ -130,7 +130,7 @@ function describeLinkFault({ kind, primary, from }: PrimaryLinkFault, { nameOf }
     return { ...service, code: "intermittent", text: `${writable} now, but that node is intermittently unreachable` };
   }
   const names = from.map(nameOf).join(", ");
-  return { ...service, code: "connections_fail", text: `${writable}, but new connections to it fail from ${names}` };
+  return { ...service, code: "connections_failing", text: `${writable}, but new connections to it fail from ${names}` };
 }
 
 /** Describes what a writable cluster survives. A setting that disables automatic failover takes precedence. */
@@ -144,15 +144,15 @@ function describeTolerance(state: Evidence["state"], code: ServiceCode, spareNod
 export const SERVICE_CODES = [
   "writable",
   /** Writable, but the loss of a node could stop writes. */
-  "unprotected",
+  "not_fault_tolerant",
   /** Writable, and the evidence that it would survive the loss of a node is missing or old. */
-  "protection_unknown",
+  "fault_tolerance_unknown",
   /** Established connections to the primary work, but some nodes cannot open new ones. */
-  "connections_fail",
+  "connections_failing",
   /** Writable at the moment, but the contact with the primary keeps breaking off. */
   "intermittent",
   /** Commits wait for standbys that do not stream. */
-  "commits_wait",
+  "commits_blocked",
   /** PostgreSQL serves, and clients can't log in. */
   "logins_refused",
   /** PostgreSQL refuses writes until a vacuum. */
@@ -160,7 +160,7 @@ export const SERVICE_CODES = [
   /** The primary's data or WAL disk is full. */
   "disk_full",
   /** There is a primary, but no recent evidence that it accepts writes. */
-  "primary_silent",
+  "primary_unresponsive",
   /** No primary accepts clients, as during a failover or a major upgrade. */
   "no_primary",
   /** The database has not been created yet. */
@@ -225,34 +225,34 @@ function describeOutage(
       return { code: "no_primary", text: `Not writable: the new primary ${name} is waiting for a synchronous standby` };
     case "unheard":
       return {
-        code: "primary_silent",
+        code: "primary_unresponsive",
         text: `The primary ${name} is unreachable: pgraft on that node is not responding`,
       };
     case "no_commits":
       return {
-        code: "primary_silent",
+        code: "primary_unresponsive",
         text: `The primary ${name} is unreachable for writes: no recent test commit has succeeded`,
       };
     case "stopped":
-      return { code: "primary_silent", text: `Not writable: PostgreSQL on the primary ${name} has stopped` };
+      return { code: "primary_unresponsive", text: `Not writable: PostgreSQL on the primary ${name} has stopped` };
     case "not_serving":
       return {
-        code: "primary_silent",
+        code: "primary_unresponsive",
         text: `Write availability is unknown: ${name} has not confirmed that it is the primary`,
       };
     case "stalled":
       return {
-        code: "primary_silent",
+        code: "primary_unresponsive",
         text: `Write availability of the primary ${name} is unknown. ${describeEpochEnd(claim.detail, nameOf)}`,
       };
     case "logins_unknown":
       return {
-        code: "primary_silent",
+        code: "primary_unresponsive",
         text: `Write availability is unknown: the primary ${name} has not responded to a test login`,
       };
     case "no_new_connections":
       return {
-        code: "connections_fail",
+        code: "connections_failing",
         text: `New connections to the primary ${name} fail from ${claim.from.map(nameOf).join(", ")}`,
       };
     case "closed":
@@ -273,9 +273,9 @@ function describeOutage(
         code: "wraparound",
         text: `Reads work on ${name}, but writes are failing: PostgreSQL has run out of transaction IDs`,
       };
-    case "commits_wait":
+    case "commits_blocked":
       return {
-        code: "commits_wait",
+        code: "commits_blocked",
         text: `Reads work on ${name}, but commits are waiting for synchronous standbys: ${claim.required} required, ` +
           `${claim.streaming} streaming`,
       };

@@ -104,9 +104,12 @@ Deno.test("without an open primary nothing is called writable", () => {
     [serviceOf(sealingState()), "no_primary"],
     [serviceOf(grantedState()), "no_primary"],
     [serviceOf(openState(), closed), "no_primary"],
-    [serviceOf(openState(), { 1: unheard("gone", 50) }), "primary_silent"],
-    [serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport(), { sinceCommitMs: 3000 }) }), "primary_silent"],
-    [serviceOf(openState(), { 1: alive(report(1)) }), "primary_silent"],
+    [serviceOf(openState(), { 1: unheard("gone", 50) }), "primary_unresponsive"],
+    [
+      serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport(), { sinceCommitMs: 3000 }) }),
+      "primary_unresponsive",
+    ],
+    [serviceOf(openState(), { 1: alive(report(1)) }), "primary_unresponsive"],
   ];
   for (const [{ code, writable }, expected] of cases) {
     assertEquals([code, writable], [expected, false]);
@@ -116,14 +119,14 @@ Deno.test("without an open primary nothing is called writable", () => {
 Deno.test("commits that no standby can confirm are said to wait", () => {
   const seen = { 1: alive(primaryReport({ standbys: [] })) };
   const service = serviceOf(openState(), seen);
-  assertEquals([service.code, service.writable], ["commits_wait", false]);
+  assertEquals([service.code, service.writable], ["commits_blocked", false]);
 });
 
 Deno.test("a survivor that commits alone is writable and unprotected", async (t) => {
   const state = openState({ rules: [rule([], 0)] });
   const seen = { 1: alive(primaryReport({ standbys: [] })) };
   const service = serviceOf(state, seen, group(3, [2]));
-  assertEquals([service.code, service.writable], ["unprotected", true]);
+  assertEquals([service.code, service.writable], ["not_fault_tolerant", true]);
   await assertWording(t, service.text);
 });
 
@@ -192,10 +195,14 @@ Deno.test("three copies of which one is being cloned survive no further loss", (
 Deno.test("survival is unknown while a connection between the standbys is missing or old", () => {
   const cases = [
     ["it is recent", alive(report(3, { connectedMs: { 2: 4000 } })), "writable"],
-    ["there is none", alive(report(3, { connectedMs: {} })), "protection_unknown"],
-    ["it is old", alive(report(3, { connectedMs: { 2: 5000 } })), "protection_unknown"],
-    ["its report has aged", alive(report(3, { connectedMs: { 2: 4000 } }), { silentMs: 900 }), "protection_unknown"],
-    ["it keeps failing", alive(report(3, { connectedMs: {}, unreachable: [2] })), "unprotected"],
+    ["there is none", alive(report(3, { connectedMs: {} })), "fault_tolerance_unknown"],
+    ["it is old", alive(report(3, { connectedMs: { 2: 5000 } })), "fault_tolerance_unknown"],
+    [
+      "its report has aged",
+      alive(report(3, { connectedMs: { 2: 4000 } }), { silentMs: 900 }),
+      "fault_tolerance_unknown",
+    ],
+    ["it keeps failing", alive(report(3, { connectedMs: {}, unreachable: [2] })), "not_fault_tolerant"],
   ] as const;
   for (const [name, third, expected] of cases) {
     const { code, spare_nodes: spareNodes } = serviceOf(openState(), { ...HEALTHY, 3: third });
@@ -207,7 +214,7 @@ Deno.test("a standby that may not win does not hinder one that may, and can take
   const members = membersById(member(1), member(2), { ...member(3), maintenance: true });
   assertEquals(serviceOf(openState({ members })).spare_nodes, 1);
   const lacksSource = { ...HEALTHY, 2: alive(report(2, { connectedMs: {} })) };
-  assertEquals(serviceOf(openState({ members }), lacksSource).code, "protection_unknown");
+  assertEquals(serviceOf(openState({ members }), lacksSource).code, "fault_tolerance_unknown");
 });
 
 Deno.test("a second site does not lessen what the first survives", () => {
@@ -218,7 +225,10 @@ Deno.test("a second site does not lessen what the first survives", () => {
 });
 
 Deno.test("a report of an earlier epoch is no evidence that clients can write", () => {
-  assertEquals(serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) }).code, "primary_silent");
+  assertEquals(
+    serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) }).code,
+    "primary_unresponsive",
+  );
 });
 
 Deno.test("a loss is not survived if the primary that is left does not reach the witness", async (t) => {
@@ -232,7 +242,7 @@ Deno.test("a loss is not survived if the primary that is left does not reach the
   const hints: Record<string, string | null> = {};
   for (const [name, seen] of cases) {
     const { code, spare_nodes: spareNodes, hint } = serviceOf(state, seen);
-    assertEquals([code, spareNodes], ["unprotected", 0], name);
+    assertEquals([code, spareNodes], ["not_fault_tolerant", 0], name);
     hints[name] = hint;
   }
   await assertWording(t, hints);
@@ -242,7 +252,7 @@ Deno.test("a voter that can't write its Raft log is not counted on for a majorit
   const voters = group(3).voters.map((one) => ({ ...one, isDiskFull: one.id === 3 }));
   const view = { ...group(3), voters };
   const { code, spare_nodes: spareNodes, hint } = serviceOf(openState(), HEALTHY, view);
-  assertEquals([code, spareNodes], ["unprotected", 0]);
+  assertEquals([code, spareNodes], ["not_fault_tolerant", 0]);
   await assertWording(t, hint);
   const { observations } = policyInput(HEALTHY);
   const mayRestart = (id: number): boolean =>
@@ -278,7 +288,7 @@ Deno.test("a cloning node adds fault tolerance only as a voter for two database 
 Deno.test("failing new connections to the primary are reported on every node, and as an outage on those affected", async (t) => {
   const seen = { ...HEALTHY, 2: alive(report(2, { unreachablePrimary: 1 })) };
   const services = [1, 2, 3].map((localId) => serviceOf(openState(), seen, { ...group(3), localId }));
-  assertEquals(services.map(({ code }) => code), Array(3).fill("connections_fail"));
+  assertEquals(services.map(({ code }) => code), Array(3).fill("connections_failing"));
   assertEquals(services.map(({ writable }) => writable), [true, false, true]);
   await assertWording(t, services.map(({ text }) => text));
 });

@@ -37,7 +37,7 @@ const UPGRADE = v.object({
   rehearsal_ms: described(v.nullable(UINT), "How long pg_upgrade took on a copy of the schema"),
   expected_pause_ms: described(v.nullable(UINT), "Estimated downtime, based on the trial run of pg_upgrade"),
   pause_ms: described(v.nullable(UINT), "Actual downtime; null until the new version accepts connections"),
-  kept: described(v.nullable(UINT), "ID of the standby kept on the old version for a rollback"),
+  rollback_node_id: described(v.nullable(UINT), "ID of the standby kept on the old version for a rollback"),
   analyzed: v.boolean(),
   analyzing: described(v.boolean(), "Whether the primary is still collecting planner statistics"),
   notes: described(v.array(v.string()), "Items that are not migrated, and remaining manual steps"),

@@ -28,7 +28,7 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
     rehearsal_ms: rehearsalMs,
     expected_pause_ms: expectedPauseMs(upgrade),
     pause_ms: pausedAtMs === null || openAtMs === null ? null : Math.max(0, openAtMs - pausedAtMs),
-    kept: kept?.id ?? null,
+    rollback_node_id: kept?.id ?? null,
     analyzed: isAnalyzed,
     analyzing: awaitsAnalysis(upgrade),
     notes: upgradeNotes(upgrade, nameOf),

@@ -113,7 +113,7 @@ for (
 ) {
   Deno.test(`the advice for a silent node fits ${runs}`, () => {
     const facts = factsWith({
-      member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" },
+      member: { state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable" },
       each: { 2: { runs } },
     });
     assertEquals(new Findings().of(facts).map((one) => one.command), [command]);

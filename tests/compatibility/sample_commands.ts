@@ -79,7 +79,7 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
     ...commandsOf(LEVEL, [NEWEST_LEVEL, { level: 1000, since: "later", isFirst: true }]),
     ...commandsOf(KV, operations.map(encodeKvOperation)),
     ...commandsOf(REPLICATED_LOG, [value]),
-    ...commandsOf(MEMBER_TABLE, [{ id, name, api: `${name}:8008`, kind: "data", version: "0.1.0", maxLevel: 1 }]),
+    ...commandsOf(MEMBER_TABLE, [{ id, name, api: `${name}:8008`, kind: "database", version: "0.1.0", maxLevel: 1 }]),
     ...commandsOf(CLUSTER_SECRET, [{ type: "rotate", secret: name, unknownTo: [] }, {
       type: "depart",
       departure: { id: 1, incarnation: miss, cause: "removal" },

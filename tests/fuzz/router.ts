@@ -201,9 +201,9 @@ async function startBefore({ port }: Upstream, proxyProtocol: boolean): Promise<
 }
 
 async function clientsOf(router: Router): Promise<number> {
-  const { sessions, opening, waiting, cancels } = await router.stats();
+  const { sessions, connecting, waiting, pending_cancels } = await router.stats();
   const count = sessions.reduce((sum, one) => sum + one.count, 0);
-  return count + opening + waiting + cancels;
+  return count + connecting + waiting + pending_cancels;
 }
 
 async function exchange(conn: Deno.TcpConn, said: Uint8Array, size: number): Promise<Bytes> {

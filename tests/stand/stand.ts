@@ -276,8 +276,8 @@ export class Stand implements AsyncDisposable {
   /** Waits until every node serves, those of the primary's site vote, and the sync rule names all that it should. */
   async expectHealthy(timeoutMs?: number): Promise<ClusterJson> {
     let last = { name: "", position: "", movedAtMs: -Infinity };
-    const onAiling = ({ name, role, copy, lsn }: MemberJson): void => {
-      const position = `${copy?.done_bytes} ${lsn}`;
+    const onAiling = ({ name, role, transfer_progress, lsn }: MemberJson): void => {
+      const position = `${transfer_progress?.done_bytes} ${lsn}`;
       if (role === "primary" || name === last.name && position === last.position) return;
       last = { name, position, movedAtMs: name === last.name ? performance.now() : -Infinity };
     };
@@ -300,14 +300,15 @@ export class Stand implements AsyncDisposable {
       const { members, sync, layout } = view;
       const primary = members.find(({ id }) => id === view.primary?.id);
       const ailing = members.find((one) =>
-        (one.raft === "learner") === (one.site === primary?.site) || one.order?.state === "running" || one.trouble ||
+        (one.raft === "learner") === (one.site === primary?.site) || one.task?.state === "running" ||
+        one.status_message ||
         !(one.kind === "witness" ? one.raft !== "unavailable" : one.open || one.state === "streaming")
       );
       if (ailing) {
         onAiling(ailing);
-        throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
+        throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.status_message ?? ailing.raft}`);
       }
-      const local = members.filter(({ kind, site }) => kind === "data" && site === primary?.site);
+      const local = members.filter(({ kind, site }) => kind === "database" && site === primary?.site);
       const isGuarded = sync.mode === "off"
         ? sync.required === 0
         : layout?.survive === "zone"

@@ -55,7 +55,7 @@ export async function planRemovals(session: CtlSession, manifest: Manifest): Pro
   const names = manifest.nodes;
   if (!names) return [];
   const { members } = await client.cluster();
-  const successor = members.find(({ name, kind }) => names.includes(name) && kind === "data");
+  const successor = members.find(({ name, kind }) => names.includes(name) && kind === "database");
   const leaving = members.filter(({ name }) => !names.includes(name));
   if (leaving.length > 0 && !successor) {
     throw commandFailure("Cannot remove all database nodes; fix the nodes list in the file");

@@ -49,8 +49,8 @@ async function planConfigChange(
       body: { ...body, author: currentAuthor(session), comment: "ctl config apply", expected_version: version },
     });
     // A fault concerns this change only if the member has already received the new version.
-    const refusing = members.find((member) => member.version > version && member.fault !== null);
-    if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} rejected the settings: ${refusing.fault}`);
+    const refusing = members.find((member) => member.version > version && member.error !== null);
+    if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} rejected the settings: ${refusing.error}`);
   };
   // APPLIED_NAMES is the bookkeeping of `ctl config apply`, and is not shown.
   const lines = changes.filter(({ name }) => name !== APPLIED_NAMES).map(formatConfigChange);

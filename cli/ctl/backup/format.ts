@@ -21,7 +21,7 @@ export function* archiveSummaryLines(
   yield `Archive ${archive.id} in ${archive.repository}, WAL archived up to ${archive.lsn}`;
   if (archive.audited_at_ms !== null) yield `The repository was last checked at ${formatUtc(archive.audited_at_ms)}`;
   if (key) {
-    const advice = key.is_kept
+    const advice = key.has_confirmed_copy
       ? "A copy of the key is confirmed"
       : "Keep a copy of the key; see pgraft ctl backup key --help";
     yield `Backups are ${key.encrypts ? "encrypted" : "authenticated (not encrypted)"} with key ${key.id}. ${advice}`;

@@ -74,7 +74,7 @@ function resultLines(
       ? "Backups are disabled; enable them with pgraft ctl backup setup REPOSITORY"
       : `Backups will be stored in ${repository}; check the recovery window with pgraft ctl backup list`,
     ...response.warnings.map((text) => `Warning: ${text}`),
-    ...response.down.map((name) => `${name} is down and will apply the settings when it reconnects`),
+    ...response.unreachable_nodes.map((name) => `${name} is down and will apply the settings when it reconnects`),
   ];
   const isFirstSetup = repository !== "" && !hadArchive;
   if (isFirstSetup) {

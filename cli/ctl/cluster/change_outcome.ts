@@ -15,19 +15,19 @@ import type { CtlSession } from "../session.ts";
 import { formatCell } from "../table.ts";
 
 /** The states that do not tell whether the change was applied. */
-const INCONCLUSIVE_STATES: readonly ChangeJson["state"][] = ["unknown", "begun", "over"];
+const INCONCLUSIVE_STATES: readonly ChangeJson["state"][] = ["unknown", "started", "expired"];
 
 function describeChange(id: string, response: ChangeJson): string {
   switch (response.state) {
     case "committed":
       return "The change was committed. Check pgraft ctl status for any operation that is still in progress";
-    case "begun":
+    case "started":
       return "The change was started. Run pgraft ctl node list to see whether it was applied";
     case "refused":
       return `The change was rejected and had no effect: ${formatCell(response.reason)}`;
     case "cancelled":
       return "The change was canceled and will never be applied";
-    case "over":
+    case "expired":
       return "The change has expired and can no longer be applied. Its outcome is unknown, so check the current state";
     default:
       return "The cluster has no record of the change, but it may still be applied. " +

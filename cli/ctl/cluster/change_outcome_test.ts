@@ -7,10 +7,10 @@ const assertWording = wordingOf(import.meta.url);
 const ANSWERS: [Record<string, string>, number][] = [
   [{ state: "unknown" }, 4],
   [{ state: "committed" }, 0],
-  [{ state: "begun" }, 4],
+  [{ state: "started" }, 4],
   [{ state: "refused", reason: "It is taken" }, 0],
   [{ state: "cancelled" }, 0],
-  [{ state: "over" }, 4],
+  [{ state: "expired" }, 4],
 ];
 
 for (const [answer, expected] of ANSWERS) {

@@ -19,7 +19,13 @@ import { changePrimary, NEW_PRIMARY_ARGUMENT, newPrimaryTimeoutOption } from "./
 const POWER_OFF_WARNING = "If the old primary is unreachable, its host must be powered off. " +
   "Otherwise it may keep accepting writes, and those will be lost";
 /** The codes in `/v1/explain` of members that cannot be sealed. */
-const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_data", "not_entered", "not_sealed"]);
+const UNSEALABLE: ReadonlySet<string> = new Set([
+  "node_unreachable",
+  "no_report",
+  "no_data",
+  "not_registered",
+  "no_final_wal_position",
+]);
 
 /** The warnings that the operator confirms before a failover. */
 function failoverWarnings(explanation: ExplainJson, { allowDataLoss }: { readonly allowDataLoss: boolean }): string[] {
@@ -33,7 +39,7 @@ function failoverWarnings(explanation: ExplainJson, { allowDataLoss }: { readonl
       "Acknowledged commits may be lost permanently. The failover overrides each synchronous replication",
       "setting below for which too few nodes are reachable. Nodes that replicated under an overridden",
       "setting must be rewound or cloned before they can rejoin:",
-      ...explanation.rules.map((rule) => `  ${rule}`),
+      ...explanation.sync_rules.map((rule) => `  ${rule}`),
     );
   }
   return lines;

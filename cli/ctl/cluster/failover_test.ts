@@ -24,24 +24,24 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   timeline: 3,
   selection_reason: "node 2 was asked for",
   overridden_sync_rules: [],
-  lost_at_ms: 0,
-  phases_ms: { detect: 0, seal: 31, promote: 20, barrier: 8, open: 1 },
+  writes_stopped_at_ms: 0,
+  phases_ms: { detect: 0, compare: 31, promote: 20, verify: 8, open: 1 },
   downtime_ms: 77,
   discarded_wal: [{ id: 1, bytes: 2048, commits: 3 }],
 });
 const CHANGED = { primary: 2, epoch: 4, record: RECORD };
 
 const EXPLAINED = {
-  phase: "open",
+  phase: "running",
   epoch: 3,
   paused: false,
   mode: "quorum",
-  rules: ["node 1 needs 1 of 2, 3 (epoch 3)"],
-  next: null,
+  sync_rules: ["node 1 needs 1 of 2, 3 (epoch 3)"],
+  next_action: null,
   findings: [{ node_id: null, code: "well", text: "Nothing is to be done" }],
   nodes: [
     { node_id: 1, code: "primary", text: "node 1 is the primary" },
-    { node_id: 2, code: "agent_lost", text: "node 2 can't: its agent is gone" },
+    { node_id: 2, code: "node_unreachable", text: "node 2 can't: its agent is gone" },
     { node_id: 3, code: "standby", text: "node 3 stands by at 3/0/3000060" },
   ],
 };
@@ -91,7 +91,7 @@ Deno.test("switchover --json prints what the API answered", async () => {
 });
 
 Deno.test("failover names what it gave up", async (t) => {
-  const record = { ...RECORD, overridden_sync_rules: EXPLAINED.rules };
+  const record = { ...RECORD, overridden_sync_rules: EXPLAINED.sync_rules };
   const { out } = await ctl(
     ["failover", "--allow-data-loss", "--yes"],
     fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": { ...CHANGED, record } }),
@@ -139,7 +139,7 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
   const refusal = fakeProblem(409, "conflict", {
     detail: "Acknowledged commits could be lost",
     missing: [1, 2],
-    rules: EXPLAINED.rules,
+    rules: EXPLAINED.sync_rules,
   });
   const { code, err } = await ctl(
     ["failover", "--yes"],
@@ -227,8 +227,8 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
     to: 0,
     timeline: 0,
     downtime_ms: null,
-    phases_ms: { detect: 5, seal: null },
-    overridden_sync_rules: EXPLAINED.rules,
+    phases_ms: { detect: 5, compare: null },
+    overridden_sync_rules: EXPLAINED.sync_rules,
     discarded_wal: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
   };
   const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
@@ -252,7 +252,7 @@ Deno.test("explain without a majority tells only what the node knew last", async
   const service = { code: "no_quorum", writable: false, spare_nodes: 0, text: "Not writable" };
   const { out } = await ctl(
     ["failover", "status"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }),
+    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next_action: "start_primary_change" } }),
   );
   assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
   assertNotMatch(out, /Nothing is to be done|attempt|Next action/);
@@ -260,7 +260,14 @@ Deno.test("explain without a majority tells only what the node knew last", async
 });
 
 Deno.test("failover status describes a failover in progress without protocol terms", async (t) => {
-  const explanation = { ...EXPLAINED, phase: "sealing", next: "grant", rules: [], nodes: [], findings: [] };
+  const explanation = {
+    ...EXPLAINED,
+    phase: "selecting_primary",
+    next_action: "promote",
+    sync_rules: [],
+    nodes: [],
+    findings: [],
+  };
   const { out } = await ctl(["failover", "status"], fakeRoutes({ "GET /v1/explain": explanation }));
   assertNotMatch(out, /epoch|seal|grant/i);
   await assertWording(t, out);

@@ -49,7 +49,7 @@ export async function submitJob(
 ): Outcome {
   const job = await createJob(session, body);
   if (job.at_ms !== null && !wait) {
-    const schedule = `Job ${job.id}, ${escapeLine(job.what)}, starts at ${formatUtc(job.at_ms)}`;
+    const schedule = `Job ${job.id}, ${escapeLine(job.description)}, starts at ${formatUtc(job.at_ms)}`;
     return await session.printSuccess(job, [schedule, jobHint(job)]);
   }
 
@@ -92,7 +92,7 @@ function jobNote({ id, author, text }: JobJson): string {
 
 function jobRow(job: JobJson): string[] {
   const start = job.at_ms === null ? "immediate" : formatUtc(job.at_ms);
-  return [String(job.id), start, job.state, job.what];
+  return [String(job.id), start, job.state, job.description];
 }
 
 async function activeJobIds(session: CtlSession, command: JobCommand): Promise<number[]> {

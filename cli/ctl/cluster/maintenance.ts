@@ -56,7 +56,7 @@ async function stopPostgres(session: CtlSession, flags: ConfirmFlags, node: numb
 
   const response = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
   // An unreachable member is listed as stopped too, so wait until pgraft on that node confirms the stop.
-  await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
+  await followMember(session, node, (member) => member.status_code === "stopped_by_operator");
   await session.printSuccess(
     response,
     `PostgreSQL is stopped on ${session.nameOf(node)} until you run pgraft ctl node start ${session.argumentFor(node)}`,

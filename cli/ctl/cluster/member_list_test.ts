@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 
-const STANDBY = { kind: "data", role: "standby", state: "streaming", port: 5432 };
+const STANDBY = { kind: "database", role: "standby", state: "streaming", port: 5432 };
 const MEMBERS = [
   { ...STANDBY, id: 1, name: "a", host: "a", upstream_id: 3, maintenance: true },
   { id: 2, name: "b", host: "b", port: 5432, role: "primary", state: "running", open: true },

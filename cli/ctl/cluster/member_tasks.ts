@@ -53,19 +53,23 @@ export function followMember(
 
 /** Requests a task, and waits until the node has finished it and is back in service. */
 async function runTask(session: CtlSession, node: number, kind: TaskKind, body: TaskBody): Promise<void> {
-  const { order } = await session.client.call(`POST /v1/nodes/:id/${kind}`, { id: node, body }, "pgraft ctl status");
-  const member = await followMember(session, node, (current) => taskState(current, order) !== "running");
+  const { task_number: number } = await session.client.call(
+    `POST /v1/nodes/:id/${kind}`,
+    { id: node, body },
+    "pgraft ctl status",
+  );
+  const member = await followMember(session, node, (current) => taskState(current, number) !== "running");
 
   const name = session.nameOf(node);
-  const state = taskState(member, order);
+  const state = taskState(member, number);
   if (state === "superseded") throw commandFailure(`The request to ${name} was superseded by a later request`);
-  if (state === "refused") throw commandFailure(`${name} rejected the request: ${formatCell(member.order?.why)}`);
+  if (state === "refused") throw commandFailure(`${name} rejected the request: ${formatCell(member.task?.reason)}`);
   if (kind === "restart") requireSettingsApplied(session, member);
 }
 
 /** Throws if a restarted member has fallen back to its previous settings. */
 function requireSettingsApplied(session: CtlSession, member: MemberJson): void {
-  const fault = member.config?.fault ?? null;
+  const fault = member.config?.error ?? null;
   if (fault === null) return;
   throw commandFailure(
     escapeLine(`${session.nameOf(member.id)} is running with its previous settings: ${fault}`),
@@ -75,14 +79,14 @@ function requireSettingsApplied(session: CtlSession, member: MemberJson): void {
 
 /** Derives a task's state from its member, which reports only its latest order. */
 function taskState(member: MemberJson, orderNumber: number): "running" | "done" | "refused" | "superseded" {
-  const { order } = member;
+  const { task } = member;
   // The member has not reported on this order yet.
-  if (!order || order.number < orderNumber) return "running";
+  if (!task || task.number < orderNumber) return "running";
   // A later order has replaced this one, whose result is no longer available.
-  if (order.number > orderNumber) return "superseded";
-  if (order.state === "refused") return "refused";
+  if (task.number > orderNumber) return "superseded";
+  if (task.state === "refused") return "refused";
   // Also wait until the member is back in service, so that the caller can safely continue with the next node.
-  return order.state === "done" && isMemberServing(member) ? "done" : "running";
+  return task.state === "done" && isMemberServing(member) ? "done" : "running";
 }
 
 function standbysFirst(members: readonly MemberJson[]): number[] {

@@ -20,17 +20,17 @@ function cluster(members: readonly Member[], refusal = ""): FakeResponder {
       return Response.json({
         members: members.map(({ id, role = "standby" }) => ({
           id,
-          kind: "data",
+          kind: "database",
           role,
           state: role === "primary" ? "running" : "streaming",
-          order: { number: asked.get(id) ?? 0, state: refusal === "" ? "done" : "refused", why: refusal },
+          task: { number: asked.get(id) ?? 0, state: refusal === "" ? "done" : "refused", reason: refusal },
         })),
       });
     }
     const id = Number(path.split("/")[3]);
     number += 1;
     asked.set(id, number);
-    return Response.json({ id, order: number, maintenance: true });
+    return Response.json({ id, task_number: number, maintenance: true });
   };
 }
 
@@ -51,15 +51,15 @@ async function runTasks(
 Deno.test("restart fails if the node comes back with its former settings", async (t) => {
   const refusing: FakeResponder = ({ method, path }) => {
     if (method !== "GET") {
-      return Response.json({ id: Number(path.split("/")[3]), order: 1 });
+      return Response.json({ id: Number(path.split("/")[3]), task_number: 1 });
     }
     const members = THREE.map(({ id, role = "standby", pending = [] }) => ({
       id,
-      kind: "data",
+      kind: "database",
       role,
       state: role === "primary" ? "running" : "streaming",
-      config: { pending_restart: pending, fault: "no memory" },
-      order: { number: 1, state: "done", why: "" },
+      config: { pending_restart: pending, error: "no memory" },
+      task: { number: 1, state: "done", reason: "" },
     }));
     return Response.json({ members });
   };
@@ -86,17 +86,17 @@ Deno.test("reload, reinit and maintenance ask the node that is named", async () 
 
 Deno.test("reinit tells how far the copy is until the node streams again", async (t) => {
   const states = [
-    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 1, total_bytes: 4 } },
-    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 26, total_bytes: 100 } },
-    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 3, total_bytes: 4 } },
-    { state: "streaming", copy: null },
+    { state: "cloning", transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 1, total_bytes: 4 } },
+    { state: "cloning", transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 26, total_bytes: 100 } },
+    { state: "cloning", transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 3, total_bytes: 4 } },
+    { state: "streaming", transfer_progress: null },
   ];
   let looks = 0;
   const { code, err } = await ctl(["node", "reinit", "2", "--yes"], ({ method }) => {
-    if (method !== "GET") return Response.json({ id: 2, order: 1 });
+    if (method !== "GET") return Response.json({ id: 2, task_number: 1 });
     const now = states[Math.min(looks++, states.length - 1)];
     const state = looks < states.length ? "running" : "done";
-    return Response.json({ members: [{ id: 2, kind: "data", ...now, order: { number: 1, state } }] });
+    return Response.json({ members: [{ id: 2, kind: "database", ...now, task: { number: 1, state } }] });
   });
   assertEquals(code, 0);
   await assertWording(t, maskVolatile(err));

@@ -22,12 +22,12 @@ export async function sessionImpactLines(
   { client }: CtlSession,
   { keepsUnlogged } = { keepsUnlogged: false },
 ): Promise<string[]> {
-  const { missing, ending, movable } = await client.call("POST /v1/router/preflight");
+  const { missing, unmovable, movable } = await client.call("POST /v1/router/preflight");
 
   let movedCount = movable;
   let terminatedCount = 0;
   const reasons: string[] = [];
-  for (const { reason, count, text } of ending) {
+  for (const { reason, count, text } of unmovable) {
     if (keepsUnlogged && reason === "unlogged") {
       movedCount += count;
     } else {
@@ -79,7 +79,7 @@ function formatRisks(pages: readonly RiskPage[]): string[] {
   for (const { database, text } of pages.flatMap((page) => page.blockers)) {
     lines.push(`Every session in database ${database} will be terminated because it ${text}.`);
   }
-  for (const { database, reason } of pages.flatMap((page) => page.unexamined)) {
+  for (const { database, reason } of pages.flatMap((page) => page.unchecked)) {
     lines.push(`Could not check database ${database} for unlogged relations: ${reason}`);
   }
   return lines;

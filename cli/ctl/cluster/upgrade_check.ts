@@ -26,7 +26,7 @@ function isOlder(version: string | null, other: string | null): boolean {
 
 /** The highest feature level that a node supports. One that has not reported it ranks below all others. */
 function supportedLevel(node: NodeVersions): number {
-  return node.max_level ?? 0;
+  return node.max_feature_level ?? 0;
 }
 
 function hasOlderPgraft(node: NodeVersions, other: NodeVersions): boolean {
@@ -66,7 +66,7 @@ export async function checkUpgrade(session: CtlSession): Outcome {
   const next = behind[0] ?? primaryLast[0]?.id;
   if (next === undefined) throw commandFailure("The cluster has no nodes yet");
 
-  const { level } = await session.client.call("GET /v1/nodes");
+  const { feature_level: level } = await session.client.call("GET /v1/nodes");
   const canRaiseLevel = nodes.every((node) => supportedLevel(node) > level);
   const lines = [...versionLines(nodes, session), "", `The cluster is at feature level ${level}`];
   if (canRaiseLevel) lines.push("After verifying this version, run pgraft ctl upgrade level");

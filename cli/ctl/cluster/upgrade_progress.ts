@@ -101,7 +101,7 @@ export function upgradeSummaryLines(
   if (pauseMs === null) return [...notes];
 
   const lines = [`The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`, ...notes];
-  const rollbackStandby = upgrade.kept;
+  const rollbackStandby = upgrade.rollback_node_id;
   if (rollbackStandby !== null) {
     lines.push(
       `${session.nameOf(rollbackStandby)} stays on PostgreSQL ${from} for pgraft ctl upgrade rollback, and ` +

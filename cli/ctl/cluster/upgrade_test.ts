@@ -6,7 +6,7 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-type Versions = readonly [pgraft: string, max_level: number, postgresql: string];
+type Versions = readonly [pgraft: string, max_feature_level: number, postgresql: string];
 
 const NEW: Versions = ["0.10.0", 3, "17.10"];
 
@@ -20,12 +20,15 @@ function clusterOf(all: readonly Versions[], down: number | null = null): FakeRe
     "GET /v1/cluster": {
       members: all.map(([, , postgresql_version], at) => ({
         id: at + 1,
-        kind: "data",
+        kind: "database",
         role: at === 0 ? "primary" : "standby",
         postgresql_version,
       })),
     },
-    "GET /v1/nodes": { level: 2, nodes: all.map(([version, max_level], at) => ({ id: at + 1, version, max_level })) },
+    "GET /v1/nodes": {
+      feature_level: 2,
+      nodes: all.map(([version, max_feature_level], at) => ({ id: at + 1, version, max_feature_level })),
+    },
     "GET /v1/restart": verdict(null),
     ...Object.fromEntries([1, 2, 3].map((node) => [`GET /v1/restart?node=${node}`, verdict(node)])),
   });
@@ -74,20 +77,20 @@ const BEGUN: UpgradeJson = {
   author: "ann",
   rehearsal_ms: 2000,
   pause_ms: null,
-  kept: null,
+  rollback_node_id: null,
   analyzed: false,
   analyzing: false,
   expected_pause_ms: 3000,
   notes: [],
   steps: [{ stage: "preparing", text: "The members check", at_ms: 1000 }],
 };
-const OPEN: Partial<UpgradeJson> = { stage: "open", pause_ms: 3000, kept: 3, analyzed: true };
+const OPEN: Partial<UpgradeJson> = { stage: "open", pause_ms: 3000, rollback_node_id: 3, analyzed: true };
 
 function upgradeThatEnds(end: Partial<UpgradeJson>): FakeResponder {
   return fakeRoutes({
     "POST /v1/upgrade": { upgrade: BEGUN },
     "GET /v1/upgrade": { upgrade: { ...BEGUN, ...end } },
-    "POST /v1/router/preflight": { movable: 2, ending: [], missing: [] },
+    "POST /v1/router/preflight": { movable: 2, unmovable: [], missing: [] },
     "POST /v1/upgrade/cancel": { upgrade: { ...BEGUN, stage: "failed" } },
     "POST /v1/upgrade/finish": { upgrade: { ...BEGUN, stage: "finished" } },
     "POST /v1/upgrade/rollback": { since_ms: 4000, commits: 7 },

@@ -20,7 +20,7 @@ export interface NodeVersions {
   /** Empty if it is not known. */
   readonly pgraft: string;
   /** The highest feature level (set of cluster-wide features) that its pgraft supports; null until it is reported. */
-  readonly max_level: number | null;
+  readonly max_feature_level: number | null;
   readonly postgresql: string | null;
 }
 
@@ -35,7 +35,7 @@ export async function fetchNodeVersions({ client }: CtlSession): Promise<NodeVer
       name,
       role: kind === "witness" ? kind : role,
       pgraft: node?.version ?? "",
-      max_level: node?.max_level ?? null,
+      max_feature_level: node?.max_feature_level ?? null,
       postgresql: postgresql_version ?? null,
     };
   });
@@ -43,8 +43,8 @@ export async function fetchNodeVersions({ client }: CtlSession): Promise<NodeVer
 
 /** Formats the versions as a table. */
 export function versionLines(nodes: readonly NodeVersions[], { paint }: CtlSession): string[] {
-  const rows = nodes.map(({ id, name, role, pgraft, max_level, postgresql }) =>
-    [id, name, role, pgraft, max_level, postgresql].map(formatCell)
+  const rows = nodes.map(({ id, name, role, pgraft, max_feature_level, postgresql }) =>
+    [id, name, role, pgraft, max_feature_level, postgresql].map(formatCell)
   );
   return tableLines(COLUMNS, rows, paint);
 }

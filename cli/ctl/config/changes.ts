@@ -72,8 +72,8 @@ export async function printConfigOutcome(session: CtlSession, response: Response
   const { version, changes, missing = [] } = response;
   // A member that still has an older version reports nothing about this one.
   const members = response.members.filter((member) => member.version >= version);
-  const refusals = members.filter(({ fault }) => fault !== null).map(({ id, fault }) =>
-    `${session.nameOf(id)} rejected the change: ${fault}`
+  const refusals = members.filter(({ error }) => error !== null).map(({ id, error }) =>
+    `${session.nameOf(id)} rejected the change: ${error}`
   );
   const pending = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
   const needRestart = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);

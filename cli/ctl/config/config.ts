@@ -148,7 +148,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const problems: string[] = [];
       for (const member of members) {
         const name = session.nameOf(member.id);
-        if (member.fault !== null) problems.push(`${name}: ${member.fault}`);
+        if (member.error !== null) problems.push(`${name}: ${member.error}`);
         else if (member.version !== version) {
           problems.push(`${name}: is on version ${member.version}, expected ${version}`);
         }

@@ -12,9 +12,9 @@ const CONFIG = {
   parameters: { jit: "off", work_mem: "64MB" },
   cluster: { synchronous_mode: "strict" },
   members: [
-    { id: 1, version: 3, pending_restart: [], fault: null },
-    { id: 2, version: 3, pending_restart: ["max_connections"], fault: null },
-    { id: 3, version: 2, pending_restart: [], fault: "It does not start" },
+    { id: 1, version: 3, pending_restart: [], error: null },
+    { id: 2, version: 3, pending_restart: ["max_connections"], error: null },
+    { id: 3, version: 2, pending_restart: [], error: "It does not start" },
   ],
 };
 const CHANGES = [

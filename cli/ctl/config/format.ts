@@ -58,7 +58,7 @@ export function formatVersionHeader(config: ConfigHeadJson): string {
 export function pendingMemberLines(session: CtlSession, config: ConfigJson): string[] {
   const lines: string[] = [];
   for (const member of config.members) {
-    const { id, fault, version } = member;
+    const { id, error, version } = member;
     const needRestart = member.pending_restart;
     // PostgreSQL requires limits such as max_connections to be at least as high on a standby as on the primary.
     const needPrimary = member.pending_primary;
@@ -68,7 +68,7 @@ export function pendingMemberLines(session: CtlSession, config: ConfigJson): str
     if (needPrimary.length > 0) {
       lines.push(`${name} cannot lower these parameters until the primary has lowered them: ${needPrimary.join(", ")}`);
     }
-    if (fault !== null) lines.push(`${name}: ${fault}`);
+    if (error !== null) lines.push(`${name}: ${error}`);
   }
   return lines.map(escapeLine);
 }

@@ -53,7 +53,7 @@ async function confirmAndPreload(
   const comment = `For the extension ${plan.name}`;
   const stored = await client.call("POST /v1/config", { body: { ...body, comment } }, "pgraft ctl config history");
   // A member that has missed or rejected the new value would restart without the libraries.
-  const problem = stored.missing?.[0]?.reason ?? stored.members.find(({ fault }) => fault !== null)?.fault;
+  const problem = stored.missing?.[0]?.reason ?? stored.members.find(({ error }) => error !== null)?.error;
   if (problem) {
     throw commandFailure(
       `Could not apply ${LIBRARIES} on all nodes: ${problem}`,

@@ -32,7 +32,7 @@ function describeInstall(response: ExtensionJson): string {
   const words = ["The extension pgraft"];
   if (response.version !== null) words.push(response.version);
   words.push(ACTION_DESCRIPTIONS.get(action) ?? action);
-  if (response.form === "plain") words.push("as plain SQL");
+  if (response.installed_as === "plain") words.push("as plain SQL");
   return `${words.join(" ")} in the database ${response.database}\n${filesLine}`;
 }
 

@@ -12,7 +12,13 @@ Deno.test("ctl sql functions install names the database and tells what became of
   const { code, out, seen } = await ctl(
     ["sql", "functions", "install", "--database", "app"],
     fakeRoutes({
-      "POST /v1/functions": { database: "app", action: "created", form: "extension", version: "2.0", files: FILES },
+      "POST /v1/functions": {
+        database: "app",
+        action: "created",
+        installed_as: "extension",
+        version: "2.0",
+        files: FILES,
+      },
     }),
   );
   assertEquals(code, 0);
@@ -27,7 +33,7 @@ Deno.test("ctl sql functions install says where the files could not be put, and 
       "POST /v1/functions": {
         database: "postgres",
         action: "created",
-        form: "plain",
+        installed_as: "plain",
         version: "2.0",
         files: { ...FILES, kind: "not_writable" },
       },

@@ -14,24 +14,24 @@ import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
 
 /** The phases of an epoch. A failover passes through the last three. */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
-  ["unformed", "waiting for bootstrap"],
+  ["uninitialized", "waiting for bootstrap"],
   ["bootstrapping", "initializing the database"],
-  ["sealing", "stopping replication to select a new primary"],
-  ["granted", "promoting the new primary"],
-  ["open", "primary established"],
+  ["selecting_primary", "stopping replication to select a new primary"],
+  ["promoting", "promoting the new primary"],
+  ["running", "primary established"],
 ]);
 
 /** The commands that the Raft leader proposes, by type. */
 const ACTION_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
-  ["appoint", "Select the bootstrap node"],
-  ["attempt", "Start a primary change"],
+  ["select_bootstrap_node", "Select the bootstrap node"],
+  ["start_primary_change", "Start a primary change"],
   ["cancel_switchover", "Cancel the switchover"],
   ["catch_up", "Copy missing WAL to the preferred standby"],
-  ["count", "Record that a standby has caught up"],
-  ["forget", "Finish removing a node"],
-  ["grant", "Promote the selected node"],
-  ["leave", "Start removing a node"],
-  ["propose_rule", "Change the synchronous standbys"],
+  ["record_caught_up", "Record that a standby has caught up"],
+  ["finish_removal", "Finish removing a node"],
+  ["promote", "Promote the selected node"],
+  ["start_removal", "Start removing a node"],
+  ["change_synchronous_standbys", "Change the synchronous standbys"],
   ["upgrade", "Run the next step of the major upgrade"],
 ]);
 
@@ -59,16 +59,16 @@ function isLeaderless({ service }: ExplainJson): boolean {
 }
 
 function formatExplanation(response: ExplainJson, session: CtlSession): string {
-  const { next } = response;
+  const { next_action: next } = response;
   // Recording how far the standbys have flushed is routine, and explains nothing.
-  const nextSteps = next === null || next === "flushed" ? [] : [ACTION_DESCRIPTIONS.get(next) ?? next];
+  const nextSteps = next === null || next === "record_flush_lsn" ? [] : [ACTION_DESCRIPTIONS.get(next) ?? next];
   return [
     ...serviceLines(response, session.paint),
     isLeaderless(response)
       ? "Failover is not possible without a Raft leader. Showing this node's last known state."
       : phaseLine(response),
     ...section("Nodes", response.nodes.map(({ text }) => escapeLine(text))),
-    ...section("Synchronous replication", response.rules.map(escapeLine)),
+    ...section("Synchronous replication", response.sync_rules.map(escapeLine)),
     ...section("Findings", response.findings.map(({ text }) => escapeLine(text))),
     ...section("Next action", nextSteps),
   ].join("\n");
@@ -78,7 +78,7 @@ function formatExplanation(response: ExplainJson, session: CtlSession): string {
 async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
   const body = await session.client.call("GET /v1/explain");
   // Without a leader the members' reports are stale, so conclusions from them would mislead.
-  const response = isLeaderless(body) ? { ...body, findings: [], next: null } : body;
+  const response = isLeaderless(body) ? { ...body, findings: [], next_action: null } : body;
   if (node === null) return { body, text: formatExplanation(response, session) };
 
   const concernsNode = ({ node_id }: ExplanationJson): boolean => node_id === node;

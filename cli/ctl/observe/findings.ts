@@ -13,8 +13,8 @@ const SEVERITY_STYLES = { problem: "red", warning: "yellow", notice: "reset" } a
 const BEFORE_PGRAFT = /(?<=^|&& )(?=pgraft )/g;
 
 /** Formats a finding as one unescaped line. */
-export function describeFinding({ severity, is_work, title, text }: FindingJson): string {
-  return `${is_work ? "in progress" : severity}: ${title}. ${text}`;
+export function describeFinding({ severity, is_expected, title, text }: FindingJson): string {
+  return `${is_expected ? "in progress" : severity}: ${title}. ${text}`;
 }
 
 /** Formats a finding's command. A user who ran ctl with sudo needs sudo for that command too. */
@@ -27,7 +27,7 @@ export function remedyLine({ command }: FindingJson, { env }: Io): string {
 export function findingLines(findings: readonly FindingJson[], { paint, io }: CtlSession): string[] {
   return findings.flatMap((finding) => [
     paint(
-      SEVERITY_STYLES[finding.is_work ? "notice" : finding.severity] ?? "red",
+      SEVERITY_STYLES[finding.is_expected ? "notice" : finding.severity] ?? "red",
       escapeLine(describeFinding(finding)),
     ),
     `  ${remedyLine(finding, io)}`,

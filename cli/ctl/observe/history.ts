@@ -51,10 +51,10 @@ function discardedLines(session: CtlSession, record: HistoryRecordJson): string[
   }
 
   const format = (title: string, items: readonly string[]): string =>
-    escapeLine(`${title} (primary change at ${formatUtc(record.lost_at_ms)}): ${items.join("; ")}`);
+    escapeLine(`${title} (primary change at ${formatUtc(record.writes_stopped_at_ms)}): ${items.join("; ")}`);
   const lines: string[] = [];
   if (possiblyLost.length > 0) lines.push(session.paint("red", format("Possibly lost", possiblyLost)));
-  if (record.damage) lines.push(session.paint("red", format("Corruption", [record.damage])));
+  if (record.lost_wal) lines.push(session.paint("red", format("Corruption", [record.lost_wal])));
   if (unacknowledged.length > 0) lines.push(format("Unacknowledged WAL discarded", unacknowledged));
   return lines;
 }
@@ -62,7 +62,7 @@ function discardedLines(session: CtlSession, record: HistoryRecordJson): string[
 function recordRow(record: HistoryRecordJson, session: CtlSession): TableCell[] {
   const phases = record.phases_ms;
   return [
-    formatUtc(record.lost_at_ms),
+    formatUtc(record.writes_stopped_at_ms),
     record.kind,
     ...[record.from, record.to].map((id) => formatCell(id ? session.nameOf(id) : null)),
     formatCell(record.timeline || null),

@@ -43,7 +43,7 @@ async function followLog(session: CtlSession, start: string, read: (after: strin
     try {
       const page = await read(cursor);
       hasReportedOutage = false;
-      if (page.gap) {
+      if (page.may_lack_lines) {
         await session.note(
           "Lines may be missing here: the node restarted, or logged faster than the log could be read",
         );
@@ -95,7 +95,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
         after,
       });
 
-    const { lines, cursor, gap } = await read(null);
+    const { lines, cursor, may_lack_lines: gap } = await read(null);
     if (gap) await session.note("Older lines can be read only on the node's host");
     const printsLineByLine = options.follow || output === "table";
     if (printsLineByLine) await printLines(session, lines);

@@ -35,7 +35,7 @@ function lagCell({ role }: MemberJson, bytes: number | null | undefined): string
  * ```
  */
 function replicationRows(cluster: ClusterJson): TableCell[][] {
-  const members = cluster.members.filter(({ kind }) => kind === "data").sort((a, b) => rootRank(a) - rootRank(b));
+  const members = cluster.members.filter(({ kind }) => kind === "database").sort((a, b) => rootRank(a) - rootRank(b));
   const rows: TableCell[][] = [];
   // Members report at different times, so their upstreams may form a cycle.
   const visited = new Set<MemberJson>();

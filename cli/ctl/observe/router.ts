@@ -32,9 +32,9 @@ function routerText(router: RouterJson, paint: Paint): string {
   const lines = [
     stateText(router),
     `Waiting clients: ${router.waiting}; longest wait: ${router.longest_wait_ms} ms; ` +
-    `connecting: ${router.opening}; cancel requests: ${router.cancels}`,
+    `connecting: ${router.connecting}; cancel requests: ${router.pending_cancels}`,
     `Since startup: ${router.accepted} accepted; rejected: ${reasonsText(router.refused)}; ` +
-    `terminated: ${reasonsText(router.ended)}; moved: ${router.moved}`,
+    `terminated: ${reasonsText(router.terminated)}; moved: ${router.moved}`,
     `Traffic: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +
     `${formatRoundedBytes(router.bytes_from_servers)} from servers`,
   ];

@@ -78,15 +78,15 @@ function isWritable({ service, has_quorum: hasQuorum }: ClusterJson): boolean {
 function assessHealth({ service, findings }: ClusterJson): keyof typeof VERDICTS {
   const important = findings.filter(({ severity }) => severity !== "notice");
   if (important.length > 0) {
-    // `is_work` marks an expected effect of a bootstrap, join or switchover that is on schedule.
-    const areAllExpected = important.every((finding) => finding.is_work);
+    // `is_expected` marks an expected effect of a bootstrap, join or switchover that is on schedule.
+    const areAllExpected = important.every((finding) => finding.is_expected);
     return areAllExpected ? "in_progress" : "degraded";
   }
 
   // Clients can write, but the loss of one node could stop them.
-  if (service?.code === "unprotected") return "degraded";
+  if (service?.code === "not_fault_tolerant") return "degraded";
   // The members' reports do not show whether a failover would succeed, so make no claim.
-  if (service?.code === "protection_unknown") return "unknown";
+  if (service?.code === "fault_tolerance_unknown") return "unknown";
   return "healthy";
 }
 

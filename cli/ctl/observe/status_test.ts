@@ -9,7 +9,7 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const MEMBERS = [
-  { id: 1, name: "node1", kind: "data", role: "none", state: "running", raft: "leader", last_contact_ms: 0 },
+  { id: 1, name: "node1", kind: "database", role: "none", state: "running", raft: "leader", last_contact_ms: 0 },
   {
     id: 2,
     name: "node2",
@@ -43,12 +43,19 @@ const STATUS = sampleOf(STATUS_RESPONSE, {
 });
 const BOTH = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
 
-const STANDBY = { role: "standby", state: "streaming", timeline: 2, lag_bytes: 0, trouble: null, raft: "follower" };
+const STANDBY = {
+  role: "standby",
+  state: "streaming",
+  timeline: 2,
+  lag_bytes: 0,
+  status_message: null,
+  raft: "follower",
+};
 const DATA_MEMBERS = [
   { ...STANDBY, role: "primary", state: "running", raft: "leader" },
   STANDBY,
   STANDBY,
-].map((one, at) => ({ ...one, id: at + 1, name: `node${at + 1}`, kind: "data", host: `db${at + 1}`, port: 5432 }));
+].map((one, at) => ({ ...one, id: at + 1, name: `node${at + 1}`, kind: "database", host: `db${at + 1}`, port: 5432 }));
 const WELL = {
   ...CLUSTER,
   service: { writable: true, text: "Writable on node1. Survives the loss of one node" },
@@ -72,8 +79,8 @@ Deno.test("status puts a finding and its remedy below the verdict, and calls no 
     ...DATA_MEMBERS[2],
     role: "none",
     state: "stopped",
-    trouble: AGENT_UNREACHABLE_TEXT,
-    trouble_code: "unreachable",
+    status_message: AGENT_UNREACHABLE_TEXT,
+    status_code: "unreachable",
   };
   const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
   const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
@@ -85,7 +92,7 @@ Deno.test("status puts a finding and its remedy below the verdict, and calls no 
 
 Deno.test("status begins with what a client would find, and notes what an operator must know", async (t) => {
   const service = {
-    code: "commits_wait",
+    code: "commits_blocked",
     writable: false,
     spare_nodes: 0,
     text: "Reads work on node 1, commits wait",
@@ -94,7 +101,7 @@ Deno.test("status begins with what a client would find, and notes what an operat
     {
       ...MEMBERS[0],
       tags: { nofailover: true, nosync: false, cascade_from: null },
-      config: { pending_restart: ["shared_buffers"], fault: "no memory" },
+      config: { pending_restart: ["shared_buffers"], error: "no memory" },
     },
     { ...MEMBERS[1], maintenance: true },
   ];

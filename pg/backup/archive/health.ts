@@ -31,7 +31,7 @@ type BackupProblemCode =
   | "backup_upload"
   | "backup_behind"
   | "backup_unaudited"
-  | "backup_past_damaged"
+  | "backup_history_damaged"
   | "backup_damaged"
   | "backup_copy_damaged"
   | "backup_wal_missing"
@@ -62,7 +62,7 @@ export interface BackupHealth {
   /** Such as `Restorable to 1 s ago, tested 3 days ago`. */
   readonly text: string;
   /** `text` without the part about the last test. */
-  readonly claim: string;
+  readonly summary: string;
   readonly problems: readonly BackupProblem[];
 }
 
@@ -191,7 +191,7 @@ function* defectProblems(archive: WalArchive): Generator<BackupProblem> {
   const [oldestCurrent] = currentBackups(archive);
   if (oldestCurrent) {
     yield warning(
-      "backup_past_damaged",
+      "backup_history_damaged",
       "part of the recovery window cannot be restored",
       "Part of the recovery window cannot be restored. " +
         `Recovery from backup ${oldestCurrent.id} onward is not affected. ${detail}. ` +
@@ -358,7 +358,7 @@ export function backupHealthOf(
   if (!archive || archive.closedBy !== null) {
     return {
       text: "WAL archiving has not started",
-      claim: "WAL archiving has not started",
+      summary: "WAL archiving has not started",
       problems: problems.length > 0
         ? problems
         : [problem("backup_missing", "WAL archiving has not started", "New commits cannot be restored yet")],
@@ -367,10 +367,10 @@ export function backupHealthOf(
 
   const tested = describeLastTest(archive, nowMs);
   const restorability = assessRestorability(archive, policy, nowMs);
-  const claim = describeRestorability(restorability);
+  const summary = describeRestorability(restorability);
   return {
-    text: restorability.kind === "restorable" ? `${claim}, ${tested}` : claim,
-    claim,
+    text: restorability.kind === "restorable" ? `${summary}, ${tested}` : summary,
+    summary,
     problems: [
       ...ownershipProblems(archive, nowMs),
       ...walProblems(archive, policy, nowMs),

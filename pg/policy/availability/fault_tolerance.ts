@@ -30,14 +30,14 @@ const MAX_SPARE_NODES = 3;
  * Why a loss would stop writes. The less obvious kinds are:
  *
  * - `uncovered`: the survivors might lack an acknowledged commit.
- * - `commits_wait`: too few synchronous standbys would be left.
+ * - `commits_blocked`: too few synchronous standbys would be left.
  * - `cut_off`: the primary, `member`, could not reach a Raft quorum.
  * - `unreachable`: other nodes cannot connect to the successor's PostgreSQL.
  * - `agent_refused`: the primary refuses its own agent's login.
  * - `unknown`: the evidence about `member` is missing or old.
  */
 export type FailoverBlocker =
-  | { readonly kind: "no_quorum" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
+  | { readonly kind: "no_quorum" | "paused" | "no_successor" | "uncovered" | "commits_blocked" }
   | { readonly kind: "unknown" | "unreachable" | "logins_refused" | "disk_full"; readonly member: MemberId }
   | { readonly kind: "cut_off"; readonly member: MemberId; readonly from: readonly MemberId[] }
   | { readonly kind: "agent_refused"; readonly detail: string };
@@ -175,7 +175,7 @@ function whyCommitsWait(state: ClusterState, survivors: readonly MemberId[]): Fa
   const rule = newestRule(state);
   if (!rule) return null;
   const surviving = rule.standbys.filter(({ id }) => survivors.includes(id));
-  return surviving.length < rule.required ? { kind: "commits_wait" } : null;
+  return surviving.length < rule.required ? { kind: "commits_blocked" } : null;
 }
 
 /** Checks that clients and standbys could connect to the new primary. */

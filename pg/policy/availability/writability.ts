@@ -56,7 +56,7 @@ export type Writability =
   | { readonly kind: "no_new_connections"; readonly primary: MemberId; readonly from: readonly MemberId[] }
   | { readonly kind: "open_failed" | "stalled"; readonly primary: MemberId; readonly detail: EpochEndDetail }
   | {
-    readonly kind: "commits_wait";
+    readonly kind: "commits_blocked";
     readonly primary: MemberId;
     readonly required: number;
     readonly streaming: number;
@@ -111,7 +111,7 @@ function assessPrimaryWritability(
   if (report.isFull) return { kind: "full", primary };
   if (failure) return { kind: "stalled", primary, detail: failure.detail };
   if (report.primary.lacksIds) return { kind: "wraparound", primary };
-  if (streaming < required) return { kind: "commits_wait", primary, required, streaming };
+  if (streaming < required) return { kind: "commits_blocked", primary, required, streaming };
   const from = whoCannotConnect(state, observations, localId);
   // A primary whose host drops all new connections gets no response to its own test login either.
   const isLocalAffected = from.includes(localId) || (from.length > 0 && report.areLoginsUnknown);

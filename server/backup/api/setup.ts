@@ -172,7 +172,7 @@ async function waitUntilApplied(node: LocalNode, { repository, setsRepository }:
     const currentRepository = (): string => node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
     await node.waitFor(() => currentRepository() === repository, APPLY_WAIT_MS);
   }
-  if (repository === BACKUPS_OFF || node.kind !== "data") return;
+  if (repository === BACKUPS_OFF || node.kind !== "database") return;
 
   const keyFile = join(node.config.node.dataDir, BACKUP_KEYS_FILE);
   const limits = { clock: node.clock, timeoutMs: APPLY_WAIT_MS, everyMs: KEYS_POLL_MS };

@@ -71,7 +71,7 @@ export function backupSetupRoutes(ha: Ha, settings: BackupSettings): Route[] {
       if (!isDryRun) await settings.apply(call, change, checked);
 
       const down = checked.down.map((id) => node.nameOf(id));
-      return { ...settingsToJson(node, checked.setup), down, warnings: checked.warnings };
+      return { ...settingsToJson(node, checked.setup), unreachable_nodes: down, warnings: checked.warnings };
     },
   });
 }

@@ -51,7 +51,7 @@ export function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
   const key = state.keys.at(-1);
   if (!key) return null;
   const encrypts = isEncrypting(state, archivingMembers(machine.get(CLUSTER)));
-  return { id: key.id, encrypts, is_kept: areKeysConfirmed(state) };
+  return { id: key.id, encrypts, has_confirmed_copy: areKeysConfirmed(state) };
 }
 
 export function backupJobToJson({ id, task, state, member, text }: BackupJob): BackupJobJson {

@@ -21,6 +21,7 @@ import { diffParameters, flattenConfigVersion } from "../../cluster_config/versi
 import { describeEpochEnd } from "../../ha/history_messages.ts";
 import type { EventDraft } from "../../platform/observe/event_journal.ts";
 import { tagsToJson, taskToJson } from "../../status/node.ts";
+import { API_PHASES } from "../../status/schemas.ts";
 
 /** Why the nodes seal, for the kinds of attempt that an operator starts. */
 const SEALING_PURPOSES: Readonly<Record<string, string>> = {
@@ -111,14 +112,14 @@ function* configEvents(before?: ConfigVersion, after?: ConfigVersion): Generator
 function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
   const epoch = "epoch" in phase ? phase.epoch : 0;
   const toEvent = (text: string, fields = {}): EventDraft =>
-    event("phase", text, { phase: phase.kind, epoch, ...fields });
+    event("phase", text, { phase: API_PHASES[phase.kind], epoch, ...fields });
   switch (phase.kind) {
     case "unformed":
       return toEvent("The database is not initialized yet");
     case "bootstrapping": {
       const { bootstrapNode, attempt } = phase;
       return toEvent(`${nameOf(bootstrapNode)} is initializing the database, attempt ${attempt}`, {
-        bootstrapNode,
+        bootstrap_node_id: bootstrapNode,
         attempt,
       });
     }
@@ -188,13 +189,13 @@ function* databaseNodeEvents(
 }
 
 function taskEvent(nameOf: NameOf, id: number, task: MemberTask): EventDraft {
-  const { number, kind, state, why } = taskToJson(task);
-  const reason = why === "" ? "" : `: ${why}`;
-  return event("task", `The ${kind} of ${nameOf(id)} is ${state}${reason}`, {
+  const { number, kind, state, reason } = taskToJson(task);
+  const detail = reason === "" ? "" : `: ${reason}`;
+  return event("task", `The ${kind} of ${nameOf(id)} is ${state}${detail}`, {
     id,
     number,
     task: kind,
     state,
-    reason: why,
+    reason: reason,
   });
 }

@@ -10,6 +10,7 @@ import type { AgentReport } from "../../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../../raft/mod.ts";
 import type { TroubleCode } from "../../ha/policy_messages.ts";
 import type { EventDraft } from "../../platform/observe/event_journal.ts";
+import { apiStateOf } from "../../status/node.ts";
 import { clusterEvents, event } from "./cluster_diff.ts";
 
 /** How events and log lines name a Raft role. */
@@ -146,6 +147,11 @@ function* postgresEvents(nameOf: NameOf, before: ObservedState, { postgres }: Ob
     const asRole = role === "none" ? "" : ` as ${role}`;
     const why = trouble === null ? "" : `: ${trouble}`;
     const status = POSTGRES_STATE_LABELS[state] ?? `is ${state}`;
-    yield event("postgres", `PostgreSQL on ${nameOf(id)} ${status}${asRole}${why}`, { id, role, state, trouble });
+    yield event("postgres", `PostgreSQL on ${nameOf(id)} ${status}${asRole}${why}`, {
+      id,
+      role,
+      state: apiStateOf(current),
+      status_message: trouble,
+    });
   }
 }

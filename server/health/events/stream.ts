@@ -14,6 +14,7 @@ import type { NOW_EVENT } from "../../platform/http/schemas.ts";
 import { followStream } from "../../platform/http/streams.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { EVENT_KINDS } from "../../platform/observe/event_journal.ts";
+import { API_PHASES } from "../../status/schemas.ts";
 import { HEALTH_API } from "../schemas.ts";
 import { openPrimary } from "./cluster_diff.ts";
 import { JournalCursor, type JournalGap } from "./cursor.ts";
@@ -142,7 +143,7 @@ function observedStateToJson(
     role: raft?.role ?? null,
     members: members.map(({ id }) => id),
     disk_full: isDiskFull,
-    phase: phase.kind,
+    phase: API_PHASES[phase.kind],
     epoch: grant?.epoch ?? 0,
     primary: openPrimary(cluster).id,
     paused,

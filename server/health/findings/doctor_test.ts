@@ -57,7 +57,7 @@ function slot(change: Partial<SlotFacts>): FactsChange {
 }
 
 function config(pending: string[], fault: string | null): FactsChange {
-  return { member: { config: { version: 1, pending_primary: [], pending_restart: pending, fault } } };
+  return { member: { config: { version: 1, pending_primary: [], pending_restart: pending, error: fault } } };
 }
 
 /** The pattern matches the check, its status and the member, then the values and commands in the finding. */
@@ -71,7 +71,7 @@ const CASES: readonly (readonly [change: FactsChange, code: FindingCode | null, 
   [{ cluster: { has_quorum: false, service: null } }, "no_quorum", /^nodes problem /],
   [{ cluster: { sync: { ...SYNC, degraded: true } } }, "degraded", /^nodes problem /],
   [{ ids: [1, 2] }, "few_voters", /^nodes warning .*token join/],
-  [{ measured: { server: null, failure: "hung" } }, "unmeasured", /^nodes problem n1 .*hung/],
+  [{ measured: { server: null, failure: "hung" } }, "state_unknown", /^nodes problem n1 .*hung/],
   [link({ error: "timeout" }), "unreachable", /^reachability problem n1 .*nc -zv b 7/],
   [link({ port: "PostgreSQL", error: "refused" }), "unreachable", /^reachability problem .*\[postgresql\]/],
   [{ measured: { version: "0.9.0" } }, "old_pgraft", /^versions warning n1 .*0.10.0/],
@@ -123,7 +123,7 @@ const CASES: readonly (readonly [change: FactsChange, code: FindingCode | null, 
   [{ server: { isArchiveFailing: true } }, "archive_command", /^database problem /],
   [
     { measured: { weakCommits: [{ role: null, database: "a" }] } },
-    "weak_commits",
+    "synchronous_commit_lowered",
     / ctl sql query -m n1 .*role all in database "a" reset/,
   ],
 ];
@@ -154,8 +154,8 @@ Deno.test("the doctor names each standby that lacks a failover slot", async (t) 
 Deno.test("the doctor names a dead member once, and calls nothing ok that it could not check", () => {
   const facts = doctorFactsWith({
     ...link({ error: "refused" }),
-    cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "" } },
-    member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable", lag_bytes: GB },
+    cluster: { service: { code: "not_fault_tolerant", writable: true, spare_nodes: 0, text: "" } },
+    member: { state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable", lag_bytes: GB },
   });
   const { checks } = diagnose(facts);
   assertEquals(checks.flatMap(({ findings }) => findings).map(({ member }) => member), ["n2"]);

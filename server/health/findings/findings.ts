@@ -100,7 +100,7 @@ export class Findings {
 
     // `since_ms` precedes the draft's fields, so that a rule which knows the real start time overrides it.
     const symptom = { since_ms: firstMs, ...draft, check, member_id: memberId, member: member?.name ?? null };
-    return isCausedByWork(work, members, draft.code, member) ? { ...symptom, is_work: true } : symptom;
+    return isCausedByWork(work, members, draft.code, member) ? { ...symptom, is_expected: true } : symptom;
   }
 }
 
@@ -116,7 +116,7 @@ function completenessOf(facts: Facts): Record<typeof CHECKS[keyof typeof CHECKS]
     state: facts.has_quorum,
     machines: allResponded,
     // The scan of the databases skipped none, and reached the last one.
-    risks: risks?.unexamined.length === 0 && risks.next === null,
+    risks: risks?.unchecked.length === 0 && risks.next === null,
     databases: allResponded && members.every(({ failure }) => !failure),
     clocks: allResponded && raftLinks.every(({ clock }) => clock),
   };

@@ -87,7 +87,7 @@ const CASES: readonly OverviewCase[] = [
           text: "Not writable: 1 of 3",
         },
       },
-      member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" },
+      member: { state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable" },
     },
     "down",
     "no_quorum",
@@ -108,14 +108,14 @@ const CASES: readonly OverviewCase[] = [
   ],
   [
     "a silent member",
-    { member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" } },
+    { member: { state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable" } },
     "warning",
     "node_unreachable",
     /systemctl start pgraft/,
   ],
   [
     "a failed server",
-    { member: { state: "failed", trouble: "It can't start" } },
+    { member: { state: "failed", status_message: "It can't start" } },
     "warning",
     "server",
     /pgraft ctl logs n2 --postgresql/,
@@ -163,7 +163,7 @@ const CASES: readonly OverviewCase[] = [
   ],
   [
     "a full disk, before the server that it has stopped",
-    { measured: FULL_DISK, member: { state: "failed", trouble: "No space" } },
+    { measured: FULL_DISK, member: { state: "failed", status_message: "No space" } },
     "warning",
     "disk",
     /du -xh/,
@@ -280,7 +280,7 @@ const CASES: readonly OverviewCase[] = [
   ],
   [
     "a server that an operator has stopped",
-    { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
+    { each: { 2: { state: "stopped", status_message: "Stopped", maintenance: true, isKeptStopped: true } } },
     "warning",
     "server",
     /pgraft ctl node start n2$/,
@@ -312,25 +312,27 @@ const CASES: readonly OverviewCase[] = [
     "failover",
   ],
   ["standbys that may not be promoted", { candidates: 0 }, "warning", "no_candidate", /nofailover/],
-  ["a server that can't be measured", { measured: { failure: "Timed out" } }, "warning", "unmeasured"],
+  ["a server that can't be measured", { measured: { failure: "Timed out" } }, "warning", "state_unknown"],
   ["data members without a database", { cluster: { service: null } }, "down", "not_writable"],
   ["a member that does not serve yet", { member: { state: "cloning" } }, "warning", "server"],
   [
     "a standby that fetches WAL after its start",
-    { member: { state: "running", trouble: "It takes WAL from the archive", trouble_code: "work" } },
+    { member: { state: "running", status_message: "It takes WAL from the archive", status_code: "in_progress" } },
     "warning",
     "server",
   ],
   [
     "a standby that stands still",
-    { member: { state: "running", trouble: "The primary gets no confirmations from it" } },
+    { member: { state: "running", status_message: "The primary gets no confirmations from it" } },
     "warning",
     "server",
   ],
   ["a member without a role yet", { member: { state: "running", role: "none" } }, "warning", "server"],
   [
     "a witness that is down",
-    { member: { kind: "witness", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" } },
+    {
+      member: { kind: "witness", state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable" },
+    },
     "warning",
     "node_unreachable",
   ],
@@ -343,9 +345,9 @@ const CASES: readonly OverviewCase[] = [
           state: "done",
           exit_code: 1,
           at_ms: 0,
-          took_ms: 0,
-          said: "",
-          trouble: "exited with 1",
+          duration_ms: 0,
+          stderr: "",
+          error: "exited with 1",
         },
       },
     },
@@ -393,21 +395,26 @@ for (const [name, change, level, code, advice] of CASES) {
     const summary = summarizeCluster(cluster);
     const [first] = cluster.findings;
     assertEquals([summary.level, first?.code ?? null], [level, code]);
-    const claim = cluster.backup?.claim;
+    const claim = cluster.backup?.summary;
     if (claim && level === "ok") assertEquals(summary.detail.includes(claim), false);
     if (advice) assertMatch(`${first?.text} $ ${first?.command}`, advice);
     await assertWording(t, { headline: summary.text, text: first?.text, command: first?.command });
   });
 }
 
-const DEAD = { role: "none", state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable" } as const;
-const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
+const DEAD = {
+  role: "none",
+  state: "stopped",
+  status_message: AGENT_UNREACHABLE_TEXT,
+  status_code: "unreachable",
+} as const;
+const HUNG = { status_message: "PostgreSQL did not answer", status_code: "postgresql_unresponsive" } as const;
 const CUT_OFF = {
   state: "running",
-  trouble: "It does not reach PostgreSQL on node 1",
+  status_message: "It does not reach PostgreSQL on node 1",
   unreachableUpstream: 1,
 } as const;
-const SEALED = { state: "sealed", trouble: "Sealed" } as const;
+const SEALED = { state: "waiting", status_message: "Sealed" } as const;
 const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
 const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
 
@@ -415,12 +422,17 @@ function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Pa
   return { service: { code, writable: false, spare_nodes: 0, text: "Not writable" }, ...more };
 }
 
-const HALTED = { role: "none", state: "stopped", trouble: "Under way: upgrade", trouble_code: "work" } as const;
+const HALTED = {
+  role: "none",
+  state: "stopped",
+  status_message: "Under way: upgrade",
+  status_code: "in_progress",
+} as const;
 const KEPT = {
   ...HALTED,
   postgresql_version: "15.18",
-  trouble: "It keeps PostgreSQL 15",
-  trouble_code: "fault",
+  status_message: "It keeps PostgreSQL 15",
+  status_code: "error",
 } as const;
 
 function upgradeAt(stage: UpgradeStage, keptId?: number): Pick<FactsChange, "upgrade"> {
@@ -473,7 +485,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "commits that wait for a dead standby",
-    { each: { 2: DEAD }, cluster: stopped("commits_wait") },
+    { each: { 2: DEAD }, cluster: stopped("commits_blocked") },
     "node_unreachable n2: not_writable",
   ],
   [
@@ -487,7 +499,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     { server: { connections: 95 }, cluster: stopped("logins_refused") },
     "connections n1: not_writable",
   ],
-  ["a starved node", { each: { 2: { cpuWaitMs: 1000, failure: "It did not answer" } } }, "cpu n2: unmeasured n2"],
+  ["a starved node", { each: { 2: { cpuWaitMs: 1000, failure: "It did not answer" } } }, "cpu n2: state_unknown n2"],
   ["waits at the CPU limit", { each: { 1: { cpuWaitMs: 250 }, 2: { cpuWaitMs: 250, throttledAtCores: 1 } } }, "cpu n2"],
   ["the preparation of an upgrade", upgradeAt("preparing"), "upgrade"],
   [
@@ -512,7 +524,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   [
     "a member that keeps the old version, and its slot",
     { ...upgradeAt("open", 2), each: { 2: KEPT }, server: { slots: [SLOT_OF_N2] } },
-    "upgrade_kept n2: slot n1",
+    "rollback_standby n2: slot n1",
   ],
   ["a dead member that keeps the old version", { ...upgradeAt("open", 2), each: { 2: DEAD } }, "node_unreachable n2"],
   ["an upgrade that is not finished", upgradeAt("open"), "upgrade_files"],
@@ -537,7 +549,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     "a dead primary while failover is paused",
     {
       each: { 1: DEAD, 2: CUT_OFF, 3: CUT_OFF },
-      cluster: stopped("primary_silent", { paused: true }),
+      cluster: stopped("primary_unresponsive", { paused: true }),
       backupProblems: BEHIND,
     },
     "node_unreachable n1: not_writable, server n2, server n3, backup_behind",
@@ -545,7 +557,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "a dead primary, and a standby with a fault of its own",
-    { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: stopped("primary_silent") },
+    { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: stopped("primary_unresponsive") },
     "node_unreachable n1: not_writable, server n2",
     "server n3",
   ],
@@ -575,14 +587,14 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "a lost majority, seen by the primary",
-    { each: { 1: { open: false, trouble: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_quorum") },
+    { each: { 1: { open: false, status_message: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_quorum") },
     "no_quorum: server n1",
   ],
   [
     "a primary's full disk",
     {
-      each: { 1: { ...FULL_DISK, state: "failed", trouble: "No space" }, 2: CUT_OFF },
-      cluster: stopped("primary_silent"),
+      each: { 1: { ...FULL_DISK, state: "failed", status_message: "No space" }, 2: CUT_OFF },
+      cluster: stopped("primary_unresponsive"),
     },
     "disk n1: not_writable, server n1, server n2",
   ],
@@ -608,9 +620,9 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "a dead primary, and a standby that can't be measured",
-    { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: stopped("primary_silent") },
+    { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: stopped("primary_unresponsive") },
     "node_unreachable n1: not_writable",
-    "unmeasured n2",
+    "state_unknown n2",
   ],
   ["a standby that runs and does not stream", { each: { 2: { state: "running" } } }, "server n2"],
   ["keys near their quota", { keys: { bytes: 90, quotaBytes: 100 } }, "kv_quota"],
@@ -631,7 +643,7 @@ for (const [name, change, ...expected] of FAULTS) {
 }
 
 Deno.test("a cause that stops writes does so in every renderer", async (t) => {
-  const cluster = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_silent") });
+  const cluster = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_unresponsive") });
   await assertWording(t, cluster.findings[0]?.text);
   assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
   assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
@@ -657,7 +669,7 @@ Deno.test("a cluster is not healthy until the disks and the server of every memb
     const members = facts.members.map(({ disks: _disks, server: _server, ...one }) => withMeasurements(one, measured));
     assertEquals(
       new Findings().of({ ...facts, members }).map(({ code, severity }) => `${code} ${severity}`),
-      Array(3).fill("unmeasured problem"),
+      Array(3).fill("state_unknown problem"),
     );
   }
 });
@@ -716,14 +728,14 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
 });
 
 Deno.test("whatever needs an operator is a problem", () => {
-  const config = { version: 1, pending_restart: [], pending_primary: [], fault: "too large" };
+  const config = { version: 1, pending_restart: [], pending_primary: [], error: "too large" };
   const changes: FactsChange[] = [
     { cluster: { paused: true } },
     { cluster: { service: { code: "no_leader", writable: false, spare_nodes: 0, text: "" } } },
     { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
     { member: { state: "starting" } },
     { member: { state: "stopped", maintenance: true } },
-    { member: { trouble: "It waits" } },
+    { member: { status_message: "It waits" } },
     { member: { config } },
     { backupProblems: [{ severity: "problem", code: "backup_wal_missing", title: "", text: "" }] },
   ];
@@ -740,7 +752,12 @@ Deno.test("the tag to clear is that of a member that streams", () => {
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {
   const facts = factsWith({
-    member: { state: "stopped", trouble: AGENT_UNREACHABLE_TEXT, trouble_code: "unreachable", lag_bytes: 99 * MB },
+    member: {
+      state: "stopped",
+      status_message: AGENT_UNREACHABLE_TEXT,
+      status_code: "unreachable",
+      lag_bytes: 99 * MB,
+    },
   });
   const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
   const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
@@ -775,17 +792,17 @@ Deno.test("a finding keeps its time while its numbers change or a measurement is
 
 Deno.test("a cluster with a member that can't be measured is not healthy", () => {
   const { findings } = clusterWith({ measured: { failure: "Timed out" } });
-  assertEquals(findings.map(({ code, severity }) => [code, severity]), [["unmeasured", "problem"]]);
+  assertEquals(findings.map(({ code, severity }) => [code, severity]), [["state_unknown", "problem"]]);
 });
 
 Deno.test("a version that all members refuse is one finding, and so one message", () => {
-  const config = { version: 2, pending_restart: [], pending_primary: [], fault: "no such tablespace" };
+  const config = { version: 2, pending_restart: [], pending_primary: [], error: "no such tablespace" };
   const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
   assertEquals(findingsToAnnounce(findings).map(({ code }) => code), ["config"]);
 });
 
 Deno.test("a finding and each of its consequences are logged as separate events", () => {
-  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_silent") });
+  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_unresponsive") });
   const [root] = findings;
   assert(root && root.consequences.length > 0);
   const events: unknown[] = [];
@@ -800,7 +817,9 @@ Deno.test("a finding and each of its consequences are logged as separate events"
 });
 
 Deno.test("a node without a current report is not described as starting", () => {
-  const { findings } = clusterWith({ each: { 2: { state: "starting", trouble: "no status", trouble_code: "fault" } } });
+  const { findings } = clusterWith({
+    each: { 2: { state: "starting", status_message: "no status", status_code: "error" } },
+  });
   assertEquals(findings[0]?.title, "PostgreSQL on n2 is not known to be ready");
 });
 
@@ -808,8 +827,8 @@ Deno.test("during an outage, an earlier failover is shown only if it may have lo
   const codesOf = (possibleLoss: HistoryRecord["possibleLoss"], cluster: Partial<ClusterJson>): string[] =>
     clusterWith({ history: [failover(HOUR_MS, { possibleLoss })], cluster }).findings.map(({ code }) => code);
   assertEquals(codesOf(null, {}), ["failover"]);
-  assertEquals(codesOf(null, stopped("primary_silent")), ["not_writable"]);
-  assertEquals(codesOf({ kind: "forced" }, stopped("primary_silent")), ["not_writable", "failover"]);
+  assertEquals(codesOf(null, stopped("primary_unresponsive")), ["not_writable"]);
+  assertEquals(codesOf({ kind: "forced" }, stopped("primary_unresponsive")), ["not_writable", "failover"]);
 });
 
 Deno.test("a crash does not inherit the start time of an earlier condition of the same server", () => {
@@ -820,7 +839,7 @@ Deno.test("a crash does not inherit the start time of an earlier condition of th
 });
 
 Deno.test("standbys that wait for the new primary are consequences of the outage, and not unhealthy", async (t) => {
-  const waiting = { state: "running", trouble: "Waiting", trouble_code: "fault", awaitsPrimary: true } as const;
+  const waiting = { state: "running", status_message: "Waiting", status_code: "error", awaitsPrimary: true } as const;
   const { findings } = clusterWith({
     each: { 2: waiting, 3: waiting },
     cluster: stopped("no_primary", { primary: null }),

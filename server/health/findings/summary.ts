@@ -32,8 +32,8 @@ export function summarizeCluster(cluster: ClusterJson): OverviewJson["summary"] 
   }
 
   if (!backup) return { level: "ok", text: `${writable}. ${tolerance}`, detail: layout + backups };
-  // `claim` is the short form of the backup status, without the result of the last test.
-  return { level: "ok", text: `${writable}. ${tolerance} ${backup.claim}.`, detail: layout.trimEnd() };
+  // `summary` is the short form of the backup status, without the result of the last test.
+  return { level: "ok", text: `${writable}. ${tolerance} ${backup.summary}.`, detail: layout.trimEnd() };
 }
 
 function describeFaultTolerance({ service, sync }: ClusterJson): string {

@@ -46,13 +46,13 @@ export function groupByCause(causesOf: ReadonlyMap<SymptomJson, readonly Cause[]
 function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson {
   const [worst = root] = [root, ...consequences].sort(worstFirst);
   const text = root.text + describeConsequences(consequences);
-  const { is_work, ...fields } = root;
+  const { is_expected, ...fields } = root;
   const finding = { ...fields, severity: worst.severity, text, consequences };
 
   // Planned work that causes an unplanned write outage counts as a fault. A join has no time limit, so the outage
   // could otherwise be shown as expected indefinitely.
-  const isPlanned = is_work && !consequences.some(isUnplannedOutage);
-  return isPlanned ? { ...finding, is_work: true } : finding;
+  const isPlanned = is_expected && !consequences.some(isUnplannedOutage);
+  return isPlanned ? { ...finding, is_expected: true } : finding;
 }
 
 function describeConsequences(consequences: readonly SymptomJson[]): string {
@@ -78,7 +78,7 @@ export function isWriteOutage({ code }: SymptomJson): boolean {
 }
 
 function isUnplannedOutage(symptom: SymptomJson): boolean {
-  return isWriteOutage(symptom) && !symptom.is_work;
+  return isWriteOutage(symptom) && !symptom.is_expected;
 }
 
 /** Whether clients cannot write, for a reason other than a planned operation. */

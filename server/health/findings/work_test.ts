@@ -45,7 +45,7 @@ Deno.test("only a change that was asked for and is on time is work", () => {
 function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJson[] {
   const facts = factsWith({
     ids: [1, 2],
-    member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
+    member: { role: "none", state: "cloning", status_message: "Under way: clone", status_code: "in_progress" },
     cluster: { service: { ...service, spare_nodes: 0, text: "" } },
   });
   return new Findings().of({ ...facts, work: { isForAll: false, joining: [2] } });
@@ -53,26 +53,26 @@ function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJso
 
 Deno.test("a join is work, and the webhook tells it as a notice", () => {
   const findings = duringJoin({ code: "writable", writable: true });
-  assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", true]]);
+  assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["server", true]]);
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["notice"]);
 });
 
 Deno.test("a single copy is work in the metrics while the first standby joins, and a problem otherwise", () => {
   const facts = factsWith({
     ids: [1, 2],
-    member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
+    member: { role: "none", state: "cloning", status_message: "Under way: clone", status_code: "in_progress" },
   });
   const sync = { ...present(facts.sync, "a sync rule"), degraded: true };
   const severityWith = (joining: number[]): unknown => {
     const samples = FINDINGS_GAUGE.read(new Findings().of({ ...facts, sync, work: { isForAll: false, joining } }));
     return Array.isArray(samples) && samples.find(({ labels }) => labels.code === "degraded")?.labels.severity;
   };
-  assertEquals([severityWith([2]), severityWith([])], ["work", "problem"]);
+  assertEquals([severityWith([2]), severityWith([])], ["expected", "problem"]);
 });
 
 Deno.test("a join that commits wait for is a problem", () => {
-  const findings = duringJoin({ code: "commits_wait", writable: false });
-  assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", undefined]]);
+  const findings = duringJoin({ code: "commits_blocked", writable: false });
+  assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["server", undefined]]);
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["problem", "problem"]);
 });
 
@@ -84,13 +84,13 @@ Deno.test("a join lasts until the copy has started, replayed its WAL and caught 
   );
   assertEquals(workOf(openState({ members }), 0, 0).joining, [2]);
   for (const trouble of [{ kind: "starting" }, { kind: "replay_backlog", bytes: 1 << 30 }] as const) {
-    assertEquals(troubleCodeOf(report(2, { trouble })), "work", trouble.kind);
+    assertEquals(troubleCodeOf(report(2, { trouble })), "in_progress", trouble.kind);
   }
 });
 
 Deno.test("a pending first measurement is work, and a failed one is not", () => {
   for (const [failure, expected] of [[null, true], ["It timed out", undefined]] as const) {
     const findings = new Findings().of(factsWith({ each: { 2: { server: null, failure } } }));
-    assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["unmeasured", expected]]);
+    assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["state_unknown", expected]]);
   }
 });

@@ -58,7 +58,7 @@ export function pageOfAgentLog(
       return `${time} ${level.toUpperCase().padEnd(7)} ${source}: ${message}`;
     }),
     cursor: `${run}-${page.at(-1)?.sequence ?? seen}`,
-    gap: !isSameRun || wereEventsDropped,
+    may_lack_lines: !isSameRun || wereEventsDropped,
   };
 }
 
@@ -95,7 +95,7 @@ async function readTail(path: string, count: number, maxBytes: number): Promise<
   const all = linesOf(completeLines).slice(from === 0 ? 0 : 1);
   const lines = all.slice(Math.max(0, all.length - count));
   const gap = from > 0 && lines.length < count;
-  return { page: { lines, cursor: cursorAfter(from, completeLines), gap }, size };
+  return { page: { lines, cursor: cursorAfter(from, completeLines), may_lack_lines: gap }, size };
 }
 
 /** Returns the offset after at most `maxLines` complete lines that begin at `start`. */
@@ -123,7 +123,11 @@ async function readAfter(path: string, { lines, after }: LogPageRequest): Promis
   if (cursorAfter(from, bytes.subarray(0, start)) !== after) return null;
 
   const end = endOfLines(bytes, start, lines);
-  return { lines: linesOf(bytes.subarray(start, end)), cursor: cursorAfter(from, bytes.subarray(0, end)), gap: false };
+  return {
+    lines: linesOf(bytes.subarray(start, end)),
+    cursor: cursorAfter(from, bytes.subarray(0, end)),
+    may_lack_lines: false,
+  };
 }
 
 /** Returns a part of PostgreSQL's log, also across its last rotation. */
@@ -132,11 +136,11 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
   if (request.after === "") {
     const { page, size } = await readTail(path, request.lines, MAX_PAGE_BYTES);
     const missingLines = request.lines - page.lines.length;
-    if (missingLines === 0 || page.gap) return page;
+    if (missingLines === 0 || page.may_lack_lines) return page;
 
     // The current file has too few lines. Take the rest from the end of the rotated one.
     const older = (await readTail(rotated, missingLines, MAX_PAGE_BYTES - size)).page;
-    return { ...page, lines: [...older.lines, ...page.lines], gap: older.gap };
+    return { ...page, lines: [...older.lines, ...page.lines], may_lack_lines: older.may_lack_lines };
   }
 
   const page = await readAfter(path, request);
@@ -149,5 +153,5 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
   // This cursor matches any file, so the recursion ends. If neither file matched the old one, lines may be lost.
   const after = cursorAfter(0, new Uint8Array());
   const first = await readServerLogPage(path, { ...request, after });
-  return { ...first, gap: rest === null };
+  return { ...first, may_lack_lines: rest === null };
 }

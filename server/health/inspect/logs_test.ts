@@ -22,7 +22,7 @@ Deno.test("pageOfAgentLog() continues at a cursor, and admits lost lines", () =>
     ] as const
   ) {
     const page = pageOfAgentLog(events, "b", { lines, after });
-    assertEquals<unknown>([page.lines.map((one) => one.at(-1)).join(""), page.cursor, page.gap], expected);
+    assertEquals<unknown>([page.lines.map((one) => one.at(-1)).join(""), page.cursor, page.may_lack_lines], expected);
   }
 });
 
@@ -34,7 +34,7 @@ Deno.test("readServerLogPage() gives each whole line once, also across a rotatio
   const next = async (lines = 9): Promise<string> => {
     const page = await readServerLogPage(path, { lines, after });
     after = page.cursor;
-    return (page.gap ? "gap " : "") + page.lines.join();
+    return (page.may_lack_lines ? "gap " : "") + page.lines.join();
   };
   try {
     assertEquals(await next(), "");

@@ -56,7 +56,7 @@ with listed as (
     application_name as application, client_addr as client, client_port, state,
     ${millisecondsSince("state_change")} as state_ms,
     ${millisecondsSince("xact_start")} as transaction_ms,
-    wait_event_type || ':' || wait_event as wait, waits_for_standbys,
+    wait_event_type || ':' || wait_event as wait_event, waits_for_standbys,
     case when wait_event_type = 'Lock'
       then (pg_catalog.pg_blocking_pids(pid))[:${MAX_BLOCKERS}]
       else '{}'

@@ -122,7 +122,7 @@ export function chartSampleOf(nowMs: number, cluster: ClusterView, vitals: Vital
   const counts = [...vitals.values()].map(({ server }) => server?.sessions).filter(isMeasured);
   return {
     at_ms: nowMs,
-    writes: primary?.commits ? Math.round(primary.commits.writesPerSecond) : null,
+    writes_per_second: primary?.commits ? Math.round(primary.commits.writesPerSecond) : null,
     commit_ms: primary ? commitMsOf(cluster, primary) : null,
     lag_bytes: lags.length === 0 ? null : Math.max(...lags),
     sessions: counts.length === 0 ? null : counts.reduce((a, b) => a + b),

@@ -41,7 +41,13 @@ Deno.test("a monitor keeps one hour, however long it runs, and goes on without a
     await monitor.measure(askerOf([]), [1, 2, 3], () => HEALTHY);
   }
   assertEquals(monitor.samples.length, 720);
-  assertEquals(monitor.samples.at(-1), { at_ms: nowMs, writes: 100, commit_ms: null, lag_bytes: 0, sessions: 10 });
+  assertEquals(monitor.samples.at(-1), {
+    at_ms: nowMs,
+    writes_per_second: 100,
+    commit_ms: null,
+    lag_bytes: 0,
+    sessions: 10,
+  });
   assertEquals([...monitor.vitals.values()].map(({ failure }) => failure), [null, null, "Gone"]);
 });
 

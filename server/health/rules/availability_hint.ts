@@ -1,5 +1,5 @@
 /**
- * The advice in the findings `not_writable` and `unprotected`. It is derived from the policy's own assessment, because
+ * The advice in the findings `not_writable` and `not_fault_tolerant`. It is derived from the policy's own assessment, because
  * the code in the service status is too coarse to choose a remedy.
  *
  * @module
@@ -16,7 +16,7 @@ const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
   open_failed:
     "The primary will accept connections once the error is fixed. On its host, pgraft's OS user can log in as any role over the local socket (docs/runbooks/no-primary.md)",
   awaits_standby: RESTORE_A_STANDBY,
-  commits_wait: RESTORE_A_STANDBY,
+  commits_blocked: RESTORE_A_STANDBY,
   system_error:
     "A healthy standby is promoted after failover_timeout. If there is none, fix the error and restart PostgreSQL",
   logins_refused:

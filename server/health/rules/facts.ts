@@ -118,7 +118,7 @@ export function lacksMeasurement(member: MemberFacts, { primary }: Pick<Facts, "
 
 /** Whether every node is running, and none reports an error or a wait. */
 export function areAllNodesHealthy(members: readonly MemberFacts[]): boolean {
-  return members.every((member) => isServing(member) && !member.trouble);
+  return members.every((member) => isServing(member) && !member.status_message);
 }
 
 /**

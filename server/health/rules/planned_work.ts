@@ -1,6 +1,6 @@
 /**
  * Recognises findings that are expected side effects of a bootstrap, a join or a switchover. They are marked with
- * `is_work`, so that planned operations are not reported as faults.
+ * `is_expected`, so that planned operations are not reported as faults.
  *
  * @module
  */
@@ -15,7 +15,7 @@ const SWITCHOVER_MS = 30_000;
 const FOLLOW_MS = 10_000;
 
 /** The findings that a bootstrap or a switchover causes. */
-const EXPECTED_CODES: readonly FindingCode[] = ["not_writable", "degraded", "no_candidate", "server", "unmeasured"];
+const EXPECTED_CODES: readonly FindingCode[] = ["not_writable", "degraded", "no_candidate", "server", "state_unknown"];
 
 /** The planned operations that are in progress and not overdue. */
 export interface Work {
@@ -54,11 +54,11 @@ function isJoining(member: DatabaseNode): boolean {
 }
 
 /** Whether a member's PostgreSQL is on its way to serving, and nothing has gone wrong. */
-export function isStartingNormally({ trouble, trouble_code, state }: MemberJson): boolean {
+export function isStartingNormally({ status_message, status_code, state }: MemberJson): boolean {
   // The code `work` marks a progress message, as opposed to an error.
-  if (trouble) return trouble_code === "work";
-  // A `sealed` standby has stopped streaming for a change of primary.
-  return state !== "stopped" && state !== "failed" && state !== "sealed";
+  if (status_message) return status_code === "in_progress";
+  // A `waiting` standby has stopped streaming for a change of primary.
+  return state !== "stopped" && state !== "failed" && state !== "waiting";
 }
 
 /** Whether a planned operation explains a finding. It never explains a node that is unreachable or has failed. */
@@ -73,10 +73,10 @@ export function isCausedByWork(
   if (code === "server" && subject && isJoiningNormally(subject)) return true;
 
   // Commits have no standby to wait for while all standbys are still joining.
-  const standbys = members.filter(({ kind, role }) => kind === "data" && role !== "primary");
+  const standbys = members.filter(({ kind, role }) => kind === "database" && role !== "primary");
   if (code === "degraded" && standbys.length > 0 && standbys.every(isJoiningNormally)) return true;
 
   // A bootstrap or switchover interrupts the whole cluster, but must not mask a node that fails meanwhile.
-  const areAllAlive = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "unreachable");
+  const areAllAlive = members.every(({ state, status_code }) => state !== "failed" && status_code !== "unreachable");
   return isForAll && areAllAlive && EXPECTED_CODES.includes(code);
 }

@@ -34,7 +34,7 @@ export interface Draft {
   /** When it began. The default is when this node first saw it. */
   readonly since_ms?: number;
   /** Set if it is expected and transient. planned_work.ts decides this for most findings. */
-  readonly is_work?: true;
+  readonly is_expected?: true;
 }
 
 /** Refers to another finding. */

@@ -42,7 +42,7 @@ export function doctorRoutes(health: Health): Route[] {
     const [facts, agentLogs, serverLogs] = await Promise.all([
       examination.callEach(members, null),
       agentLog.callEach(members, tail),
-      serverLog.callEach(members.filter(({ kind }) => kind === "data"), tail),
+      serverLog.callEach(members.filter(({ kind }) => kind === "database"), tail),
     ]);
 
     // A secret may also appear in a log or an error message, so these values are removed from the whole report.

@@ -180,6 +180,6 @@ function isWorthMeasuring(member: MemberFacts, view: ClusterView): boolean {
 
   // The last measurement failed. A retry is promising only if the node responded, and its PostgreSQL seems healthy.
   const hasResponded = member.disks !== undefined;
-  const reportsError = Boolean(member.trouble);
+  const reportsError = Boolean(member.status_message);
   return hasResponded && !reportsError;
 }

@@ -37,7 +37,7 @@ export function inspectRoutes({ node, ha }: Health): Route[] {
 
 /** Returns the node with the ID `only`, or all database nodes for null. */
 export function chosenMembers(node: LocalNode, only: number | null): ReturnType<LocalNode["members"]> {
-  if (only === null) return node.members().filter(({ kind }) => kind === "data");
+  if (only === null) return node.members().filter(({ kind }) => kind === "database");
 
   const member = node.members().find(({ id }) => id === only);
   if (!member) throw new Problem("not_found", `Node ${only} is not a member of the cluster`);

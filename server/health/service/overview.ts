@@ -41,7 +41,7 @@ export function overviewRoutes(health: Health): Route[] {
 
 function vitalsToJson(
   { disks = [], server, router }: Partial<Vitals> = {},
-): Omit<MemberVitalsJson, "id" | "version" | "runs" | "is_reachable"> {
+): Omit<MemberVitalsJson, "id" | "version" | "deployment" | "is_reachable"> {
   return {
     sessions: server?.sessions ?? null,
     connection_limit: server?.connectionLimit ?? null,
@@ -101,13 +101,13 @@ function overviewToJson(health: Health): Omit<OverviewJson, "permission"> {
       id: member.id,
       // The defaults apply until a new member has registered itself.
       version: node.state(MEMBER_TABLE).get(member.id)?.version ?? "",
-      runs: node.state(MEMBER_TABLE).get(member.id)?.runs ?? "systemd",
+      deployment: node.state(MEMBER_TABLE).get(member.id)?.runs ?? "systemd",
       is_reachable: !isNodeUnreachable(member),
       ...vitalsToJson(monitor.vitals.get(member.id)),
     })),
     dsn: dsnOf(node),
-    origins: node.memberOrigins(),
-    change: change ? historyRecordToJson(ha, change) : null,
+    api_origins: node.memberOrigins(),
+    primary_change: change ? historyRecordToJson(ha, change) : null,
     sample: monitor.samples.at(-1) ?? null,
   };
 }

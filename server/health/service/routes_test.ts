@@ -81,7 +81,7 @@ Deno.test("what a server has said of its trouble is told to nobody who only asks
   const report = {
     state: "stopped",
     primary: null,
-    trouble: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
+    status_message: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
   } as const;
   const reason = postgresNotReadyReason(report);
   assert(reason !== null && !reason.includes("AKIA"));

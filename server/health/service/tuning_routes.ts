@@ -54,7 +54,7 @@ export function tuningRoutes(ha: Ha): Route[] {
     "GET /v1/tuning": async (_input, call) => {
       const state = (await ha.confirmedFor(call)).state();
       const { version, parameters } = currentClusterConfig(state);
-      const databaseNodes = node.members().filter(({ kind }) => kind === "data");
+      const databaseNodes = node.members().filter(({ kind }) => kind === "database");
       const inputs = requireComplete(await machineCall.callEach(databaseNodes, null));
 
       const external = inputs.flatMap(({ rows }) => rows ?? []).map(({ name, value }) => [name, value]);

@@ -19,7 +19,7 @@ const NO_PRIMARY = 0;
 /** Findings that get no message: a change of primary has its own, and a backup runs every night. */
 const UNANNOUNCED_CODES: readonly FindingCode[] = ["failover", "backup_job"];
 /** Findings that expire after a day, whether or not they were resolved. */
-const SHOWN_FOR_A_DAY: readonly FindingCode[] = ["no_redundancy", "damage"];
+const SHOWN_FOR_A_DAY: readonly FindingCode[] = ["no_redundancy", "lost_writes"];
 /** For a code, the findings that the rules report in its place when the same condition changes or gets worse. */
 const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
   certificate: ["certificate_expiry"],
@@ -29,8 +29,8 @@ const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
   zones: ["one_zone"],
   backup_behind: ["backup_upload"],
   backup_unaudited: ["backup_upload", "backup_behind"],
-  backup_copy_damaged: ["backup_past_damaged", "backup_damaged"],
-  backup_past_damaged: ["backup_damaged"],
+  backup_copy_damaged: ["backup_history_damaged", "backup_damaged"],
+  backup_history_damaged: ["backup_damaged"],
   backup_wal_missing: ["backup_damaged"],
   backup_missing: ["backup_wal_missing", "backup_damaged"],
   backup_overdue: ["backup_missing", "backup_wal_missing", "backup_damaged"],
@@ -51,8 +51,8 @@ export function findingsToAnnounce(findings: readonly FindingJson[]): AnnouncedF
 
 function toAnnounced(symptom: SymptomJson): AnnouncedFinding {
   const { code, member, subject, title, text, command } = symptom;
-  // `is_work` marks an expected, transient condition, which should not raise an alarm.
-  const severity = symptom.is_work ? "notice" : symptom.severity;
+  // `is_expected` marks an expected, transient condition, which should not raise an alarm.
+  const severity = symptom.is_expected ? "notice" : symptom.severity;
   const finding = { code, severity, member, title, text, command };
   return subject === undefined ? finding : { ...finding, subject };
 }
@@ -115,7 +115,7 @@ function mayMask(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolea
       // Most rules need a primary that accepts writes. The one for an unreachable node ("node_unreachable") does not.
       return announced.code !== "node_unreachable";
     case "node_unreachable":
-    case "unmeasured":
+    case "state_unknown":
       // Nothing is known about the node.
       return isSameNode;
     case "server":

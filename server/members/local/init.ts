@@ -148,7 +148,7 @@ async function requestAdmission(
   onNote: (text: string) => Promise<void>,
 ): Promise<Admission> {
   const { managed } = config.postgresql;
-  const kind = managed ? "data" : "witness";
+  const kind = managed ? "database" : "witness";
   return await redeemJoinToken(token, {
     name: replaces ?? settings["node.name"],
     raftAddress: formatHostPort(config.raft.advertise),

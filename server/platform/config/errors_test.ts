@@ -45,7 +45,7 @@ Deno.test("loadConfiguration() reports everything that is wrong at once, each at
     env: { PGRAFT_LOG_LEVEL: "loud", PGRAFT_ROUTR_READ_ONLY: "x", PGRAFT_SOMETHING_ELSE: "x" },
     args: ["--raft-election-timout", "1s", "extra", "--set", "x", "--api-listen"],
   });
-  assertEquals([errors.length, warnings.length], [26, 2]);
+  assertEquals([errors.length, warnings.length], [25, 2]);
   assert(!errors.join().includes("hunter2"));
   await assertWording(t, { errors, warnings });
 });

@@ -320,7 +320,7 @@ Deno.test("a change that was cancelled before it arrived does not happen, and al
       assertMatch(JSON.stringify(refused.body), HTTP_API.changeCancelled, route);
       assertEquals((await send(done)).status, sample.status, route);
       const state = String(await stateOf("DELETE", done));
-      assertMatch(state, /^(committed|begun)$/, route);
+      assertMatch(state, /^(committed|started)$/, route);
       assertEquals(await stateOf("GET", early), "cancelled", route);
     }
     assert(checked > 15);

@@ -133,7 +133,7 @@ export const NOW_EVENT = v.object({
 /** A change is a request with an idempotency key. `ChangeState` in ../state/idempotency.ts explains each state. */
 const CHANGE_RESPONSE = responseSchema("The state of the change", {
   id: v.string(),
-  state: v.picklist(["unknown", "committed", "begun", "refused", "cancelled", "over"]),
+  state: v.picklist(["unknown", "committed", "started", "refused", "cancelled", "expired"]),
   reason: described(v.optional(v.string()), "Why the change was rejected"),
 });
 

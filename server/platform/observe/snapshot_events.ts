@@ -17,7 +17,7 @@ export function withSnapshotEvents(observer: DriverObserver, journal: EventJourn
     snapshotTaken: (sizeBytes, tookMs) => {
       observer.snapshotTaken?.(sizeBytes, tookMs);
       const text = `Created a Raft snapshot (${sizeBytes} bytes)`;
-      journal.record({ kind: "snapshot", text, fields: { what: "taken", size_bytes: sizeBytes } });
+      journal.record({ kind: "snapshot", text, fields: { action: "taken", size_bytes: sizeBytes } });
     },
     snapshotUnreadable: (index, error) => {
       const text = `Could not read the Raft snapshot at entry ${index}, which another node needs: ` +
@@ -26,12 +26,12 @@ export function withSnapshotEvents(observer: DriverObserver, journal: EventJourn
         index,
         reason: messageOf(error),
       });
-      journal.record({ kind: "snapshot", text, fields: { what: "unreadable", index } });
+      journal.record({ kind: "snapshot", text, fields: { action: "unreadable", index } });
     },
     snapshotInstalled: (sizeBytes) => {
       observer.snapshotInstalled?.(sizeBytes);
       const text = `Installed a snapshot from the Raft leader (${sizeBytes} bytes)`;
-      journal.record({ kind: "snapshot", text, fields: { what: "installed", size_bytes: sizeBytes } });
+      journal.record({ kind: "snapshot", text, fields: { action: "installed", size_bytes: sizeBytes } });
     },
   };
 }

@@ -56,12 +56,12 @@ export type ChangeState =
   | { readonly kind: "unknown" }
   | { readonly kind: "committed" }
   /** Only the start is recorded. The members and the leader show whether the change happened. */
-  | { readonly kind: "begun" }
+  | { readonly kind: "started" }
   | { readonly kind: "refused"; readonly why: string }
   /** The change did not happen and never will. */
   | { readonly kind: "cancelled" }
   /** The change can no longer happen. It may have happened earlier, if its key was evicted since. */
-  | { readonly kind: "over" };
+  | { readonly kind: "expired" };
 
 /** Identifies a retried request, and detects a different request that reuses the key. */
 export interface IdempotencyKey {
@@ -91,11 +91,11 @@ export class IdempotencyTable {
   stateOf(key: Uint8Array): ChangeState {
     const stored = this.#results.get(bytesToByteString(key));
     if (!stored) return { kind: "unknown" };
-    if (stored.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) return { kind: "begun" };
+    if (stored.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) return { kind: "started" };
     if (stored.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
       // A full table may have evicted the request itself, so that its cancellation found the key free.
       const mayHaveEvicted = this.#results.size >= MAX_IDEMPOTENCY_KEYS;
-      return { kind: mayHaveEvicted ? "over" : "cancelled" };
+      return { kind: mayHaveEvicted ? "expired" : "cancelled" };
     }
 
     // Skip the status byte.

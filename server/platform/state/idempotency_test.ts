@@ -85,7 +85,7 @@ Deno.test("a cancelled request certainly did not happen, unless its key may have
     assertEquals(table.stateOf(key).kind, "cancelled");
     table.store(keyOf(n), new Uint8Array(2));
   }
-  assertEquals(table.stateOf(key).kind, "over");
+  assertEquals(table.stateOf(key).kind, "expired");
 });
 
 Deno.test("large results make room for newer ones, and their requests are still not applied twice", () => {

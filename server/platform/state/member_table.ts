@@ -19,7 +19,7 @@ export interface MemberInfo extends Locality {
   /** The advertised address of the HTTP API. */
   readonly api: string;
   /** A `data` node runs PostgreSQL, and a `witness` does not. */
-  readonly kind: "data" | "witness";
+  readonly kind: "database" | "witness";
   readonly version: string;
   /** The highest feature level of that version. */
   readonly maxLevel: number;

@@ -143,6 +143,6 @@ Deno.test("what is begun can't be cancelled any more, and may be begun again", a
   for (let attempts = 0; attempts < 2; attempts++) {
     await new Proposer(propose).beginCall(callOf(ID));
     assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
-    assertEquals(machine.change(KEY), { kind: "begun" });
+    assertEquals(machine.change(KEY), { kind: "started" });
   }
 });

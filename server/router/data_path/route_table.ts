@@ -59,7 +59,7 @@ export interface RoutingTable {
   /** All servers, to which a cancel request may have to go. */
   readonly servers: readonly RoutingTarget[];
   /** The standbys that are not fit to serve readers. Empty while no other server is fit either. */
-  readonly unfit: readonly MemberId[];
+  readonly ineligible: readonly MemberId[];
   /** This node's own standby, if it is offered while there is no leader. */
   readonly lastResort: RoutingTarget | null;
 }
@@ -96,7 +96,7 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   stop: null,
   upgradeWaitMs: 0,
   servers: [],
-  unfit: [],
+  ineligible: [],
   lastResort: null,
 };
 

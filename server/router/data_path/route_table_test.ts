@@ -155,7 +155,7 @@ for (
   ] as const
 ) {
   Deno.test(`computeRoutingTable() evicts the readers of ${expected.length} standbys when ${when}`, () => {
-    const { unfit } = computeRoutingTable(routedState(openPhase(4), GRANT), seen, { ...RULES, readOnlyFallback });
-    assertEquals(unfit, expected);
+    const { ineligible } = computeRoutingTable(routedState(openPhase(4), GRANT), seen, { ...RULES, readOnlyFallback });
+    assertEquals(ineligible, expected);
   });
 }

@@ -22,15 +22,15 @@ export type RouterStats = Readonly<{
   epoch: Epoch;
   waiting_reason: string | null;
   sessions: readonly SessionCount[];
-  opening: number;
+  connecting: number;
   waiting: number;
   longest_wait_ms: number;
   accepted: number;
   refused: Readonly<Record<string, number>>;
-  ended: Readonly<Record<string, number>>;
+  terminated: Readonly<Record<string, number>>;
   moved: number;
-  cancels: number;
-  held_cancels: number;
+  pending_cancels: number;
+  delayed_cancels: number;
   dropped_cancels: number;
   bytes_from_clients: number;
   bytes_from_servers: number;
@@ -103,7 +103,7 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
     sessions: sumSessions([...total.sessions, ...part.sessions]),
     longest_wait_ms: Math.max(total.longest_wait_ms, part.longest_wait_ms),
     refused: addUp(total.refused, part.refused),
-    ended: addUp(total.ended, part.ended),
+    terminated: addUp(total.terminated, part.terminated),
   }));
 }
 

@@ -39,7 +39,7 @@ export async function queryMoveRisks(
   const deadlineMs = clock.nowMs() + RISKS_BUDGET_MS;
   const unlogged: MoveRisks["unlogged"][number][] = [];
   const blockers: MoveRisks["blockers"][number][] = [];
-  const unexamined: MoveRisks["unexamined"][number][] = [];
+  const unchecked: MoveRisks["unchecked"][number][] = [];
 
   const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "auxiliary" });
   for (const database of databases.map(({ name }) => name)) {
@@ -54,13 +54,13 @@ export async function queryMoveRisks(
       unlogged.push(...nonEmptyRelations(database, facts.unlogged));
     } catch (error) {
       // One database that can't be searched must not hide the others.
-      unexamined.push({ database, reason: messageOf(error) });
+      unchecked.push({ database, reason: messageOf(error) });
     }
   }
   return {
     unlogged: unlogged.toSorted((a, b) => b.bytes - a.bytes).slice(0, MAX_LISTED),
     blockers: blockers.slice(0, MAX_LISTED),
-    unexamined: unexamined.slice(0, MAX_LISTED),
+    unchecked: unchecked.slice(0, MAX_LISTED),
     next,
   };
 }

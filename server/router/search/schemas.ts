@@ -23,7 +23,7 @@ export const MOVE_RISKS_RESPONSE = responseSchema(
       reason: v.string(),
       text: described(v.string(), "Why the sessions cannot be moved to another server"),
     })),
-    unexamined: v.array(v.object({ database: v.string(), reason: v.string() })),
+    unchecked: v.array(v.object({ database: v.string(), reason: v.string() })),
     next: described(
       v.nullable(v.string()),
       "First database not examined before the timeout; pass it as `from` to continue",

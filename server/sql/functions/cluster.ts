@@ -10,6 +10,7 @@ import { parseHostPort } from "../../../base/mod.ts";
 import { currentPrimary, newestGrant } from "../../../pg/cluster/mod.ts";
 import { REPLICATED_LOG } from "../../kv/state.ts";
 import { waitForNewLeader } from "../../members/routes.ts";
+import { apiStateOf } from "../../status/node.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { isRaftLeader, knownLeaderId, raftStateName, raftStatusOrNull, termOf, uptimeSeconds } from "./node_state.ts";
 
@@ -74,7 +75,7 @@ function localStatus(context: BridgeContext): Record<string, unknown> {
     // Each appointment of a primary (a grant) has a new epoch number.
     epoch: newestGrant(state)?.epoch ?? 0,
     postgres_role: report?.role ?? null,
-    postgres_state: report?.state ?? null,
+    postgres_state: report ? apiStateOf(report) : null,
     uptime_seconds: uptimeSeconds(context),
   };
 }

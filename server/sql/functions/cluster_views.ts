@@ -49,7 +49,7 @@ export const CLUSTER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
         node_id: member.id,
         name: node.nameOf(member.id),
         address: member.address,
-        is_reached: node.isReachable(member),
+        is_reachable: node.isReachable(member),
         sending: link?.sending ?? false,
         receiving: typeof link?.receivingSinceMs === "number",
         rtt_ms: link?.rttMs ?? null,

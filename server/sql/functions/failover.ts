@@ -19,7 +19,7 @@ const TARGET_RANGE = { min: 1, max: 1000 };
 
 /**
  * Describes the start of an epoch. `detail` says why the previous epoch ended, and `selection_reason` how the new
- * primary was chosen. It was appointed at `granted_at`, and began to accept writes at `opened_at`.
+ * primary was chosen. It was appointed at `selected_at`, and began to accept writes at `writable_at`.
  */
 function historyRow(record: HistoryRecord, nameOf: NameOf): Record<string, unknown> {
   return {
@@ -32,11 +32,11 @@ function historyRow(record: HistoryRecord, nameOf: NameOf): Record<string, unkno
     timeline: record.timeline,
     start_lsn: formatLsn(record.startLsn),
     selection_reason: describeWinner(record.why, nameOf),
-    lost_at: isoTime(record.lostAtMs),
+    writes_stopped_at: isoTime(record.lostAtMs),
     detected_at: isoTime(record.detectedAtMs),
-    granted_at: isoTime(record.grantedAtMs),
+    selected_at: isoTime(record.grantedAtMs),
     promoted_at: isoTime(record.promotedAtMs),
-    opened_at: isoTime(record.openedAtMs),
+    writable_at: isoTime(record.openedAtMs),
     downtime_ms: record.gapMs === null ? null : Math.round(record.gapMs),
   };
 }

@@ -35,7 +35,7 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
 
   function overallStatus(): ClusterHealth["overall_status"] {
     if (stopsWrites(findings)) return "critical";
-    if (problems.some((problem) => !problem.is_work)) return "error";
+    if (problems.some((problem) => !problem.is_expected)) return "error";
     return errors.length + warnings.length > 0 ? "warning" : "ok";
   }
 

@@ -55,7 +55,7 @@ export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       lag_bytes: member.lag_bytes ?? null,
       sync: sync?.standbys.includes(member.id) ?? false,
       last_contact_ms: member.last_contact_ms,
-      trouble: member.trouble ?? null,
+      status_message: member.status_message ?? null,
     }));
   },
   member_list: ({ node }) => {

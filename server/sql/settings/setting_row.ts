@@ -19,9 +19,9 @@ export interface SettingRow {
   readonly change: "live" | "restart" | "none";
   /** The value in PostgreSQL's configuration files; null if unset. */
   readonly file_setting: string | null;
-  /** `applied`, `refused`, or `inert` for a legacy name that is ignored. */
-  readonly state: "applied" | "refused" | "inert";
-  /** Why it is refused or inert; null if it isn't. */
+  /** `applied`, `refused`, or `ignored` for a legacy name that is ignored. */
+  readonly state: "applied" | "refused" | "ignored";
+  /** Why it is refused or ignored; null if it isn't. */
   readonly reason: string | null;
   readonly description: string;
 }
@@ -62,6 +62,6 @@ function statusOf(guc: Guc, node: LocalNode, entry: FileEntry | null): Pick<Sett
       "was set elsewhere or later";
     return { state: "refused", reason: entry?.refusal ?? overridden };
   }
-  if (guc.kind === "inert") return { state: "inert", reason: guc.why };
+  if (guc.kind === "inert") return { state: "ignored", reason: guc.why };
   return { state: "applied", reason: null };
 }

@@ -29,13 +29,13 @@ function checkOperation(body) {
  * @param {"restart" | "reload"} kind
  */
 async function runTask(id, kind) {
-  // The API calls a task an "order". Its number distinguishes it from earlier tasks on the same node.
+  // The number distinguishes the task from earlier tasks on the same node.
   const accepted = await call(`POST /v1/nodes/:id/${kind}`, { id });
-  const taskNumber = accepted.order;
+  const taskNumber = accepted.task_number;
   for (let waitedMs = 0; waitedMs < TASK_TIMEOUT_MS; waitedMs += TASK_POLL_MS) {
-    const task = byId(state.overview?.cluster.members, id)?.order;
+    const task = byId(state.overview?.cluster.members, id)?.task;
     if (task?.number === taskNumber && task.state === "done") return;
-    if (task?.number === taskNumber && task.state === "refused") throw new Error(task.why);
+    if (task?.number === taskNumber && task.state === "refused") throw new Error(task.reason);
     await new Promise((resolve) => setTimeout(resolve, TASK_POLL_MS));
   }
   throw new Error(`The ${kind} is still in progress. See the node's details for the result`);
@@ -43,7 +43,7 @@ async function runTask(id, kind) {
 
 /** Returns the current database nodes. They may have changed since the dialog was opened. */
 function databaseNodes() {
-  return state.overview?.cluster.members.filter(({ kind }) => kind === "data") ?? [];
+  return state.overview?.cluster.members.filter(({ kind }) => kind === "database") ?? [];
 }
 
 /** @param {number} id */
@@ -67,7 +67,7 @@ async function previewSwitchoverFrom(id) {
  * @returns {[value: string, label: string][]} The options of a field that selects a database node.
  */
 function choicesOf(members) {
-  return members.filter(({ kind }) => kind === "data").map(({ id, name }) => [`${id}`, name]);
+  return members.filter(({ kind }) => kind === "database").map(({ id, name }) => [`${id}`, name]);
 }
 
 /** Converts a selected option, which is a node ID or a flag, to an argument of `pgraft ctl`. */

@@ -87,7 +87,7 @@ const MAX_INDENTS = 4;
  *
  * @param {SessionJson} session
  */
-function sessionStatus({ waits_for_standbys, blocked_by: blockers, blocking, state, wait }) {
+function sessionStatus({ waits_for_standbys, blocked_by: blockers, blocking, state, wait_event: wait }) {
   if (waits_for_standbys) return { tone: "warning", text: "waiting for standbys" };
   if (blockers.length > 0) {
     // PostgreSQL reports a prepared transaction as PID 0.

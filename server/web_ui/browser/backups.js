@@ -125,7 +125,7 @@ function restoreAction(newestMs) {
  *
  * @param {NonNullable<BackupsJson["key"]>} key
  */
-function backupKeyText({ id, encrypts, is_kept: isSaved }) {
+function backupKeyText({ id, encrypts, has_confirmed_copy: isSaved }) {
   const purpose = encrypts ? "encryption enabled" : "authentication only (no encryption)";
   return `${id}, ${purpose}, ${isSaved ? "confirmed as saved" : "not confirmed as saved"}`;
 }

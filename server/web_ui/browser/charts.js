@@ -31,7 +31,7 @@ const CHART_HEIGHT = 100;
 
 /** @type {Chart[]} */
 const CHARTS = [
-  { field: "writes", title: "Writes per second", format: countText, minScale: 16 },
+  { field: "writes_per_second", title: "Writes per second", format: countText, minScale: 16 },
   { field: "commit_ms", title: "Commit latency", format: durationText, minScale: 4 },
   { field: "lag_bytes", title: "Max replication lag", format: sizeText, minScale: 65_536 },
   { field: "sessions", title: "Sessions", format: countText, minScale: 8 },
@@ -103,7 +103,7 @@ function chartOf(overview, samples, spanMs, { field, title, format, minScale }) 
   const selected = samples.find(({ at_ms }) => at_ms >= (pointedAtMs ?? endMs));
   const shown = isOutdated ? null : selected?.[field] ?? null;
   // Only a change away from an earlier primary is marked. Time 0 lies outside the axis once there are samples.
-  const changeMs = overview.change?.from ? overview.change.lost_at_ms : 0;
+  const changeMs = overview.primary_change?.from ? overview.primary_change.writes_stopped_at_ms : 0;
   const showsChange = changeMs > endMs - spanMs;
   /** @param {PointerEvent & { currentTarget: Element }} event */
   const onpointermove = ({ clientX, currentTarget }) => {

@@ -18,7 +18,7 @@ import { replaceAction } from "./join.js";
  * @param {OverviewJson} overview
  */
 export function isInContainers({ members }) {
-  return members.every(({ runs }) => runs === "container" || runs === "kubernetes");
+  return members.every(({ deployment }) => deployment === "container" || deployment === "kubernetes");
 }
 
 const URGENCIES = { problem: "Problem", warning: "Warning", notice: "Active" };
@@ -48,7 +48,7 @@ function whereToRun(overview, { command, member_id: id }) {
  * @returns {Markup}
  */
 function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
-  const { cluster, change } = overview;
+  const { cluster, primary_change: change } = overview;
   const member = byId(cluster.members, id);
   /** @type {(href: string, text: string) => Markup} */
   const link = (href, text) => h("a.button", { href }, text);
@@ -60,7 +60,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
         ? [actionButton(`Replace ${member.name}…`, replaceAction(member)), link(`#/node/${id}`, `Show ${member.name}`)]
         : null;
     case "upgrade":
-    case "upgrade_kept":
+    case "rollback_standby":
     case "upgrade_statistics":
     case "upgrade_files":
       return link("#/upgrade", "Show upgrade");
@@ -77,7 +77,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
       return link("#/history", "Show configuration history");
     case "failover":
       // The overview has the epoch of the latest change only, so an earlier failover links to the history.
-      return link(change?.lost_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "Show details");
+      return link(change?.writes_stopped_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "Show details");
     default:
       return member ? link(`#/node/${member.id}`, `Show ${member.name}`) : null;
   }
@@ -89,7 +89,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
  */
 function findingCard(overview, finding) {
   const { code, title, text, command, member_id: id, since_ms: sinceMs } = finding;
-  const severity = finding.is_work ? "notice" : finding.severity;
+  const severity = finding.is_expected ? "notice" : finding.severity;
   const time = timeText(sinceMs);
   const age = ageText(nodeNowMs() - sinceMs);
   const help = helpFor(overview, finding);

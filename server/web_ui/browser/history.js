@@ -30,7 +30,7 @@ const AUDIT_ENTRIES = 100;
  */
 function primaryChangesTable({ history }) {
   const rows = history.map((record) => [
-    timeText(record.lost_at_ms),
+    timeText(record.writes_stopped_at_ms),
     record.from ? h("a", { href: `#/change/${record.epoch}` }, changeTitle(record)) : changeTitle(record),
     [
       record.detail,

@@ -8,12 +8,12 @@ import { durationText, sizeText } from "./core/format.js";
 
 /** Describes which client sessions would survive a change of primary. */
 export async function describeSessionImpact() {
-  const { movable, ending, missing } = await call("POST /v1/router/preflight");
-  const endingCount = ending.reduce((sum, group) => sum + group.count, 0);
+  const { movable, unmovable, missing } = await call("POST /v1/router/preflight");
+  const endingCount = unmovable.reduce((sum, group) => sum + group.count, 0);
   return [
     `Routed sessions on the primary: ${movable} would move and ${endingCount} would be terminated. ` +
     "Sessions that bypass the routers are terminated.",
-    ...ending.map((group) => `${group.count} × a session that ${group.text}.`),
+    ...unmovable.map((group) => `${group.count} × a session that ${group.text}.`),
     ...missing.map(({ reason }) => `Not counted: ${reason}.`),
   ];
 }
@@ -23,7 +23,7 @@ function readSwitchoverRisks() {
   return call("GET /v1/router/risks").catch((error) => ({
     unlogged: [],
     blockers: [],
-    unexamined: [{ database: "The primary", reason: error.message }],
+    unchecked: [{ database: "The primary", reason: error.message }],
     next: null,
   }));
 }
@@ -49,7 +49,7 @@ export async function describeSwitchoverImpact() {
   for (const { database, relation, bytes } of risks.unlogged) {
     effects.push(`The unlogged relation ${relation} in ${database} (${sizeText(bytes)}) will be emptied.`);
   }
-  for (const { database, reason } of risks.unexamined) {
+  for (const { database, reason } of risks.unchecked) {
     effects.push(`${database} was not checked for unlogged relations: ${reason}.`);
   }
   return effects;

@@ -63,7 +63,7 @@ async function createJoinCommand(flags) {
  * @param {string} name Quoted for the shell.
  */
 function volumeResetCommand(id, name) {
-  switch (byId(state.overview?.members, id)?.runs) {
+  switch (byId(state.overview?.members, id)?.deployment) {
     case "container":
       return `docker compose rm -sf ${name} && docker volume rm PROJECT_${name} && docker compose up -d ${name}`;
     case "kubernetes":

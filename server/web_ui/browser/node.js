@@ -44,7 +44,7 @@ function nodeFacts(overview, member, vitals) {
   const { cluster } = overview;
   const { host, port, tags } = member;
   const upstream = member.upstream_id;
-  const task = member.order;
+  const task = member.task;
   const enabledTags = Object.entries(tags).filter(([, value]) => value === true).map(([name]) => name);
   const sessions = vitals?.sessions ?? null;
   const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${sizeText(member.replay_lag_bytes ?? 0)} to replay`;
@@ -54,7 +54,7 @@ function nodeFacts(overview, member, vitals) {
       `${roleText(cluster, member)}, ${stateText(overview, member)}${cloneProgressText(member)}` +
       (member.maintenance ? ", in maintenance" : ""),
     ],
-    ["Details", member.trouble ?? member.config?.fault ?? null],
+    ["Details", member.status_message ?? member.config?.error ?? null],
     ["Upstream", upstream ? `${nodeName(upstream)}; ${lag}` : null],
     ["Sessions", sessions === null ? null : `${countText(sessions)} of ${vitals?.connection_limit}`],
     ["Pending restart", member.config?.pending_restart.join(", ") ?? null],
@@ -63,7 +63,7 @@ function nodeFacts(overview, member, vitals) {
     ["pgraft", `${vitals?.version} at ${member.api}`],
     ["Raft", `${member.raft} at ${member.raft_address}`],
     ["Tags", enabledTags.join(", ")],
-    ["Last task", task ? `${task.kind} at ${timeText(task.at_ms)}: ${task.state} ${task.why}` : null],
+    ["Last task", task ? `${task.kind} at ${timeText(task.at_ms)}: ${task.state} ${task.reason}` : null],
   ]);
 }
 
@@ -101,7 +101,7 @@ function logPanel({ id, kind }) {
   const showsPostgres = isPostgresLogSelected();
   const tabs = [
     h("a.tab", { href: `#/node/${id}`, "aria-current": !showsPostgres && "true" }, "pgraft"),
-    kind === "data" &&
+    kind === "database" &&
     h("a.tab", { href: `#/node/${id}/postgresql`, "aria-current": showsPostgres && "true" }, "PostgreSQL"),
   ];
   if (!hasPermission("administer")) {
@@ -126,7 +126,7 @@ export const NODE_VIEW = {
     const { id, kind } = member;
     const postgresql = isPostgresLogSelected();
     const requests = [];
-    if (kind === "data") requests.push(requestTo("GET /v1/slots", { node: id }));
+    if (kind === "database") requests.push(requestTo("GET /v1/slots", { node: id }));
     if (hasPermission("administer")) {
       requests.push(requestTo("GET /v1/nodes/:id/logs", { id, lines: LOG_LINES, postgresql }));
     }
@@ -138,7 +138,7 @@ export const NODE_VIEW = {
     if (!member) return quiet("This node is not in the cluster.");
     const { id, name, kind, maintenance } = member;
     const vitals = byId(members, id);
-    const actions = kind === "data" && [
+    const actions = kind === "database" && [
       id !== cluster.primary?.id && actionButton("Make primary…", switchoverAction(cluster, id)),
       actionButton("Restart…", restartAction(cluster, `${id}`)),
       actionButton("Reload…", reloadAction(cluster, `${id}`)),
@@ -154,7 +154,7 @@ export const NODE_VIEW = {
         ),
         panel("Disks", null, disksOf(vitals?.disks ?? [])),
       ),
-      kind === "data" && panel("Replication slots", null, slotsTable()),
+      kind === "database" && panel("Replication slots", null, slotsTable()),
       logPanel(member),
     ];
   },

@@ -53,7 +53,7 @@ function demoPanel({ cluster }) {
 
 /** @param {OverviewJson} overview */
 function clusterPanel(overview) {
-  const { cluster, change } = overview;
+  const { cluster, primary_change: change } = overview;
   return panel(
     "Cluster",
     [

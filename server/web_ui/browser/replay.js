@@ -15,7 +15,7 @@ import { clusterDiagram } from "./diagram.js";
 import { changeTitle, PHASE_LABELS, PHASES } from "./timeline.js";
 
 /** The steps of a replay: the time before the change, and then one for each phase. */
-const STEP = { before: 0, detect: 1, seal: 2, promote: 3, barrier: 4, open: 5 };
+const STEP = { before: 0, detect: 1, compare: 2, promote: 3, verify: 4, open: 5 };
 export const REPLAY_STEPS = PHASES.length + 1;
 
 /**
@@ -26,13 +26,13 @@ export const REPLAY_STEPS = PHASES.length + 1;
  * @param {number} id
  * @returns {Pick<SceneNode, "role" | "state" | "tone">}
  */
-function pastStateOf({ from, to, kind, sealed }, step, id) {
+function pastStateOf({ from, to, kind, wal_positions: sealed }, step, id) {
   // The order matters, because one node may be both the old and the new primary. Before its promotion, the new
   // primary falls through to the later cases.
   if (id === from && step === STEP.before) return { role: "Primary", state: "running", tone: "primary" };
   if (id === to) {
     if (step === STEP.promote) return { role: "New primary", state: "promoting", tone: "warning" };
-    if (step === STEP.barrier) return { role: "New primary", state: "committing", tone: "warning" };
+    if (step === STEP.verify) return { role: "New primary", state: "committing", tone: "warning" };
     if (step === STEP.open) return { role: "Primary", state: "running", tone: "primary" };
   }
 
@@ -47,7 +47,7 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
   if (!isSealed) return { role: "Standby", state: "not required", tone: "warning" };
   if (step === STEP.before) return { role: "Standby", state: "streaming", tone: "ok" };
   if (step === STEP.detect) return { role: "Standby", state: "no upstream", tone: "warning" };
-  if (step < STEP.barrier) return { role: "Standby", state: "replication stopped", tone: "warning" };
+  if (step < STEP.verify) return { role: "Standby", state: "replication stopped", tone: "warning" };
   return { role: "Standby", state: "streaming", tone: "ok" };
 }
 
@@ -59,14 +59,14 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
  * @returns {SceneNode[]}
  */
 function pastScene(record, step) {
-  const { from, to, sealed } = record;
-  const ids = new Set([from, to, ...sealed.map(({ id }) => id)].filter(Boolean));
+  const { from, to, wal_positions } = record;
+  const ids = new Set([from, to, ...wal_positions.map(({ id }) => id)].filter(Boolean));
 
-  // Standbys follow the new primary from the barrier on, but clients connect only after it. 0 means no node.
+  // Standbys follow the new primary from the test commit on, but clients connect only after it. 0 means no node.
   let upstream = 0;
   if (step === STEP.before) upstream = from;
-  if (step >= STEP.barrier) upstream = to;
-  const primary = step === STEP.barrier ? 0 : upstream;
+  if (step >= STEP.verify) upstream = to;
+  const primary = step === STEP.verify ? 0 : upstream;
   /** @type {SceneNode["router"]} */
   const router = primary
     ? { label: "routing", isWaiting: false, flows: [{ to: primary, kind: "writes" }] }
@@ -74,12 +74,12 @@ function pastScene(record, step) {
 
   return [...ids].sort((a, b) => a - b).map((id) => {
     const shown = pastStateOf(record, step, id);
-    const lsn = byId(sealed, id)?.lsn;
+    const lsn = byId(wal_positions, id)?.lsn;
     return {
       ...shown,
       id,
       name: nodeName(id),
-      note: step >= STEP.seal && lsn ? `WAL to ${lsn}` : "",
+      note: step >= STEP.compare && lsn ? `WAL to ${lsn}` : "",
       stream: upstream && shown.tone === "ok" ? { from: upstream, label: "WAL", isLate: false } : null,
       router: shown.tone === "down" ? null : router,
     };
@@ -108,9 +108,9 @@ function dataLossText(record) {
  * @param {HistoryRecordJson} record
  */
 function stepExplanations(record) {
-  const { from, to, detail, selection_reason, sealed, timeline } = record;
+  const { from, to, detail, selection_reason, wal_positions, timeline } = record;
   const discarded = record.discarded_wal;
-  const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "an unknown position"}`).join(", ");
+  const ends = wal_positions.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "an unknown position"}`).join(", ");
   const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) => {
     const size = bytes === null ? "WAL" : sizeText(bytes);
     const withCommits = commits === null ? "" : ` with ${countText(commits, "commit")}`;
@@ -134,9 +134,9 @@ function stepExplanations(record) {
  *
  * @param {HistoryRecordJson} record
  */
-function lastStepOf({ opened_at_ms: openedAtMs, to }) {
+function lastStepOf({ writable_at_ms: openedAtMs, to }) {
   if (openedAtMs !== null) return STEP.open;
-  return to ? STEP.promote : STEP.seal;
+  return to ? STEP.promote : STEP.compare;
 }
 
 /**
@@ -174,7 +174,7 @@ function replayOf(record) {
     panel(
       `Replay: ${changeTitle(record)}`,
       h("button", { type: "button", onclick: toggle }, isPlaying ? "Pause" : "Play"),
-      quiet(`At ${timeText(record.lost_at_ms)}.${downtime}`),
+      quiet(`At ${timeText(record.writes_stopped_at_ms)}.${downtime}`),
       clusterDiagram(pastScene(record, step), diagramRem),
     ),
     panel("Steps", null, tag("ol.steps", steps)),

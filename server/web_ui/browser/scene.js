@@ -12,10 +12,10 @@ import { ageText, byId, countText, sizeText } from "./core/format.js";
  * @param {OverviewJson} overview
  * @param {MemberJson} member
  */
-export function stateText({ members }, { id, state, copy }) {
+export function stateText({ members }, { id, state, transfer_progress }) {
   if (!byId(members, id)?.is_reachable) return "unreachable";
-  if (!copy?.total_bytes) return state === "sealed" ? "replication stopped" : state;
-  const percent = Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes));
+  if (!transfer_progress?.total_bytes) return state === "waiting" ? "replication stopped" : state;
+  const percent = Math.min(100, Math.floor(100 * transfer_progress.done_bytes / transfer_progress.total_bytes));
   return `${state === "cloning" ? state : "catching up"} ${percent} %`;
 }
 
@@ -24,10 +24,10 @@ export function stateText({ members }, { id, state, copy }) {
  *
  * @param {MemberJson} member
  */
-export function cloneProgressText({ copy }) {
-  if (!copy?.total_bytes) return "";
-  const remaining = copy.left_ms === null ? "" : `, ${ageText(copy.left_ms)} left`;
-  return ` from ${copy.source}${remaining}`;
+export function cloneProgressText({ transfer_progress }) {
+  if (!transfer_progress?.total_bytes) return "";
+  const remaining = transfer_progress.remaining_ms === null ? "" : `, ${ageText(transfer_progress.remaining_ms)} left`;
+  return ` from ${transfer_progress.source}${remaining}`;
 }
 
 /**

@@ -44,7 +44,7 @@ async function extendCharts({ sample }) {
  *
  * @param {OverviewJson} overview
  */
-function reloadForNewMembers({ origins }) {
+function reloadForNewMembers({ api_origins: origins }) {
   const isHomeNode = state.connection?.origin === HOME;
   const hasNewMember = origins.some((origin) => !allowedOrigins().includes(origin));
   // A reload needs the node that served the page to be reachable, and would discard an open dialog.

@@ -8,17 +8,23 @@ import { h, tag } from "./core/dom.js";
 import { capitalized, durationText, nodeName, timeText } from "./core/format.js";
 
 /**
- * The phases in order. In "seal", members stop streaming and report where their WAL ends. In "barrier", the new primary
+ * The phases in order. In "compare", members stop streaming and report where their WAL ends. In "verify", the new primary
  * waits for its synchronous standbys to confirm a test commit.
  */
-export const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
-export const PHASE_LABELS = { detect: "Detect", seal: "Compare", promote: "Promote", barrier: "Verify", open: "Open" };
+export const PHASES = /** @type {const} */ (["detect", "compare", "promote", "verify", "open"]);
+export const PHASE_LABELS = {
+  detect: "Detect",
+  compare: "Compare",
+  promote: "Promote",
+  verify: "Verify",
+  open: "Open",
+};
 
 const PHASE_DESCRIPTIONS = {
   detect: "failure or request",
-  seal: "WAL positions",
+  compare: "WAL positions",
   promote: "new primary",
-  barrier: "test commit",
+  verify: "test commit",
   open: "accept clients",
 };
 
@@ -50,7 +56,7 @@ function phaseStatus(ms, isActive) {
  */
 export function changeTimeline(record) {
   const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
-  const isOver = record.opened_at_ms !== null;
+  const isOver = record.writable_at_ms !== null;
   // An unfinished phase takes no space on the axis, and neither does one that clock skew made negative.
   /** @param {number} count The number of phases to add up. */
   const endOf = (count) =>
@@ -73,7 +79,7 @@ export function changeTimeline(record) {
     "div.stack.change",
     tag(
       "div.row.spread",
-      tag("h3", changeTitle(record), tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`)),
+      tag("h3", changeTitle(record), tag("span.quiet", ` · ${timeText(record.writes_stopped_at_ms)}`)),
       isOver && h("a", { href: `#/change/${record.epoch}` }, "Replay"),
     ),
     tag("ol.phases", steps),

@@ -76,7 +76,7 @@ const FLOOR_RATIOS = { classes: ["postmaster", "node"], bar: 2.5, goal: 1.5 };
 
 type Phases = Readonly<Record<typeof PHASES[number], number>>;
 
-const PHASES = ["detect", "seal", "promote", "barrier", "open", "client"] as const;
+const PHASES = ["detect", "compare", "promote", "verify", "open", "client"] as const;
 const FIRST_ROWS = 50;
 /** The number of rows to write after a fault, to detect late failures. */
 const ROWS_AFTER = 200;
@@ -103,7 +103,7 @@ const COLUMNS: readonly FigureColumn[] = [
 
 async function isSettled(cluster: PgCluster): Promise<true | null> {
   const sinceMs = Date.now() - LOSSES_WINDOW_MS;
-  const recent = (await cluster.history()).filter((one) => one.lost_at_ms > sinceMs);
+  const recent = (await cluster.history()).filter((one) => one.writes_stopped_at_ms > sinceMs);
   return recent.length < MAX_LOSSES || null;
 }
 
@@ -146,19 +146,19 @@ async function measureRound(failure: FailureClass, ledger: Ledger, round: Failur
 function newEpoch({ cluster, before }: FailureRound): Promise<HistoryRecordJson> {
   return until(async () => {
     const [newest] = await cluster.history();
-    return newest && newest.epoch > before.epoch && newest.opened_at_ms !== null ? newest : null;
+    return newest && newest.epoch > before.epoch && newest.writable_at_ms !== null ? newest : null;
   }, { what: "the history has the new epoch", timeoutMs: EPOCH_TIMEOUT_MS });
 }
 
 function phasesOf(record: HistoryRecordJson, startMs: number, ackMs: number): Phases {
-  const { phases_ms: phases, opened_at_ms: openedAtMs } = record;
+  const { phases_ms: phases, writable_at_ms: openedAtMs } = record;
   const wallMs = (ms: number): number => performance.timeOrigin + ms;
-  const detectedAtMs = record.lost_at_ms + (phases.detect ?? NaN);
+  const detectedAtMs = record.writes_stopped_at_ms + (phases.detect ?? NaN);
   return {
     detect: detectedAtMs - wallMs(startMs),
-    seal: phases.seal ?? NaN,
+    compare: phases.compare ?? NaN,
     promote: phases.promote ?? NaN,
-    barrier: phases.barrier ?? NaN,
+    verify: phases.verify ?? NaN,
     open: phases.open ?? NaN,
     client: wallMs(ackMs) - (openedAtMs ?? NaN),
   };

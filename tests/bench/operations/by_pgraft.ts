@@ -88,8 +88,8 @@ export class ByPgraft implements Contender {
   async clone(): Promise<void> {
     const { id } = await this.beginClone();
     await poll(async () => {
-      const { order } = (await this.cluster.view()).members.find((one) => one.id === id) ?? {};
-      return order?.state === "done" || null;
+      const { task } = (await this.cluster.view()).members.find((one) => one.id === id) ?? {};
+      return task?.state === "done" || null;
     }, 100);
   }
 

@@ -15,10 +15,10 @@ export const PRIMARY_CRASHES: readonly PgTestScenario[] = [
     const next = await untilFailedOver(scenario);
     assert(next.primary !== primary);
     assertEquals(await eventsOf(next), [
-      "phase sealing",
+      "phase selecting_primary",
       "primary 0",
-      "phase granted",
-      "phase open",
+      "phase promoting",
+      "phase running",
       `primary ${next.primary.id}`,
       `failover ${primary.id} to ${next.primary.id}`,
     ]);
@@ -88,7 +88,7 @@ async function eventsOf({ primary, epoch }: PrimaryEpoch): Promise<string[]> {
     const what = event === "phase" ? said.phase : event === "primary" ? said.id : `${said.from} to ${said.to}`;
     return { what: `${event} ${what}`, epoch: said.epoch };
   });
-  const begin = told.findIndex((one) => one.what === "phase sealing" && one.epoch === epoch);
+  const begin = told.findIndex((one) => one.what === "phase selecting_primary" && one.epoch === epoch);
   // A sealing that goes on with a member that catches up is told of once more.
   return told.slice(begin).map(({ what }) => what).filter((what, at, all) => what !== all[at - 1]);
 }

@@ -17,8 +17,8 @@ async function setCluster(node: PgNode, cluster: Readonly<Record<string, string 
 async function untilNobodyIsWaitedFor(cluster: PgCluster): Promise<void> {
   await until(async () => {
     const { sync } = await cluster.view();
-    const { rules } = await cluster.explain();
-    return rules.length === 1 && sync?.mode === "off" && sync.required === 0 || null;
+    const { sync_rules } = await cluster.explain();
+    return sync_rules.length === 1 && sync?.mode === "off" && sync.required === 0 || null;
   }, { what: "commits wait for nobody" });
 }
 

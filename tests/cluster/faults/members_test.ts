@@ -129,7 +129,9 @@ testUnderLoad(
   async ({ cluster, ledger, before }) => {
     const [healthy, dead] = await bothStandbys(cluster);
     await cluster.lead(before.primary.agent);
-    const look = async (): Promise<unknown> => [await secretOf(before.primary.agent), (await cluster.explain()).rules];
+    const look = async (): Promise<
+      unknown
+    > => [await secretOf(before.primary.agent), (await cluster.explain()).sync_rules];
     const original = await look();
     await dead.kill();
     await until(async () => (await tryCtl(cluster, `node remove ${healthy.id} --dry-run`)).code === 1 || null, {

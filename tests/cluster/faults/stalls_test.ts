@@ -150,7 +150,7 @@ function freezePostmaster(node: PgNode): number {
 async function untilReplaced(cluster: PgCluster, node: PgNode, pid: number): Promise<void> {
   const troubles = new Set<string | null | undefined>();
   await until(async () => {
-    troubles.add((await cluster.view()).members.find(({ id }) => id === node.id)?.trouble);
+    troubles.add((await cluster.view()).members.find(({ id }) => id === node.id)?.status_message);
     return troubles.has(AGENT_UNREACHABLE_TEXT) || node.postmaster() !== pid || null;
   }, { what: "the frozen postmaster is gone" });
   assert(!troubles.has(AGENT_UNREACHABLE_TEXT), "Its agent stopped reporting");

@@ -28,8 +28,9 @@ async function untilRule(cluster: PgCluster, standbys: readonly PgNode[], requir
   const ids = standbys.map(({ id }) => id).toSorted((a, b) => a - b);
   await until(async () => {
     const { sync } = await cluster.view();
-    const { rules } = await cluster.explain();
-    return rules.length === 1 && sync?.required === required && JSON.stringify(sync.standbys) === JSON.stringify(ids) ||
+    const { sync_rules } = await cluster.explain();
+    return sync_rules.length === 1 && sync?.required === required &&
+        JSON.stringify(sync.standbys) === JSON.stringify(ids) ||
       null;
   }, { what: `commits need ${required} of ${ids}` });
 }

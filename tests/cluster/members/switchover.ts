@@ -116,7 +116,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     const answering = post(primary, "/v1/switchover", { target: target.id });
     await until(async () => {
       const seen = await cluster.explain();
-      return seen.phase !== "open" || seen.epoch > epoch || null;
+      return seen.phase !== "running" || seen.epoch > epoch || null;
     }, { what: "the switchover has begun", longestPauseMs: 5 });
     await target.kill();
     await answering;

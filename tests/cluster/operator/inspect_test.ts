@@ -373,11 +373,15 @@ async function measuresBeforeAnswering(scene: Scene): Promise<void> {
   near.restart();
   const codes = await until(async () => {
     const { members, findings }: ClusterJson = await (await near.agent.client.fetch("/v1/cluster")).json();
-    assert(members.some(({ role, state, trouble }) => role === "primary" && state === "running" && trouble === null));
+    assert(
+      members.some(({ role, state, status_message }) =>
+        role === "primary" && state === "running" && status_message === null
+      ),
+    );
     return findings.filter(({ member_id }) => member_id === primary.id).map(({ code }) => code);
   }, { what: "the node has heard of the primary", ...POLLING });
   // On a busy machine the measurement may come too late, which the answer must then say.
-  assert(codes.includes("slot") || codes.includes("unmeasured"), codes.join());
+  assert(codes.includes("slot") || codes.includes("state_unknown"), codes.join());
   await primary.query("select pg_drop_replication_slot('unread')");
 }
 

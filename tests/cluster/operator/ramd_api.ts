@@ -178,7 +178,7 @@ async function setsSync(cluster: PgCluster): Promise<void> {
 async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   // An older rule without standbys would forbid the failover.
-  await untilResponse(standby, "/v1/explain", EXPLAIN_RESPONSE, ({ rules }) => assertEquals(rules.length, 1));
+  await untilResponse(standby, "/v1/explain", EXPLAIN_RESPONSE, ({ sync_rules }) => assertEquals(sync_rules.length, 1));
   await curlNode(standby, "POST /v1/pause", 200, {});
   await primary.kill();
   await untilResponse(

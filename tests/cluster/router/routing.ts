@@ -173,7 +173,7 @@ async function holdCancel(cluster: PgCluster): Promise<void> {
     const answer = client.query("insert into ledger values (9, 1)", 20_000);
     await untilWaits(primary);
     begun.push(answer, requestCancel(place, client.cancelKey));
-    await untilRouter(through, "the request is held", ({ cancels }) => cancels === 1);
+    await untilRouter(through, "the request is held", ({ pending_cancels }) => pending_cancels === 1);
     await untilWaits(primary);
   });
   const [answer] = await Promise.all(begun);
@@ -205,8 +205,8 @@ async function cutCancelledWait(cluster: PgCluster): Promise<void> {
     );
     assertEquals(await answer, "lost");
   });
-  const { ended } = await routerOf(through);
-  assertEquals(ended["cancelled_wait"], 1);
+  const { terminated } = await routerOf(through);
+  assertEquals(terminated["cancelled_wait"], 1);
 }
 
 async function waitAlone(cluster: PgCluster): Promise<void> {

@@ -31,7 +31,7 @@ interface ConfigView {
     readonly version: number;
     readonly pending_restart: readonly string[];
     readonly pending_primary: readonly string[];
-    readonly fault: string | null;
+    readonly error: string | null;
   }[];
 }
 
@@ -309,7 +309,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await whenAllHave(primary, await set(primary, { huge_pages: "on", huge_page_size: hasHugePages ? "3MB" : "0" }));
       await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
-      const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
+      const fault = members.find(({ id }) => id === standby.id)?.error ?? "";
       assertMatch(fault, SETTINGS.startFails);
       const later = await tryCtl(cluster, "config set work_mem=6MB");
       assertMatch(later.out, SETTINGS.refusedAfterStartFailure);
@@ -317,7 +317,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assert(back.kind === "ok", JSON.stringify(back));
       const { version } = back.value as { version: number };
       const seen = await whenAllHave(primary, version);
-      assertEquals(seen.members.map((one) => one.fault), [null, null, null]);
+      assertEquals(seen.members.map((one) => one.error), [null, null, null]);
       assertEquals(seen.parameters["huge_pages"], undefined);
     },
   ],

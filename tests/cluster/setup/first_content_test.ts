@@ -62,11 +62,11 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
       async (cluster) => {
         await until(async () => {
           const { members } = await cluster.view();
-          const troubles = members.map(({ trouble }) => trouble ?? "");
+          const troubles = members.map(({ status_message }) => status_message ?? "");
           return troubles.some((one) => INIT.scriptFailed.test(one)) || null;
         }, { what: "a member says what is wrong" });
         const { members, primary } = await cluster.view();
-        const trouble = members.map((one) => one.trouble).join(" ");
+        const trouble = members.map((one) => one.status_message).join(" ");
         assertMatch(trouble, INIT.scriptErrorLine);
         assertEquals(primary, null);
         await Deno.writeTextFile(sql, "create table goods (id int);\ninsert into goods values (7);\n");

@@ -49,7 +49,7 @@ async function untilTold(cluster: PgCluster, node: PgNode, pattern: RegExp): Pro
   await until(async () => {
     if (pattern.test(node.agent.process().output())) return true;
     const { members } = await cluster.view();
-    const trouble = members.find(({ id }) => id === node.id)?.trouble;
+    const trouble = members.find(({ id }) => id === node.id)?.status_message;
     return pattern.test(trouble ?? "") || null;
   }, { what: `node ${node.id} tells of ${pattern}`, timeoutMs: 60_000 });
 }

@@ -31,7 +31,7 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
     async () =>
       await sqlValue(
           node,
-          `select count(*) from pgraft.network_status where is_reached and sending and receiving and rtt_ms > 0 and (${heard})`,
+          `select count(*) from pgraft.network_status where is_reachable and sending and receiving and rtt_ms > 0 and (${heard})`,
         ) === "2" || null,
     { what: "both others are reached" },
   );

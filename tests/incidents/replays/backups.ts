@@ -254,7 +254,7 @@ export const REPLAYS: Replays = {
     );
 
     await waitFor("pgraft has noticed and replaced the marker", async () => (await listObjects(s3)).includes(marker));
-    await scene.handle(/^backup_past_damaged .*missing/, /delete the older backups/, async () => {
+    await scene.handle(/^backup_history_damaged .*missing/, /delete the older backups/, async () => {
       for (const { id } of backups.toReversed()) await testbed.ctl(`backup delete ${id} --yes`);
     });
     await expectCompleteRestore(scene, repository);

@@ -177,7 +177,7 @@ export class Testbed implements AsyncDisposable {
     return waitFor("the cluster is healthy", async () => {
       const status = await this.#leaderStatus();
       const primary = this.#writablePrimary(status);
-      const problem = status.findings.find(({ severity, is_work }) => severity === "problem" || is_work);
+      const problem = status.findings.find(({ severity, is_expected }) => severity === "problem" || is_expected);
       if (problem) throw new Error(`${problem.code}: ${problem.text}`);
       const streaming = status.members.filter(({ state }) => state === "streaming");
       assertEquals(streaming.length, this.nodes.size - 1, "streaming standbys");

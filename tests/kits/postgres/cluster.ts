@@ -367,8 +367,8 @@ async function settledPrimary(cluster: NodeCluster, nodes: readonly PgNode[]): P
   const { primary, members, sync, layout } = await client.read<ClusterJson>("/v1/cluster", READ);
   const isRemote = (id: number): boolean =>
     layout?.sites.some((site) => !site.active && site.members.includes(id)) ?? false;
-  const { rules } = await client.read<ExplainJson>("/v1/explain", READ);
-  const data = members.filter(({ kind }) => kind === "data");
+  const { sync_rules } = await client.read<ExplainJson>("/v1/explain", READ);
+  const data = members.filter(({ kind }) => kind === "database");
   if (!primary || data.length !== nodes.length) {
     throw new Error("no primary is open");
   }
@@ -384,8 +384,8 @@ async function settledPrimary(cluster: NodeCluster, nodes: readonly PgNode[]): P
   const isWhole = layout?.survive === "zone"
     ? layout.zones?.survives
     : sync?.required === Math.floor(count / 2) && sync.standbys.length === count - 1;
-  if (!isWhole || rules.length !== 1) {
-    throw new Error(`rules: ${rules.join("; ")}`);
+  if (!isWhole || sync_rules.length !== 1) {
+    throw new Error(`rules: ${sync_rules.join("; ")}`);
   }
   return { primary: nodeIn(nodes, primary.id), epoch: primary.epoch };
 }

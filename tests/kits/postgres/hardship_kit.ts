@@ -56,7 +56,7 @@ export function untilFinding(cluster: PgCluster, code: RegExp): Promise<string> 
 /** Waits until a member reports a trouble, and returns it. */
 export function untilTrouble(cluster: PgCluster, { id }: PgNode, pattern: RegExp): Promise<string> {
   return until(async () => {
-    const trouble = (await cluster.view()).members.find((one) => one.id === id)?.trouble ?? "";
+    const trouble = (await cluster.view()).members.find((one) => one.id === id)?.status_message ?? "";
     return pattern.test(trouble) ? trouble : null;
   }, { what: `node ${id} reports ${pattern}` });
 }

@@ -110,7 +110,7 @@ export async function completeMemberTask(cluster: PgCluster, node: PgNode, kind:
   const { order: number } = okValue(await post(node, `/v1/nodes/${node.id}/${kind}`, {})) as { order: number };
   await until(async () => {
     const { members } = await node.agent.client.read<ClusterJson>("/v1/cluster");
-    const asked = members.find(({ id }) => id === node.id)?.order;
+    const asked = members.find(({ id }) => id === node.id)?.task;
     return asked?.number === number && asked.state === "done" || null;
   }, { what: `node ${node.id} has done its ${kind}`, timeoutMs: CHANGE_TIMEOUT_MS });
   await cluster.settled();

@@ -35,7 +35,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
       if (isSynchronized) continue;
       yield {
         severity: "warning",
-        code: "slot_copy",
+        code: "slot_sync",
         title,
         text:
           `The logical slot ${slot.name} is not synchronized to ${name}, and will be lost if ${name} is promoted. Synchronization requires an active consumer`,
@@ -93,7 +93,7 @@ function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Draft
   for (const scope of member.weakCommits?.map(quoteRoleDefault) ?? []) {
     yield {
       severity: "warning",
-      code: "weak_commits",
+      code: "synchronous_commit_lowered",
       title: `synchronous_commit is lowered for ${scope}`,
       text: `A failover may lose transactions committed with this setting. Run this ${asSuperuser(member)}`,
       command: `${queryOn(member)} ${quoteShellWord(`alter role ${scope} reset synchronous_commit`)}`,
@@ -144,13 +144,13 @@ function* checkUnloggedRelations(risks: MoveRisks): Drafts {
 
 /** Reports the databases that the scan skipped or did not reach. */
 function* checkAllExamined(risks: MoveRisks): Drafts {
-  const skipped = risks.unexamined.map(({ database }) => database);
+  const skipped = risks.unchecked.map(({ database }) => database);
   if (risks.next) skipped.push(`${risks.next} and all later databases`);
   if (skipped.length === 0) return;
 
   yield {
     severity: "warning",
-    code: "unexamined",
+    code: "databases_unchecked",
     title: "some databases were not checked",
     text: skipped.join(", "),
     command: "pgraft ctl switchover --dry-run",

@@ -21,7 +21,7 @@ export const SETUP_RULES: readonly Rule[] = [
 ];
 
 function* checkBackupsConfigured({ backup, members }: Facts): Drafts {
-  if (backup || !members.some(({ kind }) => kind === "data")) return;
+  if (backup || !members.some(({ kind }) => kind === "database")) return;
   yield {
     severity: "warning",
     code: "no_backups",
@@ -33,7 +33,7 @@ function* checkBackupsConfigured({ backup, members }: Facts): Drafts {
 }
 
 function* checkTuning({ members }: Facts): Drafts {
-  const databaseNodes = members.filter(({ kind }) => kind === "data");
+  const databaseNodes = members.filter(({ kind }) => kind === "database");
   const memorySizes = databaseNodes.map(({ machine }) => machine?.memoryBytes).filter((bytes) => bytes !== undefined);
   // The parameters must suit the smallest machine, so there is no advice unless all were measured.
   if (memorySizes.length < databaseNodes.length) return;

@@ -21,7 +21,7 @@ function* checkRedundancy({ members, service, sync, paused, candidates }: Facts)
   if (service?.writable === false || sync?.degraded) return;
 
   // Missing evidence, a pause and a lack of candidates also leave no spare node, but are reported elsewhere.
-  const isLayoutAtFault = service?.code !== "protection_unknown" && !paused && candidates !== 0;
+  const isLayoutAtFault = service?.code !== "fault_tolerance_unknown" && !paused && candidates !== 0;
   const voters = members.filter(({ raft }) => raft !== "learner");
   if (voters.length < MIN_VOTERS) {
     yield {

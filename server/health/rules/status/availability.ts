@@ -27,7 +27,7 @@ export const AVAILABILITY_RULES: readonly Rule[] = [
 function* checkAvailability(facts: Facts): Drafts {
   const { service, members } = facts;
   // A cluster without database nodes has no service status, and needs only a quorum.
-  const rejectsWrites = service ? !service.writable : members.some(({ kind }) => kind === "data");
+  const rejectsWrites = service ? !service.writable : members.some(({ kind }) => kind === "database");
 
   // The order matters. To a removed node the quorum seems lost, and recovering from that would split the cluster.
   // A lost quorum in turn explains rejected writes, and fault tolerance is relevant only while writes succeed.
@@ -117,7 +117,7 @@ function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink:
 /** Reports why a writable cluster would lose commits or stop if its primary failed. */
 function* checkFaultTolerance(facts: Facts): Drafts {
   const { service, sync, members, candidates, primary } = facts;
-  const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
+  const standbys = members.filter(({ id, kind }) => kind === "database" && id !== primary?.id);
   const tagged = memberToUntag(facts);
 
   // "Degraded" means that commits wait for no standby. Tags are checked first: if they are the cause, bringing a
@@ -150,11 +150,11 @@ function* checkFaultTolerance(facts: Facts): Drafts {
       command: EXPLAIN,
       causes: standbys.filter(({ maintenance, tags }) => !maintenance && !tags.nofailover).flatMap(outageOf),
     };
-  } else if (service?.code === "unprotected" && facts.serviceHint && areAllNodesHealthy(members)) {
+  } else if (service?.code === "not_fault_tolerant" && facts.serviceHint && areAllNodesHealthy(members)) {
     // A node that is down or has a problem has its own finding.
     yield {
       severity: "notice",
-      code: "unprotected",
+      code: "not_fault_tolerant",
       title: "the cluster is not fault tolerant",
       text: facts.serviceHint,
       command: EXPLAIN,
@@ -226,7 +226,7 @@ function* checkRemoteSites({ sites }: LayoutJson, members: readonly MemberFacts[
  */
 function memberToUntag(facts: Facts): MemberFacts | undefined {
   const site = memberOf(facts, facts.primary?.id)?.site;
-  const local = facts.members.filter((member) => member.kind === "data" && member.site === site);
+  const local = facts.members.filter((member) => member.kind === "database" && member.site === site);
   const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
   if (local.length - tagged.length >= 2) return undefined;
   // Prefer a node that is up, so that the change helps immediately: a streaming standby, or else the primary.
@@ -241,7 +241,7 @@ function whyNotWritable(facts: Facts): Cause[] {
   switch (service?.code) {
     case "no_leader":
       return members.map(({ id }) => ({ code: "node_unreachable", memberId: id }));
-    case "commits_wait":
+    case "commits_blocked":
       return sync?.standbys.flatMap((id) => outageOf(memberOf(facts, id))) ?? [];
     case "logins_refused": {
       if (!primary?.server) return [];

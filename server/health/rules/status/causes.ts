@@ -30,7 +30,7 @@ export function outageOf(member: MemberFacts | undefined): Cause[] {
   return [
     { code: "node_unreachable", memberId },
     { code: "server", memberId },
-    { code: "upgrade_kept", memberId },
+    { code: "rollback_standby", memberId },
     ...fullDiskOf(member),
   ];
 }

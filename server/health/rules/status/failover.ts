@@ -47,7 +47,7 @@ function findRecentFailover({ history, nowMs }: Facts): HistoryRecord | undefine
  * that the cluster is treated like any other with a single node, whose lack of redundancy the doctor reports.
  */
 function* checkSingleSurvivor(facts: Facts): Drafts {
-  const databaseNodes = facts.members.filter(({ kind }) => kind === "data");
+  const databaseNodes = facts.members.filter(({ kind }) => kind === "database");
   if (databaseNodes.length !== 1 || findRecentFailover(facts)?.kind !== "forced") return;
 
   yield {
@@ -111,7 +111,7 @@ function* checkDamage({ history, nowMs, nameOf }: Facts): Drafts {
   if (damaged) {
     yield {
       severity: "warning",
-      code: "damage",
+      code: "lost_writes",
       title: "a disk has lost writes",
       text: `${describeDamage(damaged.damage, nameOf)}. The data directory is replaced with a new clone. ` +
         "Check the disk before relying on it again",

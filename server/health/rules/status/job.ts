@@ -15,7 +15,9 @@ export const JOB_RULES: readonly Rule[] = [
 
 function* checkJobs({ jobs }: Facts): Drafts {
   const notice = { severity: "notice", code: "job", command: "pgraft ctl restart jobs" } as const;
-  for (const { kind, state, at_ms: startAtMs, what: action, text: progress, author } of jobs.filter(isActiveJob)) {
+  for (
+    const { kind, state, at_ms: startAtMs, description: action, text: progress, author } of jobs.filter(isActiveJob)
+  ) {
     if (state === "waiting" && startAtMs !== null) {
       const startTime = new Date(startAtMs).toISOString();
       yield { ...notice, title: `a ${kind} is scheduled`, text: `${author} scheduled "${action}" for ${startTime}` };

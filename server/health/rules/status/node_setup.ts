@@ -97,30 +97,30 @@ function* checkConfiguration(member: MemberFacts, { members }: Facts): Drafts {
       command: `${queryOn(member)} "alter system reset ${parameter}"`,
     };
   }
-  if (config?.fault) {
+  if (config?.error) {
     // Nodes with the same error name each other as causes, which merges their findings.
-    const affected = members.filter((other) => other.config?.fault === config.fault);
+    const affected = members.filter((other) => other.config?.error === config.error);
     yield {
       severity: "problem",
       code: "config",
       title: `PostgreSQL on ${name} rejected the configuration`,
-      text: config.fault,
+      text: config.error,
       command: "pgraft ctl config rollback VERSION",
       causes: affected.map((other) => ({ code: "config", memberId: other.id })),
     };
   }
 }
 
-/** Reports a failure of the operator's `on_role_change` command. The field `trouble` has the error message. */
+/** Reports a failure of the operator's `on_role_change` command. The field `error` has the error message. */
 function* checkRoleHook(member: MemberFacts): Drafts {
   const { id, name } = member;
   const hook = member.role_change;
-  if (hook?.trouble) {
+  if (hook?.error) {
     yield {
       severity: "problem",
       code: "role_hook",
       title: `the role change hook failed on ${name}`,
-      text: `on_role_change for ${hook.role} ${hook.trouble}`,
+      text: `on_role_change for ${hook.role} ${hook.error}`,
       command: `pgraft ctl logs ${nodeArgument(id, name)}`,
     };
   }

@@ -34,7 +34,7 @@ export const NODE_STATE_RULES: readonly Rule[] = [
  * node is out of date, and a deliberate stop must be recognised before a stopped server is taken for a fault.
  */
 function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
-  const { id, kind, role, state, trouble, failure } = member;
+  const { id, kind, role, state, status_message, failure } = member;
   if (isNodeUnreachable(member)) {
     // Without a quorum, one cluster-wide finding names all missing nodes.
     if (!lacksQuorum(facts)) yield unreachableDraft(member);
@@ -53,8 +53,8 @@ function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
   }
 
   const isStoppedByOperator = member.isKeptStopped && state === "stopped";
-  const isDisconnectedStandby = kind === "data" && role !== "primary" && state !== "streaming";
-  const isOutOfService = Boolean(trouble) || !isServing(member) || isDisconnectedStandby;
+  const isDisconnectedStandby = kind === "database" && role !== "primary" && state !== "streaming";
+  const isOutOfService = Boolean(status_message) || !isServing(member) || isDisconnectedStandby;
   if (isStoppedByOperator) {
     yield stoppedByOperatorDraft(member);
   } else if (isOutOfService) {
@@ -81,7 +81,7 @@ function unreachableDraft(member: MemberFacts): Draft {
 function keptForRollbackDraft({ name }: MemberFacts, upgrade: NonNullable<Facts["upgrade"]>): Draft {
   return {
     severity: "warning",
-    code: "upgrade_kept",
+    code: "rollback_standby",
     title: `${name} is kept on PostgreSQL ${upgrade.formerMajor}`,
     text: "This node is reserved for rollback, and cannot acknowledge commits, serve reads or be promoted. " +
       "pgraft ctl upgrade rollback discards all commits since the upgrade. To keep the new version, finish the upgrade",
@@ -116,33 +116,33 @@ function describeServerState(member: MemberFacts): string {
     if (member.awaitsPrimary) return "is waiting for the new primary";
     return member.unreachableUpstream ? "cannot reach its upstream server" : "is unhealthy";
   }
-  if (member.state === "sealed") return "has stopped receiving WAL";
+  if (member.state === "waiting") return "has stopped receiving WAL";
   // A node without a current report is also listed as starting, although its server may be running.
-  if (member.state === "starting" && member.trouble_code === "fault") return "is not known to be ready";
+  if (member.state === "starting" && member.status_code === "error") return "is not known to be ready";
   return member.state === "failed" ? "has failed" : `is ${member.state}`;
 }
 
 function explainServerState(member: MemberFacts): string {
-  if (!isStartingNormally(member)) return member.trouble ?? NOT_STREAMING;
+  if (!isStartingNormally(member)) return member.status_message ?? NOT_STREAMING;
   const text = `This is expected shortly after a join, restart or failover. ${NOT_STREAMING}`;
-  return member.trouble ? `${member.trouble}. ${text}` : text;
+  return member.status_message ? `${member.status_message}. ${text}` : text;
 }
 
 /** Lists the findings that would explain why a node's PostgreSQL is out of service. */
 function whyNotServing(member: MemberFacts, facts: Facts): Cause[] {
-  const { role, state, open, trouble, unreachableUpstream } = member;
+  const { role, state, open, status_message, unreachableUpstream } = member;
   const causes = [...fullDiskOf(member), ...outageOf(memberOf(facts, unreachableUpstream))];
 
   // A cluster-wide outage explains a node that merely waits, but not one that has an error of its own.
   const isClusterDown = facts.primary === null || lacksQuorum(facts);
   const isClosedPrimary = role === "primary" && state === "running" && !open;
   // A sealed server has stopped streaming for a failover, and waits until the next primary is chosen.
-  const awaitsFailover = state === "sealed" || member.awaitsPrimary;
-  const isWaiting = unreachableUpstream || !trouble || awaitsFailover || isClosedPrimary;
+  const awaitsFailover = state === "waiting" || member.awaitsPrimary;
+  const isWaiting = unreachableUpstream || !status_message || awaitsFailover || isClosedPrimary;
   if (isClusterDown && isWaiting) causes.push(...WRITES_STOP);
 
   // A server that does not respond in time may be starved of CPU.
-  if (member.trouble_code === "unanswered") causes.push({ code: "cpu", memberId: member.id });
+  if (member.status_code === "postgresql_unresponsive") causes.push({ code: "cpu", memberId: member.id });
   return causes;
 }
 
@@ -160,7 +160,7 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
   const reason = failure ?? "The first health check has not completed yet";
   const draft: Draft = {
     severity: "problem",
-    code: "unmeasured",
+    code: "state_unknown",
     title: `the state of ${name} is unknown`,
     text: `Health data is unavailable, so problems such as a full disk or lock waits may not be reported. ${reason}`,
     command: `pgraft ctl database session list ${nodeArgument(id, name)}`,
@@ -168,5 +168,5 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
   };
   // If nothing has failed, the first measurement is just not there yet, which is expected after a start.
   const isPending = !failure && disks.every(({ usage }) => usage);
-  return isPending ? { ...draft, is_work: true } : draft;
+  return isPending ? { ...draft, is_expected: true } : draft;
 }

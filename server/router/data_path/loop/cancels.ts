@@ -140,7 +140,7 @@ function applyVerdict(loop: Loop, cancel: PendingCancel<Session>, verdict: Cance
   // The request is not held, for example because `dropOldCancels` has preceded the answer.
   if (!heldFor) return;
   cancel.heldFor = null;
-  if (verdict === "after_wait") loop.counters.held_cancels += 1;
+  if (verdict === "after_wait") loop.counters.delayed_cancels += 1;
   const isEpochOpen = verdict !== "over" && heldFor.epoch === loop.table.epoch;
   if (isEpochOpen && isSameStatementRunning(cancel, verdict)) forward(loop, cancel, heldFor);
   finishIfDone(loop, cancel);

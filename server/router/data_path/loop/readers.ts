@@ -1,5 +1,5 @@
 /**
- * Keeps read-only sessions on the standbys that new sessions would get. Eviction from an unfit standby is mandatory, so
+ * Keeps read-only sessions on the standbys that new sessions would get. Eviction from an ineligible standby is mandatory, so
  * a session that cannot move is terminated. Rebalancing is optional, so such a session stays.
  *
  * A reader is a session of the read-only port. A move needs a search: a cached scan of its database's catalog.
@@ -69,7 +69,7 @@ function evictIfIdle(session: Session): boolean {
   const fitServer = loop.routes.firstFitServer();
   if (!fitServer) return false;
   let search = pollSearch(session);
-  // The standby may be unfit because its agent is down. Another server has the same definitions.
+  // The standby may be ineligible because its agent is down. Another server has the same definitions.
   if (search?.result.kind === "failed") search = pollSearch(session, fitServer.member);
   if (!search) return false;
   session.run("inspecting", moveReader(session, session.chooseTarget() ?? fitServer, search));

@@ -23,8 +23,8 @@ export class LoopRoutes {
   #primarySinceMs = 0;
   #standbysSinceMs = 0;
   #upgradeUntilMs = 0;
-  /** Since when each standby has continuously been listed as unfit to serve read-only sessions. */
-  #unfitSinceMs: ReadonlyMap<MemberId, number> = new Map();
+  /** Since when each standby has continuously been listed as ineligible to serve read-only sessions. */
+  #ineligibleSinceMs: ReadonlyMap<MemberId, number> = new Map();
 
   constructor(
     private readonly main: MainThread,
@@ -62,7 +62,7 @@ export class LoopRoutes {
     if (differsIn("primary", table, this.#table)) this.#primarySinceMs = nowMs;
     if (differsIn("standbys", table, this.#table)) this.#standbysSinceMs = nowMs;
     if (differsIn("upgradeWaitMs", table, this.#table)) this.#upgradeUntilMs = nowMs + table.upgradeWaitMs;
-    this.#unfitSinceMs = new Map(table.unfit.map((id) => [id, this.#unfitSinceMs.get(id) ?? nowMs]));
+    this.#ineligibleSinceMs = new Map(table.ineligible.map((id) => [id, this.#ineligibleSinceMs.get(id) ?? nowMs]));
     this.#table = table;
   }
 
@@ -91,9 +91,9 @@ export class LoopRoutes {
     return lastResort && isUsable(lastResort) ? lastResort : null;
   }
 
-  /** Whether a standby has been unfit for `failover_timeout`, so that its readers must leave. */
+  /** Whether a standby has been ineligible for `failover_timeout`, so that its readers must leave. */
   mustEvictFrom({ member }: RoutingTarget): boolean {
-    const sinceMs = this.#unfitSinceMs.get(member);
+    const sinceMs = this.#ineligibleSinceMs.get(member);
     return sinceMs !== undefined && this.clock.nowMs - sinceMs >= this.#table.failoverTimeoutMs;
   }
 

@@ -121,11 +121,11 @@ export class LoopState<S> {
 
   readonly counters = {
     accepted: 0,
-    held_cancels: 0,
+    delayed_cancels: 0,
     dropped_cancels: 0,
     moved: 0,
     refused: zeros(CLIENT_REFUSAL_REASONS),
-    ended: zeros(SESSION_END_REASONS),
+    terminated: zeros(SESSION_END_REASONS),
   };
   /** The relayed bytes, indexed by {@linkcode BYTES_FROM}. A typed array avoids allocating a number on each update. */
   readonly bytes = new Float64Array(2);

@@ -322,7 +322,7 @@ export class Session {
   /** Ends an established session and counts the reason. The client gets the error if it can take a message. */
   terminate(reason: SessionEndReason, error?: ClientRefusal): void {
     const { loop, client, target, readable } = this;
-    loop.counters.ended[reason] += 1;
+    loop.counters.terminated[reason] += 1;
     // An error inserted in the middle of a server's message would corrupt the stream.
     const canSendMessage = readable?.backend.framing.isBetweenMessages && !client.pending;
     if (error && canSendMessage) this.#sendFinalError(error);

@@ -110,7 +110,7 @@ async function copyCommand({ currentTarget }) {
  * @param {string} line
  */
 export function commandBox(line) {
-  const isService = state.overview?.members.some(({ runs }) => runs === "systemd");
+  const isService = state.overview?.members.some(({ deployment }) => deployment === "systemd");
   const command = isService && line.startsWith("pgraft ") ? `sudo ${line}` : line;
   return tag(
     "div.command",

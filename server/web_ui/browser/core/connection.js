@@ -40,7 +40,7 @@ function isAtMemberAddress() {
  */
 function candidatesOf({ last }) {
   if (!isAtMemberAddress()) return [HOME];
-  const members = allowedOrigins().filter((origin) => last === null || last.origins.includes(origin));
+  const members = allowedOrigins().filter((origin) => last === null || last.api_origins.includes(origin));
   return members.length > 0 ? members : [HOME];
 }
 

@@ -1,7 +1,6 @@
 import { invariant } from "../../../../base/mod.ts";
 import { applyCommand, type ClusterState, type Tags } from "../../../../pg/cluster/mod.ts";
 import { decide, type Observation } from "../../../../pg/policy/mod.ts";
-import { explainFinding } from "../../../../server/ha/policy_messages.ts";
 import { member, membersById, rule, sealingState } from "../cluster/state_kit.ts";
 import { alive, policyInput, sealedReport } from "./policy_kit.ts";
 
@@ -23,7 +22,7 @@ export function outcome(seen: ObservedMembers, state = sealingState(), phaseMs =
   if (command?.type === "catch_up") {
     return ["catch_up", command.catchUp?.target.id ?? null];
   }
-  return [finding ? explainFinding(state, finding).code : null, null];
+  return [finding?.kind ?? null, null];
 }
 
 /** Builds observations of sealed members from their WAL end positions. */

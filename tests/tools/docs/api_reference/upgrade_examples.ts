@@ -12,7 +12,7 @@ const BEGUN: UpgradeJson = {
   rehearsal_ms: null,
   expected_pause_ms: null,
   pause_ms: null,
-  kept: null,
+  rollback_node_id: null,
   analyzed: false,
   analyzing: false,
   notes: [],

@@ -60,13 +60,13 @@ export const ALERT_CASES: readonly AlertCase[] = [
   },
   {
     alert: "PgraftNoSpareNode",
-    fires: { 'pgraft_cluster_service{code="unprotected"}': 1, pgraft_is_leader: 1 },
-    quiet: [{ 'pgraft_cluster_service{code="unprotected"}': 0 }, { pgraft_is_leader: 0 }],
+    fires: { 'pgraft_cluster_service{code="not_fault_tolerant"}': 1, pgraft_is_leader: 1 },
+    quiet: [{ 'pgraft_cluster_service{code="not_fault_tolerant"}': 0 }, { pgraft_is_leader: 0 }],
   },
   {
     alert: "PgraftNoSpareNode",
-    fires: { 'pgraft_cluster_service{code="protection_unknown"}': 1, pgraft_is_leader: 1 },
-    quiet: [{ 'pgraft_cluster_service{code="protection_unknown"}': 0 }],
+    fires: { 'pgraft_cluster_service{code="fault_tolerance_unknown"}': 1, pgraft_is_leader: 1 },
+    quiet: [{ 'pgraft_cluster_service{code="fault_tolerance_unknown"}': 0 }],
   },
   {
     alert: "PgraftPrimaryChanged",
@@ -106,7 +106,7 @@ export const ALERT_CASES: readonly AlertCase[] = [
     fires: { 'pgraft_findings{code="degraded",cause="node_unreachable"}': 1, pgraft_is_leader: 1 },
     quiet: [{
       'pgraft_findings{code="degraded",cause="node_unreachable"}': "_x",
-      'pgraft_findings{code="degraded",cause="server",severity="work"}': 1,
+      'pgraft_findings{code="degraded",cause="server",severity="expected"}': 1,
     }],
   },
   { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="node_unreachable"}': 1 }, quiet: [] },

@@ -19,11 +19,11 @@ function ofMember(...codes: FindingCode[]): string {
 
 /** Leaves out what is only a consequence, since its cause raises an alert. The others are urgent whatever their cause. */
 function ofCause(code: FindingCode): string {
-  return `max by (job, node) (pgraft_findings{code="${code}",cause="",severity!="work"})`;
+  return `max by (job, node) (pgraft_findings{code="${code}",cause="",severity!="expected"})`;
 }
 
 function ofCluster(...codes: FindingCode[]): string {
-  const selector = `pgraft_findings{code=~"${codes.join("|")}",severity!="work"}`;
+  const selector = `pgraft_findings{code=~"${codes.join("|")}",severity!="expected"}`;
   return `max by (job) (${selector} and on (job, instance) pgraft_is_leader == 1)`;
 }
 
@@ -111,7 +111,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     name: "PgraftNoSpareNode",
     severity: "warning",
     expr:
-      'max by (job) (pgraft_cluster_service{code=~"unprotected|protection_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1',
+      'max by (job) (pgraft_cluster_service{code=~"not_fault_tolerant|fault_tolerance_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1',
     after: "2m",
     summary: "One more failure may stop writes, or fault tolerance is unknown",
     advice:
@@ -225,7 +225,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "backup_repository",
       "backup_key",
       "backup_damaged",
-      "backup_past_damaged",
+      "backup_history_damaged",
       "backup_copy_damaged",
       "backup_bad_page",
       "backup_unaudited",
