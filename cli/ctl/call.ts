@@ -48,7 +48,7 @@ const UNCERTAIN_CODES: ReadonlySet<string> = new Set(["outcome_unknown", "stoppi
 const NAMES = v.array(v.tuple([v.number(), v.pipe(v.string(), v.regex(/^[ -~]+$/))]));
 
 /** The options that apply to every call of a client. */
-export interface CallOptions {
+export interface CtlCallOptions {
   readonly token: string | null;
   /** The cluster that the nodes must belong to. */
   readonly clusterName: string | null;
@@ -123,7 +123,7 @@ export class Call {
   #isUncertain = false;
 
   constructor(
-    private readonly options: CallOptions,
+    private readonly options: CtlCallOptions,
     private readonly endpoints: readonly Endpoint[],
     request: ApiRequest,
   ) {

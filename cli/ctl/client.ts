@@ -10,13 +10,13 @@ import type { Contract } from "../../server/platform/http/contract.ts";
 import type { ClusterJson } from "../../server/status/schemas.ts";
 import { CommandFailure, commandFailure, EXIT } from "../framework/failure.ts";
 import { SOCKET_ADVICE } from "./api_failure.ts";
-import { Call, type CallOptions, type Endpoint } from "./call.ts";
+import { Call, type CtlCallOptions, type Endpoint } from "./call.ts";
 import { type ApiRequest, requestTo } from "./request.ts";
 
 /** The address of a node's API. */
 export type ApiAddress = { readonly hostPort: string; readonly scheme: string | null } | { readonly socket: string };
 
-export interface ClientOptions extends CallOptions {
+export interface ClientOptions extends CtlCallOptions {
   /** The nodes, in the order in which they are tried. */
   readonly addresses: readonly ApiAddress[];
   readonly tls: TlsOptions;

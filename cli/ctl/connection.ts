@@ -15,14 +15,14 @@ import { readCtlConfigFile, readNamedCluster } from "./named_clusters.ts";
 import type { CtlOptions } from "./options.ts";
 
 /** How ctl reaches a cluster. */
-export type ConnectionOptions = Omit<ClientOptions, "timeoutMs" | "clock" | "signal" | "onRetry">;
+export type CtlConnectionOptions = Omit<ClientOptions, "timeoutMs" | "clock" | "signal" | "onRetry">;
 
 /** Reads the files that the options name. Without `--api`, finds the local node's socket. */
 export async function resolveConnection(
   io: Io,
   options: CtlOptions,
   shortTimeoutMs: number,
-): Promise<ConnectionOptions> {
+): Promise<CtlConnectionOptions> {
   const namedCluster = options.cluster === null ? {} : await readNamedCluster(io, options.cluster);
   const effective = { ...options, ...namedCluster };
   const { api, config, clusterName, tokenFile } = effective;

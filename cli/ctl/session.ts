@@ -9,7 +9,7 @@ import type { Io } from "../framework/io.ts";
 import { confirmAction } from "../framework/prompt.ts";
 import { createPaint, escapeLine, escapeLines, formatLines, type Paint } from "../framework/text.ts";
 import { CtlClient } from "./client.ts";
-import type { ConnectionOptions } from "./connection.ts";
+import type { CtlConnectionOptions } from "./connection.ts";
 import type { ConfirmFlags, CtlOptions } from "./options.ts";
 import { formatData, formatStreamItem, type OutputFormat } from "./output.ts";
 import { type TableCell, tableLines } from "./table.ts";
@@ -27,7 +27,7 @@ export class CtlSession implements Disposable {
   #names: ReadonlyMap<number, string> = new Map();
 
   /** @param signal Aborted by Ctrl-C. */
-  constructor(readonly io: Io, readonly signal: AbortSignal, options: CtlOptions, connection: ConnectionOptions) {
+  constructor(readonly io: Io, readonly signal: AbortSignal, options: CtlOptions, connection: CtlConnectionOptions) {
     this.output = options.json ? "json" : options.output ?? "table";
     this.timeoutMs = options.timeout;
     this.paint = createPaint(io.color);

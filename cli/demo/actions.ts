@@ -4,7 +4,7 @@
  * @module
  */
 import { readProblem } from "../ctl/api_failure.ts";
-import type { LocalNode } from "../lab/node.ts";
+import type { LabNode } from "../lab/node.ts";
 
 /** The API responds to a switchover within a minute; the rest is a margin. */
 const SWITCHOVER_TIMEOUT_MS = 75_000;
@@ -34,7 +34,7 @@ export function jsonRequest(method: string, body: object): RequestInit {
  */
 export async function performAction(
   action: ClusterAction,
-  nodes: readonly LocalNode[],
+  nodes: readonly LabNode[],
   primaryId?: number,
 ): Promise<string> {
   const running = nodes.filter(({ condition }) => condition === "running");
@@ -69,12 +69,12 @@ export async function performAction(
   }
 }
 
-function describeAction(nodes: readonly LocalNode[], participle: string): string {
+function describeAction(nodes: readonly LabNode[], participle: string): string {
   const names = nodes.map(({ id }) => `node${id}`).join(", ");
   return `${names} ${nodes.length === 1 ? "was" : "were"} ${participle}`;
 }
 
-async function requestSwitchover(node: LocalNode): Promise<void> {
+async function requestSwitchover(node: LabNode): Promise<void> {
   const signal = AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS);
   const response = await node.fetchApi("/v1/switchover", { ...jsonRequest("POST", {}), signal });
   const body = await response.json();

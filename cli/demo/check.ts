@@ -8,7 +8,7 @@ import { pause, present, systemClock } from "../../base/mod.ts";
 import { compact } from "../framework/text.ts";
 import type { PrintLine } from "../lab/cluster.ts";
 import type { RowCheck } from "../lab/ledger.ts";
-import type { LocalNode } from "../lab/node.ts";
+import type { LabNode } from "../lab/node.ts";
 import type { DemoCheckReport } from "./check_report.ts";
 import { isDemoHealthy, WAIT_TIMEOUT_MS } from "./cluster.ts";
 import type { Demo } from "./demo.ts";
@@ -19,7 +19,7 @@ const VERIFY_RETRY_MS = 25;
 const ROWS_PER_PHASE = 100;
 
 /** Verifies the rows on a restarted node. Repeats the check until the node has caught up with the primary. */
-async function verifyStandby({ cluster, client }: Demo, node: LocalNode, onPrimary: RowCheck): Promise<RowCheck> {
+async function verifyStandby({ cluster, client }: Demo, node: LabNode, onPrimary: RowCheck): Promise<RowCheck> {
   using session = client.connect(node);
   const deadlineMs = performance.now() + WAIT_TIMEOUT_MS;
   while (true) {

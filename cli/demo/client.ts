@@ -5,7 +5,7 @@
  */
 import { nullIf } from "../../base/mod.ts";
 import { LedgerWriter, type RowCheck, verifyRows, type WriterRecord } from "../lab/ledger.ts";
-import type { LocalNode } from "../lab/node.ts";
+import type { LabNode } from "../lab/node.ts";
 import { LabSession } from "../lab/session.ts";
 import { DEMO_ROLE, type DemoCluster, WAIT_TIMEOUT_MS } from "./cluster.ts";
 
@@ -65,7 +65,7 @@ export class DemoClient {
   }
 
   /** Creates a session with a node's PostgreSQL, bypassing the router. The caller must dispose of it. */
-  connect({ host, ports }: LocalNode): LabSession {
+  connect({ host, ports }: LabNode): LabSession {
     return new LabSession({ host, port: ports.postgres, user: DEMO_ROLE, pass: this.password });
   }
 

@@ -8,7 +8,7 @@ import { pollUntil, present, systemClock } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/status/schemas.ts";
 import { compact } from "../framework/text.ts";
 import { errorWithLogs, type LabPostgres, launchCluster, writeSecret } from "../lab/cluster.ts";
-import { LocalNode } from "../lab/node.ts";
+import { LabNode } from "../lab/node.ts";
 import { reserveNodePorts } from "./ports.ts";
 
 /** The role that clients of the demo connect as. */
@@ -33,7 +33,7 @@ export function isDemoHealthy({ primary, members, sync }: ClusterJson): boolean 
 
 /** Starts and stops the demo's nodes, and waits for their state. */
 export class DemoCluster {
-  readonly nodes: readonly LocalNode[];
+  readonly nodes: readonly LabNode[];
 
   /**
    * @param root The temporary directory that holds all files of the cluster.
@@ -49,7 +49,7 @@ export class DemoCluster {
     this.nodes = Array.from({ length: NODE_COUNT }, (_, index) => {
       const id = index + 1;
       const ports = reserveNodePorts(portReservations);
-      return new LocalNode(root, { id, host: HOST, ports, directory: join(root, `node${id}`) });
+      return new LabNode(root, { id, host: HOST, ports, directory: join(root, `node${id}`) });
     });
   }
 
@@ -73,7 +73,7 @@ export class DemoCluster {
   }
 
   /** Returns the node with this ID. Throws if the ID is absent or unknown. */
-  node(id?: number): LocalNode {
+  node(id?: number): LabNode {
     return present(this.nodes.find((node) => node.id === id), `node ${id}`);
   }
 

@@ -8,13 +8,13 @@ import { formatRoundedBytes } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/status/schemas.ts";
 import { formatCell, type TableCell, tableLines } from "../ctl/table.ts";
 import { createPaint, type Paint, type TextStyle } from "../framework/text.ts";
-import type { NodeCondition, NodePorts } from "../lab/node.ts";
+import type { LabNodeState, NodePorts } from "../lab/node.ts";
 import { DEMO_ACTIONS } from "./actions.ts";
 
 /** A node as it is shown. */
 interface ScreenNode {
   readonly id: number;
-  readonly condition: NodeCondition;
+  readonly condition: LabNodeState;
   readonly ports: Pick<NodePorts, "postgres">;
 }
 
@@ -49,7 +49,7 @@ export interface DemoScreen {
 /** A shorter pause between two rows is not shown as an outage. */
 const MIN_OUTAGE_MS = 300;
 const MAX_EVENTS = 5;
-const CONDITION_STYLES: Readonly<Record<NodeCondition, TextStyle>> = {
+const CONDITION_STYLES: Readonly<Record<LabNodeState, TextStyle>> = {
   running: "green",
   frozen: "yellow",
   killed: "red",

@@ -6,7 +6,7 @@
  */
 import * as v from "valibot";
 import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
-import type { LocalNode } from "../lab/node.ts";
+import type { LabNode } from "../lab/node.ts";
 import { type ClusterAction, jsonRequest } from "./actions.ts";
 
 /** A stale read uses the node's local state, so it also works while there is no leader. */
@@ -22,12 +22,12 @@ interface WebUiRequest {
 }
 
 /** Stores the text that the web UI shows. If that fails, the previous text stays. */
-export async function publishStatus(nodes: readonly LocalNode[], text: string): Promise<void> {
+export async function publishStatus(nodes: readonly LabNode[], text: string): Promise<void> {
   await callRunningNode(nodes, STATUS_PATH, jsonRequest("PUT", { value: text }));
 }
 
 /** Reads the latest click. Returns null if none is available, in which case the caller polls again. */
-export async function fetchWebUiRequest(nodes: readonly LocalNode[]): Promise<WebUiRequest | null> {
+export async function fetchWebUiRequest(nodes: readonly LabNode[]): Promise<WebUiRequest | null> {
   const response = v.safeParse(KV_GET_RESPONSE, await callRunningNode(nodes, REQUEST_PATH));
   if (!response.success) return null;
 
@@ -48,7 +48,7 @@ export async function fetchWebUiRequest(nodes: readonly LocalNode[]): Promise<We
 }
 
 /** Calls the API of any running node. Returns null if it does not respond, as during a failover. */
-async function callRunningNode(nodes: readonly LocalNode[], path: string, init?: RequestInit): Promise<unknown> {
+async function callRunningNode(nodes: readonly LabNode[], path: string, init?: RequestInit): Promise<unknown> {
   const node = nodes.find(({ condition }) => condition === "running");
   if (!node) return null;
 

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { findAccount, type OsAccount, randomHex } from "../../base/mod.ts";
 import { formatConfigFile, type SettingTexts } from "../../server/platform/config/setting_texts.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
-import type { LocalNode } from "./node.ts";
+import type { LabNode } from "./node.ts";
 
 const USER = "postgres";
 /** This user exists on every machine, and is good enough for throwaway data. */
@@ -87,8 +87,8 @@ function applicableSettings(settings: SettingTexts): SettingTexts {
 export async function launchCluster(
   root: string,
   postgres: LabPostgres,
-  nodes: readonly LocalNode[],
-  settingsOf: (node: LocalNode) => SettingTexts,
+  nodes: readonly LabNode[],
+  settingsOf: (node: LabNode) => SettingTexts,
 ): Promise<void> {
   const secretFile = join(root, "secret");
   await writeSecret(secretFile, postgres);
@@ -118,7 +118,7 @@ export async function launchCluster(
 }
 
 /** Creates an error with the end of each node's log. The message comes last, so that it stays on the screen. */
-export async function errorWithLogs(message: string, nodes: readonly LocalNode[]): Promise<Error> {
+export async function errorWithLogs(message: string, nodes: readonly LabNode[]): Promise<Error> {
   const tails: string[] = [];
   for (const node of nodes) {
     const heading = `node ${node.id} (${node.condition}):`;

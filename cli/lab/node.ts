@@ -20,7 +20,7 @@ const STOP_TIMEOUT_MS = 10_000;
 export type NodePorts = Readonly<Record<"raft" | "api" | "postgres" | "readWrite" | "readOnly", number>>;
 
 /** The state of a node's processes. `ended` means not yet started, stopped, or exited without being killed. */
-export type NodeCondition = "running" | "frozen" | "killed" | "ended";
+export type LabNodeState = "running" | "frozen" | "killed" | "ended";
 
 /** A node's addresses and data directory. */
 interface NodeLayout<Ports> {
@@ -31,14 +31,14 @@ interface NodeLayout<Ports> {
 }
 
 /** A pgraft process and its PostgreSQL. */
-export class LocalNode<Ports = NodePorts> {
+export class LabNode<Ports = NodePorts> {
   readonly id: number;
   readonly host: string;
   readonly ports: Ports;
   readonly directory: string;
   readonly configFile: string;
   /** Maintained by the methods below. A caller that suspends or resumes the processes directly must update it. */
-  condition: NodeCondition = "ended";
+  condition: LabNodeState = "ended";
   /** The command line that precedes `serve` at the next start. */
   command: readonly string[] = ownCommand();
   readonly logFile: string;

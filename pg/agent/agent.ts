@@ -10,7 +10,7 @@ import { backoffMs, delayToNextTick, messageOf, pause, Scope, withTimeout } from
 import { plan } from "../policy/mod.ts";
 import { type Components, createComponents } from "./components.ts";
 import type { Context } from "./core/context.ts";
-import { localMachine, type Machine } from "./core/machine.ts";
+import { type AgentHost, localMachine } from "./core/machine.ts";
 import type { AgentOptions, ProbeTotals } from "./core/ports.ts";
 import { executeStep } from "./executor.ts";
 import { pingUnattendedUpstream } from "./observe/upstream_ping.ts";
@@ -47,7 +47,7 @@ export type OnStop = "keep" | "stop" | "leave_to_guard";
 /** Starts an agent with the files that an earlier one has left. */
 export async function startAgent(
   options: AgentOptions,
-  machine: Machine = localMachine(options.directory),
+  machine: AgentHost = localMachine(options.directory),
 ): Promise<Agent> {
   return new Agent(await createComponents(options, machine));
 }

@@ -8,7 +8,7 @@ import { ClusterParameters } from "./config/parameters.ts";
 import { ServerFiles } from "./config/server_files.ts";
 import { Context } from "./core/context.ts";
 import { CpuWait } from "./core/cpu_wait.ts";
-import type { Machine } from "./core/machine.ts";
+import type { AgentHost } from "./core/machine.ts";
 import type { AgentOptions } from "./core/ports.ts";
 import { Reports } from "./core/reports.ts";
 import { Store } from "./core/stores.ts";
@@ -72,7 +72,7 @@ export interface Components extends ServerParts {
 }
 
 /** Loads the files of an earlier run, and creates the components. It starts no background work. */
-export async function createComponents(options: AgentOptions, machine: Machine): Promise<Components> {
+export async function createComponents(options: AgentOptions, machine: AgentHost): Promise<Components> {
   const ctx = new Context(options, machine, await Store.open(machine));
   // Clean up an interrupted major upgrade before any component looks at the data directory.
   await ctx.upgrade.recover();

@@ -37,7 +37,7 @@ import { MemberLogins } from "./server/logins.ts";
 import { Processes } from "./server/postmaster.ts";
 import { reloadAndConfirm } from "./server/reload.ts";
 import { ServerLog } from "./server/server_log.ts";
-import { Sessions } from "./server/sessions.ts";
+import { ServerSessions } from "./server/sessions.ts";
 import { type ServerStopOptions, shutDownServer } from "./server/shutdown.ts";
 import { ReplicationSlots } from "./server/slots.ts";
 import { Status } from "./server/status.ts";
@@ -87,7 +87,7 @@ export class Instance {
   readonly files: ConfigFiles;
   readonly serverLog: ServerLog;
   readonly status: Status;
-  readonly sessions: Sessions;
+  readonly sessions: ServerSessions;
   readonly slots: ReplicationSlots;
   readonly logins: MemberLogins;
   readonly bootstrap: Bootstrap;
@@ -111,7 +111,7 @@ export class Instance {
     });
     const { processes, files, connections } = this;
     this.status = new Status(data, processes, files, connections);
-    this.sessions = new Sessions(data, processes, connections, this.serverLog);
+    this.sessions = new ServerSessions(data, processes, connections, this.serverLog);
     this.slots = new ReplicationSlots(connections);
     this.logins = new MemberLogins(data.options, connections);
     this.bootstrap = new Bootstrap(data, this.wal, processes, files);

@@ -74,7 +74,7 @@ where slot_type = 'logical' and not temporary`;
 export const SETTING_NAMES = "select pg_catalog.lower(name) as name from pg_catalog.pg_settings";
 
 /** What all databases together contain and depend on. */
-export interface Inventory {
+export interface DatabaseInventory {
   readonly libraries: ReadonlySet<string>;
   readonly extensions: ReadonlySet<string>;
   /** Maps the path of each user relation's first file to a description for messages. */
@@ -98,7 +98,7 @@ export async function queryNames(connections: Connections, query: string, databa
 }
 
 /** Connects to each database in turn, and merges their inventories. */
-export async function readInventory(connections: Connections): Promise<Inventory> {
+export async function readInventory(connections: Connections): Promise<DatabaseInventory> {
   const libraries = new Set<string>();
   const extensions = new Set<string>();
   const relations = new Map<string, string>();
@@ -138,7 +138,7 @@ async function readInventoryRows(connections: Connections, database: string): Pr
 }
 
 /** Whether a file belongs to a user relation, which pg_upgrade links instead of recreating. */
-export function isUserRelationFile({ relations }: Inventory, path: string): boolean {
+export function isUserRelationFile({ relations }: DatabaseInventory, path: string): boolean {
   const relation = relationOf(path);
   return relation !== null && relations.has(relation);
 }

@@ -8,7 +8,7 @@
  */
 import { messageOf, present, quoteShellWord, readTextFileIfExists } from "../../base/mod.ts";
 import { type Binaries, type Connections, type DataDir, LOGIN_TRIGGER_MAJOR } from "../instance/mod.ts";
-import type { Inventory } from "./catalog.ts";
+import type { DatabaseInventory } from "./catalog.ts";
 import type { UpgradeDirectories } from "./directories.ts";
 import {
   asFlags,
@@ -49,7 +49,7 @@ export interface UpgradeContext {
 export async function runPgUpgrade(
   context: UpgradeContext,
   mode: "rehearsal" | "real",
-  relationNames: Inventory["relations"],
+  relationNames: DatabaseInventory["relations"],
 ): Promise<string> {
   const { data, directories, newBinaries, signal } = context;
   const { newDir, staging } = directories;

@@ -26,7 +26,7 @@ import {
 } from "../instance/mod.ts";
 import {
   CATALOG_TIMEOUT,
-  type Inventory,
+  type DatabaseInventory,
   isUserRelationFile,
   LOGICAL_SLOTS,
   queryCatalog,
@@ -96,7 +96,7 @@ export async function checkTablespaces({ data, newBinaries }: UpgradeContext): P
 }
 
 /** Checks that copies of the catalogs fit on the disk. User relations are linked, and need no space. */
-export async function checkDiskSpace({ data }: UpgradeContext, inventory: Inventory): Promise<void> {
+export async function checkDiskSpace({ data }: UpgradeContext, inventory: DatabaseInventory): Promise<void> {
   const { files } = await listBackup(data.path);
   const catalogs = files.filter(({ path }) => !isUserRelationFile(inventory, path));
   const neededBytes = SPARE_BYTES + CATALOG_COPIES * totalBytesOf(catalogs);

@@ -17,7 +17,7 @@ import {
   createPrivateDir,
   writeBackup,
 } from "../instance/mod.ts";
-import { type Inventory, isUserRelationFile, LOGICAL_SLOTS, queryCatalog } from "./catalog.ts";
+import { type DatabaseInventory, isUserRelationFile, LOGICAL_SLOTS, queryCatalog } from "./catalog.ts";
 import { readUpgradeWarnings, runPgUpgrade, type UpgradeContext } from "./pg_upgrade.ts";
 import { asFlags, pathSettings, runUpgradeProgram, SCRATCH_SETTINGS } from "./programs.ts";
 
@@ -64,7 +64,10 @@ export async function initializeNewDirectory(context: UpgradeContext, request: U
  * Starts the new version with this node's settings, and checks that it has every library and extension. Returns the
  * default values of its settings.
  */
-export async function tryNewVersion(context: UpgradeContext, inventory: Inventory): Promise<Map<string, string>> {
+export async function tryNewVersion(
+  context: UpgradeContext,
+  inventory: DatabaseInventory,
+): Promise<Map<string, string>> {
   const { directories, newBinaries } = context;
   const defaultsFile = join(directories.staging, "settings");
   const statements = [
@@ -139,7 +142,7 @@ export async function tryHbaRules({ data, directories, newBinaries }: UpgradeCon
  */
 export async function rehearse(
   context: UpgradeContext,
-  inventory: Inventory,
+  inventory: DatabaseInventory,
 ): Promise<{ rehearsalMs: number; warnings: string[] }> {
   const { data, connections, directories, newBinaries, signal } = context;
   const { rehearsalDir } = directories;

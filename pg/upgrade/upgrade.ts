@@ -25,7 +25,7 @@ import {
   type ShutdownCheckpoint,
   type Wal,
 } from "../instance/mod.ts";
-import { DATABASES, type Inventory, queryNames, readInventory } from "./catalog.ts";
+import { type DatabaseInventory, DATABASES, queryNames, readInventory } from "./catalog.ts";
 import { type StagedFiles, UpgradeDirectories } from "./directories.ts";
 import {
   noteLostFiles,
@@ -66,7 +66,7 @@ export interface Preparation {
 export class MajorUpgrade {
   readonly #directories: UpgradeDirectories;
   /** The relations as of the last `prepare()`, for error messages while the server is stopped. */
-  #relationNames: Inventory["relations"] = new Map();
+  #relationNames: DatabaseInventory["relations"] = new Map();
 
   constructor(
     private readonly data: DataDir,

@@ -16,7 +16,7 @@ const MAX_MICROTASK_TURNS = 6;
 const WINDOW_MS = 1;
 
 /** Runs a driver's turns on request and at its deadlines. */
-export class Loop {
+export class DriverLoop {
   #isScheduled = false;
   #immediate: ReturnType<typeof setImmediate> | undefined;
   #timer: Timer | undefined;

@@ -30,7 +30,7 @@ import {
 import { RaftError } from "../errors.ts";
 import type { LogIdentity, RaftOperation, RaftTransport, StoredLog } from "../ports.ts";
 import { Driver } from "./driver.ts";
-import { Loop } from "./loop.ts";
+import { DriverLoop } from "./loop.ts";
 import type { AdminRequests, RequestDone, Waiter } from "./requests.ts";
 import { COMMAND_HEADER_BYTES } from "./session_command.ts";
 import { leadershipOf, statusOf } from "./status.ts";
@@ -198,7 +198,7 @@ class Server implements RaftServer {
   }
 
   /** Creates the driver and its loop. The callbacks that refer to either run only after both exist. */
-  #createDriver(stored: StoredLog, transport: RaftTransport): { driver: Driver; loop: Loop } {
+  #createDriver(stored: StoredLog, transport: RaftTransport): { driver: Driver; loop: DriverLoop } {
     const { stateMachine, cluster, observer = {} } = this.#options;
     const policy = {
       distanceEntries: cluster.snapshotDistance ?? DEFAULT_SNAPSHOT_DISTANCE,
@@ -228,7 +228,7 @@ class Server implements RaftServer {
       },
     });
 
-    const loop = new Loop(this.#clock, driver);
+    const loop = new DriverLoop(this.#clock, driver);
     return { driver, loop };
   }
 

@@ -28,7 +28,7 @@ interface QueuedFrame {
  * The frames for one peer, and the response body in which it reads them. Frames leave the bounded queues only when the
  * reader pulls, so a stalled reader can't make memory grow.
  */
-export class Outbox {
+export class PeerOutbox {
   readonly #limits: HttpTransportLimits;
   readonly #urgent: QueuedFrame[] = [];
   readonly #ordered: QueuedFrame[] = [];

@@ -4,8 +4,8 @@ import { seededRandom } from "../../base/mod.ts";
 import { encodeFrames, sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Message } from "../core/mod.ts";
 import { type Frame, FrameDecoder } from "./codec.ts";
-import { Outbox } from "./outbox.ts";
 import { DEFAULT_LIMITS, type HttpTransportLimits } from "./limits.ts";
+import { PeerOutbox } from "./outbox.ts";
 
 const random = seededRandom(3);
 
@@ -20,8 +20,8 @@ function several(count: number, kind: Message["kind"]): Message[] {
 /** An outbox with a stream, and a function that reads one write. It returns null at the end. */
 function open(
   limits: Partial<HttpTransportLimits> = {},
-): { readonly outbox: Outbox; readonly read: () => Promise<Frame[] | null>; readonly cancel: () => Promise<void> } {
-  const outbox = new Outbox({ ...DEFAULT_LIMITS, ...limits });
+): { readonly outbox: PeerOutbox; readonly read: () => Promise<Frame[] | null>; readonly cancel: () => Promise<void> } {
+  const outbox = new PeerOutbox({ ...DEFAULT_LIMITS, ...limits });
   const reader = outbox.open().getReader();
   const decoder = new FrameDecoder(10_000);
   return {

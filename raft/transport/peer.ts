@@ -11,7 +11,7 @@ import type { TransportEvents } from "../ports.ts";
 import type { PeerClient } from "./client.ts";
 import { encodeFrame, type Frame, FRAME_HEADER_BYTES } from "./codec.ts";
 import { probePeerPort, SlownessDetector } from "./liveness.ts";
-import { Outbox } from "./outbox.ts";
+import { PeerOutbox } from "./outbox.ts";
 import { type HandshakeRefusal, HandshakeRefusedError, MESSAGE_PATH, type PeerContext } from "./protocol.ts";
 import { StreamReceiver } from "./receiver.ts";
 
@@ -57,7 +57,7 @@ export interface PeerCallbacks {
 
 /** Sends messages to one peer, and turns what arrives from it into the transport's events. */
 export class Peer {
-  readonly outbox: Outbox;
+  readonly outbox: PeerOutbox;
   readonly #id: NodeId;
   readonly #context: PeerContext;
   readonly #client: PeerClient;
@@ -99,7 +99,7 @@ export class Peer {
         down: () => events.gone(id),
       },
     });
-    this.outbox = new Outbox(context.limits);
+    this.outbox = new PeerOutbox(context.limits);
   }
 
   /** Whether the transport may forget this peer: it has no address, no stream and no running task. */

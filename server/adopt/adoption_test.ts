@@ -1,5 +1,5 @@
-import * as v from "valibot";
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import * as v from "valibot";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { ADOPT } from "../../tests/wording/patterns/adopt.ts";
 import type { SettingTexts } from "../platform/config/setting_texts.ts";
@@ -7,7 +7,7 @@ import { Attempt } from "./coordinator/attempt.ts";
 import { cutOver, cutOverAt } from "./coordinator/cut_over.ts";
 import { PROCEDURES } from "./coordinator/procedures.ts";
 import { formatDraft } from "./draft_text.ts";
-import { type ServerFacts, type SourceReport, STEP_MESSAGES } from "./messages.ts";
+import { type AdoptedServerFacts, type SourceReport, STEP_MESSAGES } from "./messages.ts";
 import { type AdoptionDraft, draftAdoption } from "./plan.ts";
 import type { RunMemberStep } from "./transport.ts";
 
@@ -33,7 +33,7 @@ const SOURCES: Readonly<Record<SourceReport["source"]["kind"], SourceReport["sou
   remote: { kind: "remote", connection: {}, slot: "", tablespaces: [] },
 };
 
-type Overrides = Partial<Omit<SourceReport, "server">> & { readonly server?: Partial<ServerFacts> };
+type Overrides = Partial<Omit<SourceReport, "server">> & { readonly server?: Partial<AdoptedServerFacts> };
 
 interface World {
   readonly source?: keyof typeof SOURCES;
@@ -46,7 +46,7 @@ interface World {
   readonly signal?: AbortSignal;
 }
 
-function serverFacts(given: Partial<ServerFacts>): ServerFacts {
+function serverFacts(given: Partial<AdoptedServerFacts>): AdoptedServerFacts {
   const running = Object.entries({ ...DEFAULTS, ...given.parameters }).map(([name, value]) =>
     [name, { value, byDefault: Reflect.get(DEFAULTS, name) ?? "", isPending: false }] as const
   );
@@ -199,7 +199,7 @@ Deno.test("a plan is refused if the members do not agree", async (t) => {
 
 Deno.test("a difference that changes answers or logins is an obstacle until it is accepted by its name", async () => {
   const remote = `${DEBIAN_HBA}host all all 10.0.0.0/8 md5`;
-  const cases: readonly (readonly [World["source"], Partial<ServerFacts>, names: readonly string[]])[] = [
+  const cases: readonly (readonly [World["source"], Partial<AdoptedServerFacts>, names: readonly string[]])[] = [
     ["local", { parameters: { datestyle: "iso, dmy", ssl: "on", archive_mode: "on", lc_messages: "en_US.UTF-8" } }, []],
     ["local", { hba: remote, parameters: { listen_addresses: "*" } }, []],
     ["local", { hba: "local all all trust" }, []],

@@ -8,7 +8,7 @@
 import { EVERYBODY_MAP } from "../../pg/instance/mod.ts";
 import { type Imported, importHba, importParameters } from "../compat/import.ts";
 import type { SettingTexts } from "../platform/config/setting_texts.ts";
-import type { ServerFacts, Source } from "./messages.ts";
+import type { AdoptedServerFacts, Source } from "./messages.ts";
 
 const ARCHIVING = /^archive_(?:mode|command|library)$/;
 /** Files of the source's machine that pgraft does not distribute. */
@@ -29,7 +29,7 @@ interface SuperuserRule {
  * Finds the first rule that can match the superuser on the Unix socket, or null if none can. PostgreSQL uses the first
  * matching rule and pgraft puts its own on top, so this is the rule that the adoption will shadow.
  */
-export function findSuperuserRule({ hba, superuser }: ServerFacts): SuperuserRule | null {
+export function findSuperuserRule({ hba, superuser }: AdoptedServerFacts): SuperuserRule | null {
   for (const rule of Object.values(importHba(hba, "").settings)) {
     const text = rule.replaceAll('"', "");
     const [type, database, users = "", ...method] = text.split(" ");
@@ -53,7 +53,7 @@ function isDroppedParameter(source: Source["kind"], name: string): boolean {
 }
 
 /** Returns the settings for the server's parameters, except those that would be wrong in the new cluster. */
-export function carryParameters(source: Source["kind"], server: ServerFacts): SettingTexts {
+export function carryParameters(source: Source["kind"], server: AdoptedServerFacts): SettingTexts {
   const parameters = { ...server.parameters };
   // PostgreSQL accepts the level in any case, but pgraft only in lower case.
   if (parameters["wal_level"]) parameters["wal_level"] = parameters["wal_level"].toLowerCase();
@@ -62,7 +62,7 @@ export function carryParameters(source: Source["kind"], server: ServerFacts): Se
 }
 
 /** Translates the server's pg_hba and pg_ident rules. Each note names a rule that cannot be carried over. */
-export function carryRules(server: ServerFacts, overrides: SettingTexts): Imported {
+export function carryRules(server: AdoptedServerFacts, overrides: SettingTexts): Imported {
   if (overridesHba(overrides)) return { settings: {}, notes: [] };
   const { settings, notes } = importHba(server.hba, server.ident);
   if (findSuperuserRule(server)?.method !== "trust") return { settings, notes };

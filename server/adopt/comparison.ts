@@ -5,12 +5,12 @@
  */
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { SettingTexts } from "../platform/config/setting_texts.ts";
-import type { ServerFacts, Source, StepOutput } from "./messages.ts";
+import type { AdoptedServerFacts, Source, StepOutput } from "./messages.ts";
 
 /** The source server, and the node that will replace it. */
 export interface Comparison {
   readonly source: Source["kind"];
-  readonly server: ServerFacts;
+  readonly server: AdoptedServerFacts;
   readonly config: NodeConfig;
   readonly machine: Pick<StepOutput<"checkMachine">, "addresses" | "hasPublicSocket">;
   /** The settings from the command line. */

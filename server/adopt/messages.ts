@@ -250,6 +250,6 @@ export type AdoptionRecord = v.InferOutput<typeof ADOPTION_RECORD>;
 export type Source = v.InferOutput<typeof SOURCE>;
 export type SourceOf<K extends Source["kind"]> = Extract<Source, { kind: K }>;
 /** See {@linkcode SERVER_FACTS}. */
-export type ServerFacts = v.InferOutput<typeof SERVER_FACTS>;
+export type AdoptedServerFacts = v.InferOutput<typeof SERVER_FACTS>;
 /** The result of one member's inspection of the source. */
 export type SourceReport = v.InferOutput<typeof SOURCE_REPORT>;

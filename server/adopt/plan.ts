@@ -14,7 +14,7 @@ import type { Difference } from "./comparison.ts";
 import { listDifferences } from "./differences.ts";
 import { standbyRuleDifferences } from "./hba_differences.ts";
 import { findPrimary, inspectMembers } from "./inspection.ts";
-import type { AdoptionMember, AdoptionPlan, ServerFacts, Source, StepOutput } from "./messages.ts";
+import type { AdoptedServerFacts, AdoptionMember, AdoptionPlan, Source, StepOutput } from "./messages.ts";
 import { nodeConfigOf, tagCommandsOf } from "./node_settings.ts";
 import type { AdoptionRequest, InspectedMember } from "./request.ts";
 import { fromAllMembers, type RunMemberStep } from "./transport.ts";
@@ -24,7 +24,7 @@ interface DraftNode {
   readonly member: AdoptionMember;
   readonly user: string;
   readonly source: Source;
-  readonly server: ServerFacts;
+  readonly server: AdoptedServerFacts;
   readonly config: Imported;
 }
 

@@ -45,7 +45,7 @@ export interface ServingInstance {
  * One iteration of a background loop. It returns `not_serving` if it was skipped because PostgreSQL is not serving yet.
  * No event announces that change, so the loop must keep polling.
  */
-export type Step = () => Promise<void | "done" | "not_serving">;
+export type BackupLoopStep = () => Promise<void | "done" | "not_serving">;
 
 /** Returns the nodes that must be able to use the repository: all database nodes that are not leaving. */
 export function archivingMembers({ members }: ClusterState): number[] {
@@ -140,7 +140,7 @@ export class BackupMember {
   }
 
   /** Creates a step that calls `run` only while the local PostgreSQL is serving in the given role. */
-  step(role: "primary" | "any", run: (serving: ServingInstance) => Promise<void>): Step {
+  step(role: "primary" | "any", run: (serving: ServingInstance) => Promise<void>): BackupLoopStep {
     return async () => {
       const serving = await this.servingInstance();
       if (serving === null) return "not_serving";

@@ -19,7 +19,7 @@ import { AGENT_DIRECTORY } from "../platform/os/node_directory.ts";
 import { readWalEnd } from "./recovery_report.ts";
 
 /** The point at which the cluster's WAL diverges from the lost site's. */
-export interface Fork {
+export interface SiteFork {
   /** The last epoch that both histories share. */
   readonly epoch: Epoch;
   readonly timeline: Timeline;
@@ -31,12 +31,12 @@ export interface Fork {
 /** A member of the lost site keeps the fork in this file. */
 export const FORK_FILE = "fork.json";
 
-export function saveFork({ node }: NodeConfig, fork: Fork): Promise<void> {
+export function saveFork({ node }: NodeConfig, fork: SiteFork): Promise<void> {
   return writePrivateFile(join(node.dataDir, FORK_FILE), JSON.stringify(fork));
 }
 
 /** Returns null if the node has not been notified of a fork. */
-export async function readFork({ node }: NodeConfig): Promise<Fork | null> {
+export async function readFork({ node }: NodeConfig): Promise<SiteFork | null> {
   const text = await readTextFileIfExists(join(node.dataDir, FORK_FILE));
   return text === null ? null : JSON.parse(text);
 }
@@ -90,7 +90,7 @@ export async function prepareRewind(
 export async function countCommitsAfterFork(
   config: NodeConfig,
   wal: Instance["wal"],
-  fork: Fork,
+  fork: SiteFork,
 ): Promise<number | null> {
   const end = await readWalEnd(config);
   if (!end) return null;

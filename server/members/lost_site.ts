@@ -12,7 +12,7 @@ import type { Ha } from "../ha/ha.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { valuePart } from "../platform/state/machine.ts";
-import { countCommitsAfterFork, type Fork, readFork, saveFork } from "./fork.ts";
+import { countCommitsAfterFork, readFork, saveFork, type SiteFork } from "./fork.ts";
 import { REACH_TIMEOUT_MS } from "./recovery_report.ts";
 
 /** How often, and for how long after the recovery, the lost members are notified. */
@@ -36,7 +36,7 @@ export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "
 });
 
 /** Finds where the current history leaves the last epoch before the recovery; null while there is no open primary. */
-function forkBefore(state: ClusterState, recoveryEpoch: Epoch): Fork | null {
+function forkBefore(state: ClusterState, recoveryEpoch: Epoch): SiteFork | null {
   if (state.phase.kind !== "open") return null;
 
   // The ancestors come newest first, each with the LSN at which its successor branches off.
@@ -56,16 +56,16 @@ function forkBefore(state: ClusterState, recoveryEpoch: Epoch): Fork | null {
  */
 export class ForkNotice {
   readonly #ha: Ha;
-  readonly #sendNotice: RemoteCall<Fork, void>;
+  readonly #sendNotice: RemoteCall<SiteFork, void>;
   /** The processing of the first notice. Repeated notices share it. */
   #received: Promise<void> | null = null;
 
   constructor(ha: Ha) {
     this.#ha = ha;
-    this.#sendNotice = ha.node.peers.define("fork", (fork: Fork) => this.#receiveNotice(fork));
+    this.#sendNotice = ha.node.peers.define("fork", (fork: SiteFork) => this.#receiveNotice(fork));
   }
 
-  async #receiveNotice(fork: Fork): Promise<void> {
+  async #receiveNotice(fork: SiteFork): Promise<void> {
     const { node, local } = this.#ha;
     // The notice concerns only a node that knows of its removal, and has a PostgreSQL instance (`local`).
     if (node.stage !== "removed" || !local) return;
@@ -98,7 +98,7 @@ export class ForkNotice {
     }
   }
 
-  async #notifyLostMembers(fork: Fork): Promise<void> {
+  async #notifyLostMembers(fork: SiteFork): Promise<void> {
     const limits = { timeoutMs: REACH_TIMEOUT_MS, signal: this.#ha.node.signal };
     // Even a delivered call fails, because the response of a former member cannot be authenticated.
     const ignoreFailure = logAtDebug("Could not confirm that a removed node was told where its WAL diverged");
@@ -117,7 +117,7 @@ export class ForkNotice {
   }
 
   /** Adds the number of commits that only this node has to its status. After any failure, the number is unknown. */
-  async #reportDivergence(fork: Fork): Promise<void> {
+  async #reportDivergence(fork: SiteFork): Promise<void> {
     const { node, local } = this.#ha;
     const commits = local &&
       await countCommitsAfterFork(node.config, local.instance.wal, fork).catch(

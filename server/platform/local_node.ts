@@ -33,7 +33,7 @@ import { withSnapshotEvents } from "./observe/snapshot_events.ts";
 import { Peers } from "./peers/peers.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
 import { MEMBER_TABLE, type MemberInfo, namesIn, toPlace } from "./state/member_table.ts";
-import { type Proposal, Proposer, proposerOf } from "./state/propose.ts";
+import { Proposer, proposerOf, type StateProposal } from "./state/propose.ts";
 import type { Credentials } from "./tls/credentials.ts";
 
 /** A peer is unreachable after this long without data. An idle peer pings four times in this period. */
@@ -355,7 +355,7 @@ export class LocalNode {
     return this.peers.http.stats().get(id)?.silentMs ?? null;
   }
 
-  async #commit(operation: Proposal, options: ProposeOptions): Promise<Uint8Array> {
+  async #commit(operation: StateProposal, options: ProposeOptions): Promise<Uint8Array> {
     this.requireMember();
     try {
       const result = await this.internal.commit(operation, options);

@@ -51,7 +51,7 @@ export const MACHINE = v.object({
   /** Whether pg_stat_statements is installed; null if PostgreSQL is not yet. */
   hasStatements: v.nullable(v.boolean()),
 });
-export type Machine = v.InferOutput<typeof MACHINE>;
+export type MachineResources = v.InferOutput<typeof MACHINE>;
 
 type Parameters = ConfigVersion["parameters"];
 
@@ -77,7 +77,7 @@ function loadsStatements(parameters: Parameters): boolean {
 }
 
 /** Proposes parameters for a machine. Of the current ones, it reads `max_connections` and the preloaded libraries. */
-export function tuneFor(machine: Machine, current: Parameters): TunedParameter[] {
+export function tuneFor(machine: MachineResources, current: Parameters): TunedParameter[] {
   const { memoryBytes, cores, diskBytes, shmBytes, isRotating, hasStatements } = machine;
   const connections = Number(current["max_connections"]) || DEFAULT_MAX_CONNECTIONS;
   const disk = isRotating ? "rotational disk" : "solid-state disk";
@@ -127,13 +127,16 @@ export function tuneFor(machine: Machine, current: Parameters): TunedParameter[]
 }
 
 /** Returns the proposals for a new cluster, except for parameters that the operator has configured. */
-export function tuneUnsetParameters(machine: Machine, configured: ReadonlyMap<string, string>): TunedParameter[] {
+export function tuneUnsetParameters(
+  machine: MachineResources,
+  configured: ReadonlyMap<string, string>,
+): TunedParameter[] {
   const current = Object.fromEntries([...configured].map(([name, value]) => [name.toLowerCase(), value]));
   return tuneFor(machine, current).filter(({ name }) => !(name in current));
 }
 
 /** Summarizes a machine's resources as a phrase for a message. */
-export function describeMachine({ memoryBytes, cores, diskBytes }: Machine): string {
+export function describeMachine({ memoryBytes, cores, diskBytes }: MachineResources): string {
   const memory = formatRoundedBytes(memoryBytes);
   const disk = formatRoundedBytes(diskBytes);
   return `${memory} of memory, ${cores} CPU ${cores === 1 ? "core" : "cores"} and ${disk} of disk space`;
@@ -149,7 +152,7 @@ export function formatTuned({ name, value, reason }: TunedParameter): string {
  * Returns the minimum of each resource, since all nodes share the parameters and any may become the primary.
  * `machines` must not be empty.
  */
-export function smallestOf(machines: readonly Machine[]): Machine {
+export function smallestOf(machines: readonly MachineResources[]): MachineResources {
   return machines.reduce((a, b) => ({
     memoryBytes: Math.min(a.memoryBytes, b.memoryBytes),
     cores: Math.min(a.cores, b.cores),
@@ -181,7 +184,10 @@ export interface Misfit {
 }
 
 /** Returns why PostgreSQL would fail or run short of memory on a machine; null if the parameters fit. */
-export function findResourceConflict({ memoryBytes, hasStatements }: Machine, parameters: Parameters): Misfit | null {
+export function findResourceConflict(
+  { memoryBytes, hasStatements }: MachineResources,
+  parameters: Parameters,
+): Misfit | null {
   if (hasStatements === false && loadsStatements(parameters)) {
     const otherLibraries = splitLibraries(parameters[PRELOAD]).filter((library) => !library.includes(STATEMENTS));
     return {
@@ -240,7 +246,7 @@ async function hasStatements(binDir: string): Promise<boolean> {
 }
 
 /** Measures a node's share of this machine. Its data directory need not exist yet. */
-export async function measureMachine({ postgresql }: NodeConfig, binaries?: Binaries): Promise<Machine> {
+export async function measureMachine({ postgresql }: NodeConfig, binaries?: Binaries): Promise<MachineResources> {
   const { memory, nodesPerMachine } = postgresql;
   const dataPath = await nearestExisting(postgresql.dataDir);
   const walPath = await nearestExisting(postgresql.walDir ?? dataPath);

@@ -1,20 +1,27 @@
 import { assertEquals } from "@std/assert";
-import { findResourceConflict, type Machine, smallestOf, tuneFor, tuneUnsetParameters, wasTuned } from "./tuning.ts";
+import {
+  findResourceConflict,
+  type MachineResources,
+  smallestOf,
+  tuneFor,
+  tuneUnsetParameters,
+  wasTuned,
+} from "./tuning.ts";
 
 const MB = 1024 ** 2;
 const GB = 1024 ** 3;
 
-function machine(change: Partial<Machine> = {}): Machine {
+function machine(change: Partial<MachineResources> = {}): MachineResources {
   const sizes = { memoryBytes: 16 * GB, diskBytes: 500 * GB, shmBytes: 8 * GB };
   return { ...sizes, cores: 8, isRotating: false, hasStatements: true, ...change };
 }
 
-function valuesFor(change: Partial<Machine>, given: Record<string, string> = {}): Record<string, string> {
+function valuesFor(change: Partial<MachineResources>, given: Record<string, string> = {}): Record<string, string> {
   return Object.fromEntries(tuneFor(machine(change), given).map(({ name, value }) => [name, value]));
 }
 
 Deno.test("parameters follow the machine", () => {
-  const cases: [Partial<Machine>, Record<string, string>, Record<string, string>][] = [
+  const cases: [Partial<MachineResources>, Record<string, string>, Record<string, string>][] = [
     [{}, {}, { shared_buffers: "4GB", work_mem: "20MB", maintenance_work_mem: "1GB", max_wal_size: "8GB" }],
     [{ memoryBytes: 15.6 * GB }, {}, { shared_buffers: "3968MB", effective_cache_size: "11776MB" }],
     [{ memoryBytes: 256 * MB }, {}, { shared_buffers: "64MB", work_mem: "4MB", max_wal_size: "512MB" }],
@@ -53,7 +60,7 @@ Deno.test("a machine fits its own parameters, and a smaller one is warned or ref
   for (const memoryBytes of [200 * MB, 256 * MB, GB, 3.7 * GB, 2048 * GB]) {
     assertEquals(findResourceConflict(machine({ memoryBytes }), valuesFor({ memoryBytes })), null);
   }
-  const cases: [Partial<Machine>, Record<string, string>, [boolean, string] | null][] = [
+  const cases: [Partial<MachineResources>, Record<string, string>, [boolean, string] | null][] = [
     [{ memoryBytes: 15 * GB }, valuesFor({}), null],
     [{ memoryBytes: 8 * GB }, valuesFor({}), [false, "shared_buffers=2GB"]],
     [{ memoryBytes: 4 * GB }, valuesFor({}), [true, "shared_buffers=1GB"]],

@@ -13,7 +13,7 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { removeLabDirectory } from "../../cli/lab/directory.ts";
-import type { LocalNode } from "../../cli/lab/node.ts";
+import type { LabNode } from "../../cli/lab/node.ts";
 import { killProcesses, postgresProcessesIn, signalAll } from "../../cli/lab/processes.ts";
 import { LabSession, type Rows } from "../../cli/lab/session.ts";
 import type { ClusterJson } from "../../server/status/schemas.ts";
@@ -48,7 +48,7 @@ export class StandMachine implements AsyncDisposable {
   readonly #prefix: readonly string[];
 
   constructor(
-    readonly node: LocalNode,
+    readonly node: LabNode,
     readonly disk: StandDisk,
     readonly clock: StandClock,
     enter: readonly string[],

@@ -5,7 +5,7 @@ import { compact, type Paint } from "../../cli/framework/text.ts";
 import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster } from "../../cli/lab/cluster.ts";
 import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/directory.ts";
 import { verifyRows } from "../../cli/lab/ledger.ts";
-import { LocalNode } from "../../cli/lab/node.ts";
+import { LabNode } from "../../cli/lab/node.ts";
 import type { LabSession } from "../../cli/lab/session.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
 import type { ClusterJson, MemberJson } from "../../server/status/schemas.ts";
@@ -118,7 +118,7 @@ export class Stand implements AsyncDisposable {
       await disk.create();
       const clock = new StandClock(join(root, `clock${id}`), this.options.hasOwnClocks);
       binDirs.set(id, await clock.wrapPrograms(postgres.binDir, join(root, `bin${id}`)));
-      const node = new LocalNode(root, {
+      const node = new LabNode(root, {
         id,
         host: network.hostOf(id),
         ports: { ...STAND_PORTS, raft },

@@ -5,7 +5,12 @@
  */
 import type { InitializedNode } from "../../../server/members/local/init_files.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
-import { describeMachine, formatTuned, type Machine, tuneUnsetParameters } from "../../../server/postgres/tuning.ts";
+import {
+  describeMachine,
+  formatTuned,
+  type MachineResources,
+  tuneUnsetParameters,
+} from "../../../server/postgres/tuning.ts";
 import { CA_NOT_REPLACED } from "../../ctl/secret_notes.ts";
 import type { Io } from "../../framework/io.ts";
 import { formatNextSteps } from "./next_steps.ts";
@@ -49,7 +54,7 @@ function formatFailureDomain(config: NodeConfig): string {
   return parts.length === 0 ? "" : `, in ${parts.join(" of ")}`;
 }
 
-function formatTuning(config: NodeConfig, machine: Machine): string {
+function formatTuning(config: NodeConfig, machine: MachineResources): string {
   const { parameters, nodesPerMachine } = config.postgresql;
   let resources = describeMachine(machine);
   if (nodesPerMachine > 1) resources += `, as one of ${nodesPerMachine} nodes on this host`;

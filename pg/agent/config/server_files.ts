@@ -15,7 +15,7 @@ import {
   PLACEHOLDER_LIST,
   type SlotSettings,
 } from "../../cluster/mod.ts";
-import type { Admission, HbaRuleSet, UpstreamConnection } from "../../instance/mod.ts";
+import type { HbaAccess, HbaRuleSet, UpstreamConnection } from "../../instance/mod.ts";
 import type { RenderedState, SettingsView, StandbyListState } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import { DriftTracker } from "./drift.ts";
@@ -34,7 +34,7 @@ interface WrittenSettings {
   readonly upstream: UpstreamConnection | null;
   /** The value of `synchronous_standby_names`. */
   readonly names: string;
-  readonly hba: Admission;
+  readonly hba: HbaAccess;
   /** With `hba` set to `repair`: the roles as which pgraft's OS user may log in on the local socket (R22). */
   readonly roles?: readonly string[];
   readonly slots: SlotSettings;

@@ -20,7 +20,7 @@ import {
 import type { InstanceLog, ReplicationLogin } from "../../instance/mod.ts";
 import { type DurableState, isServerUp, type Job, type LocalView, type ServerView } from "../../policy/mod.ts";
 import { Failures } from "./failures.ts";
-import type { Machine } from "./machine.ts";
+import type { AgentHost } from "./machine.ts";
 import type { AgentOptions, AgentPorts, Postgres, UpgradePort } from "./ports.ts";
 import type { Store } from "./stores.ts";
 
@@ -47,7 +47,7 @@ export class Context {
   /** The names of the tasks that `startOnce()` is running. */
   readonly #running = new Set<string>();
 
-  constructor(readonly options: AgentOptions, readonly machine: Machine, readonly store: Store) {
+  constructor(readonly options: AgentOptions, readonly machine: AgentHost, readonly store: Store) {
     this.pg = options.instance;
     this.upgrade = options.upgrade;
     this.ports = options.ports;

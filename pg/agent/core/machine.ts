@@ -17,7 +17,7 @@ import {
 } from "../../../base/mod.ts";
 
 /** What an agent needs of its machine: a directory of JSON files, and two ways to reach another member's port. */
-export interface Machine {
+export interface AgentHost {
   /** How long the agent has waited for the CPU since its start. */
   cpuWaitMs(): number;
   /** Creates the agent's directory if it is missing. The file names below are relative to it. */
@@ -37,7 +37,7 @@ export interface Machine {
 }
 
 /** This machine, with the agent's files in `directory`. */
-export function localMachine(directory: string): Machine {
+export function localMachine(directory: string): AgentHost {
   return {
     makeDirectory: () => Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
     async load<T>(name: string): Promise<T | null> {

@@ -31,7 +31,7 @@ import type {
   Rejoin,
   ReplicationSlots,
   ServerLog,
-  Sessions,
+  ServerSessions,
   Status,
   Wal,
   WalFile,
@@ -170,7 +170,7 @@ export interface Postgres extends
     | "acceptedRules"
   >;
   readonly status: Public<Status>;
-  readonly sessions: Public<Sessions>;
+  readonly sessions: Public<ServerSessions>;
   readonly slots: Public<ReplicationSlots>;
   readonly logins: Public<MemberLogins>;
   readonly bootstrap: Pick<Bootstrap, "initialize" | "adopt">;

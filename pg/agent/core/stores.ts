@@ -11,7 +11,7 @@ import { Mutex, randomHex, syncPath } from "../../../base/mod.ts";
 import type { Epoch } from "../../cluster/mod.ts";
 import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../../policy/mod.ts";
 import { createScramVerifier } from "../../protocol/mod.ts";
-import { localMachine, type Machine } from "./machine.ts";
+import { type AgentHost, localMachine } from "./machine.ts";
 
 export const STATE_FILE = "agent.json";
 export const PASSWORD_FILE = "replication.json";
@@ -34,13 +34,13 @@ export class Store {
   #password: MemberPassword;
   readonly #saving = new Mutex();
 
-  constructor(private readonly machine: Machine, saved: DurableState, password: MemberPassword) {
+  constructor(private readonly machine: AgentHost, saved: DurableState, password: MemberPassword) {
     this.#saved = saved;
     this.#password = password;
   }
 
   /** Loads the files of an earlier run. The first run generates the password. */
-  static async open(machine: Machine): Promise<Store> {
+  static async open(machine: AgentHost): Promise<Store> {
     await machine.makeDirectory();
     const existing = await machine.load<MemberPassword>(PASSWORD_FILE);
     const password = existing ?? generatePassword();

@@ -9,8 +9,8 @@
 import { messageOf } from "../../../base/mod.ts";
 import { type ClusterState, NO_SLOT_SETTINGS } from "../../cluster/mod.ts";
 import {
+  type FailoverSlotFacts,
   type LocalView,
-  type SlotFacts,
   supersededSlots,
   unsettledSlots,
   wantedSlotSettings,
@@ -48,7 +48,7 @@ export class LogicalSlotSync {
     const { ports, state, pg, log } = this.#ctx;
     const { failoverSlots, slotSyncPid } = this.#observer.cache.logical;
     const written = this.#files.written.slots ?? NO_SLOT_SETTINGS;
-    const facts: SlotFacts = {
+    const facts: FailoverSlotFacts = {
       local: failoverSlots,
       written,
       reportedBy: (id) => {

@@ -9,7 +9,7 @@ import type { TransferProgress } from "../../policy/mod.ts";
 const ESTIMATE_AFTER_MS = 3000;
 
 /** A transfer's latest progress, and the first sample, from which its rate is measured. */
-export interface Progress {
+export interface ProgressSamples {
   readonly first: { readonly leftBytes: number; readonly atMs: number };
   readonly report: TransferProgress;
 }
@@ -18,7 +18,7 @@ export interface Progress {
 export type ProgressSample = Omit<TransferProgress, "leftMs">;
 
 /** Adds a sample. The total may grow, so the time left follows from how fast the remainder shrinks. */
-export function nextProgress(last: Progress | null, sample: ProgressSample, nowMs: number): Progress {
+export function nextProgress(last: ProgressSamples | null, sample: ProgressSample, nowMs: number): ProgressSamples {
   const leftBytes = Math.max(0, sample.totalBytes - sample.doneBytes);
   const first = last?.first ?? { leftBytes, atMs: nowMs };
   const gainedBytes = first.leftBytes - leftBytes;

@@ -16,7 +16,7 @@
 import { backoffMs, invariant, type Lsn } from "../../../base/mod.ts";
 import type { CatchUp, Epoch, MemberId } from "../../cluster/mod.ts";
 import type { Job } from "../../policy/mod.ts";
-import { nextProgress, type Progress, type ProgressSample } from "./progress.ts";
+import { nextProgress, type ProgressSample, type ProgressSamples } from "./progress.ts";
 
 /** The delay before a failed job is retried. */
 const RETRY = { firstMs: 100, maxMs: 5000 };
@@ -35,7 +35,7 @@ interface Running {
   /** When the job started or last made progress. */
   readonly progressAtMs: number;
   /** Set once a clone has begun to copy. */
-  readonly progress: Progress | null;
+  readonly progress: ProgressSamples | null;
 }
 
 /** The standby takes WAL from the archive, until it streams (R41). */
@@ -47,7 +47,7 @@ interface Fetching {
   readonly lastLsn: Lsn;
   /** The time spent on reads that have failed, or that have repeated that one. */
   readonly stalledMs: number;
-  readonly progress: Progress | null;
+  readonly progress: ProgressSamples | null;
 }
 
 /** The jobs that have failed in a row, in one epoch. */

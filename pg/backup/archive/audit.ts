@@ -10,11 +10,11 @@ import { formatLsn, numbersBetween } from "../../../base/mod.ts";
 import { removeLateBackups } from "./cleanup.ts";
 import { headOfHistory, timelineEndLsn, timelineOfSegment } from "./history.ts";
 import {
+  type ArchiveInventory,
   type AuditDepth,
   defectsOfHoles,
   findHoles,
   findMissingObject,
-  type Inventory,
   takeInventory,
 } from "./inventory.ts";
 import { backupKeys, createCatalogEntry, historyKey, IDENTITY_KEY } from "./layout.ts";
@@ -117,7 +117,7 @@ async function repairBackup(
   store: ObjectStore,
   archive: WalArchive,
   backup: BaseBackup,
-  { keys }: Inventory,
+  { keys }: ArchiveInventory,
 ): Promise<RepairResult> {
   const missingKey = findMissingObject(backup, keys);
   if (missingKey !== null) return { kind: "lost", why: `The object ${archive.id}/${missingKey} is missing` };

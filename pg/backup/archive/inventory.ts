@@ -31,7 +31,7 @@ const MAX_DAMAGED_COPIES = 5;
 const MAX_PARALLEL_LISTINGS = 4;
 
 /** The objects that an archive has in its repository. */
-export interface Inventory extends ListedWal {
+export interface ArchiveInventory extends ListedWal {
   /** The keys of the listed objects other than WAL. */
   readonly keys: ReadonlySet<string>;
 }
@@ -40,7 +40,11 @@ export interface Inventory extends ListedWal {
 export type AuditDepth = "full" | "quick";
 
 /** Lists the archive's WAL, its metadata, and the objects of each backup in the state. */
-export async function takeInventory(store: ObjectStore, archive: WalArchive, depth: AuditDepth): Promise<Inventory> {
+export async function takeInventory(
+  store: ObjectStore,
+  archive: WalArchive,
+  depth: AuditDepth,
+): Promise<ArchiveInventory> {
   const { backups, history } = archive;
   const keys = new Set<string>();
   const folders = [
@@ -115,7 +119,7 @@ export function findMissingObject(backup: BaseBackup, keys: ReadonlySet<string>)
 type DamageByKey = ReadonlyMap<string, string>;
 
 /** Works out which backups and WAL are lost to damaged objects. If none are, the objects were redundant copies. */
-export function defectsOfDamage(archive: WalArchive, inventory: Inventory, damage: DamageByKey): Defect[] {
+export function defectsOfDamage(archive: WalArchive, inventory: ArchiveInventory, damage: DamageByKey): Defect[] {
   const losses = [
     ...backupDefects(archive, inventory, damage),
     ...walDefects(archive, inventory, damage),
@@ -126,7 +130,7 @@ export function defectsOfDamage(archive: WalArchive, inventory: Inventory, damag
 }
 
 /** A backup is lost with any of its parts, with both catalog entries, or with both manifests. */
-function* backupDefects({ backups }: WalArchive, inventory: Inventory, damage: DamageByKey): Generator<Defect> {
+function* backupDefects({ backups }: WalArchive, inventory: ArchiveInventory, damage: DamageByKey): Generator<Defect> {
   const intactKeys = inventory.keys.difference(damage);
   for (const backup of backups) {
     const { entries, manifest, manifestCopy } = backupKeys(backup.id);
@@ -142,7 +146,7 @@ function* backupDefects({ backups }: WalArchive, inventory: Inventory, damage: D
   }
 }
 
-function walDefects(archive: WalArchive, inventory: Inventory, damage: DamageByKey): Defect[] {
+function walDefects(archive: WalArchive, inventory: ArchiveInventory, damage: DamageByKey): Defect[] {
   const damagedRanges = inventory.ranges.filter(({ key }) => damage.has(key));
   const intactRanges = inventory.ranges.filter(({ key }) => !damage.has(key));
   const holes: ExplainedHole[] = [];
@@ -168,7 +172,7 @@ function historyDefects({ history, backups }: WalArchive, damage: DamageByKey): 
  * Returns the keys (names) of the objects that may legitimately be authenticated with a retired backup key: the cluster
  * records, and the backups and WAL from before the first backup with the active key.
  */
-export function keysWithReplacedKey({ backups }: WalArchive, { keys, ranges }: Inventory): Set<string> {
+export function keysWithReplacedKey({ backups }: WalArchive, { keys, ranges }: ArchiveInventory): Set<string> {
   // Until there is such a backup, any WAL may have the retired key.
   const firstLsn = backups.find(({ hasOldKey }) => !hasOldKey)?.startLsn ?? Infinity;
   const oldBackupIds = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));

@@ -33,7 +33,7 @@ select pg_catalog.pg_is_in_recovery() as standby,
   (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as received`;
 
 /** A sequence of encoded frames. */
-export type Frames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
+export type BackupFrames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
 
 /** A started backup, with the server's pg_control as of its checkpoint. */
 interface RunningBackup extends ControlData, StartedBackup {
@@ -50,7 +50,7 @@ export async function* sendBackup(
   data: DataDir,
   session: DedicatedConnection,
   isSparse: (path: string) => boolean,
-): Frames {
+): BackupFrames {
   const backup = yield* keepAlive(beginBackup(data, session));
   const sender = new BackupSender(data, session, backup);
 
@@ -93,7 +93,7 @@ class BackupSender {
   }
 
   /** Sends a file, and at intervals the WAL segments that the server has completed meanwhile. */
-  async *sendDataFile(path: string): Frames {
+  async *sendDataFile(path: string): BackupFrames {
     for await (const frame of this.#sendFile(path)) {
       yield frame;
       if (this.#bytesSinceWal < WAL_INTERVAL_BYTES) continue;
@@ -103,7 +103,7 @@ class BackupSender {
   }
 
   /** Stops the backup, and sends the remaining WAL that the copy needs to become consistent. */
-  async *finish(): Frames {
+  async *finish(): BackupFrames {
     const { data, backup } = this;
     const { lsn, label } = yield* keepAlive(backup.stop());
     // A standby may have switched timelines meanwhile, in which case the backup would end on the new one. A primary has
@@ -120,7 +120,7 @@ class BackupSender {
   }
 
   /** Sends the WAL segments before `endSegment`, which must be complete, and advances the slot past them. */
-  async *#sendWalBefore(endSegment: number): Frames {
+  async *#sendWalBefore(endSegment: number): BackupFrames {
     const { timeline, segmentBytes, slot } = this.backup;
     this.#bytesSinceWal = 0;
     if (this.#nextSegment >= endSegment) return;
@@ -148,7 +148,7 @@ class BackupSender {
   /**
    * Sends a file in pieces, or nothing if it is gone. A data file may be dropped meanwhile, as WAL replay will show.
    */
-  async *#sendFile(path: string): Frames {
+  async *#sendFile(path: string): BackupFrames {
     for await (const piece of readPieces(this.data.path, path, this.#buffer)) {
       yield this.#encodePiece(piece);
       this.#bytesSinceWal += piece.data.length;

@@ -11,7 +11,7 @@ import { messageOf, type Timer } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { CLOCK } from "../host/polling.ts";
 import type { Connections, DedicatedConnection } from "../server/connection.ts";
-import { type Frames, sendBackup, STATEMENT_TIMEOUT_MS } from "./backup_sender.ts";
+import { type BackupFrames, sendBackup, STATEMENT_TIMEOUT_MS } from "./backup_sender.ts";
 import { encodeBackup } from "./frames.ts";
 
 /** A receiver that reads nothing for this long is considered down. */
@@ -65,7 +65,7 @@ export async function* backupFrames(
   data: DataDir,
   connections: Connections,
   isSparse = (_path: string) => false,
-): Frames {
+): BackupFrames {
   let session: DedicatedConnection | null = null;
   try {
     // The session may be idle for the entire backup. The agent's sessions have no idle timeout.

@@ -18,7 +18,7 @@ import { ACTIVE_HBA_FILE, ACTIVE_IDENT_FILE } from "../host/layout.ts";
 import type { InstanceOptions } from "../host/options.ts";
 import { type BadLine, commentOut, findFatalAlterations } from "./bad_lines.ts";
 import { CertificateCopies } from "./certificates.ts";
-import { type Admission, formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
+import { type HbaAccess, formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
 import { ParameterFile } from "./parameter_file.ts";
 import { primaryConninfo, type ReplicationLogin, type UpstreamConnection, writePassFile } from "./replication_login.ts";
 import { logDestination, STEADY_SETTINGS } from "./settings.ts";
@@ -32,7 +32,7 @@ export interface ServerFileSettings extends ReplicationLogin {
   /** The value of `synchronous_standby_names`. */
   readonly synchronousStandbyNames: string;
   /** Whether clients are admitted. */
-  readonly hba: Admission;
+  readonly hba: HbaAccess;
   /** The roles to admit if `hba` is "repair". Needed only before PostgreSQL 16, whose pg_ident.conf added `all`. */
   readonly roles?: readonly string[];
   /** The timeouts of the WAL stream derive from this. */

@@ -30,7 +30,7 @@ export const IDENT_ALL_MAJOR = 16;
  * - `repair`: also this process's OS user, as any role on the local socket, to fix a primary that cannot be opened.
  * - `open`: the agent, the other members, and whomever the user's rules admit.
  */
-export type Admission = "closed" | "repair" | "open";
+export type HbaAccess = "closed" | "repair" | "open";
 
 /** The options that determine pg_hba.conf. */
 export type HbaOptions = Pick<InstanceOptions, "superuser" | "replicationUser" | "tls" | "hbaRules">;
@@ -44,7 +44,7 @@ function quoteName(name: string): string {
  * Formats pg_hba.conf. The first matching line wins, so pgraft's lines come first, where no rule of the user can lock
  * out the agent or a standby.
  */
-export function formatHba(options: HbaOptions, admission: Admission): string {
+export function formatHba(options: HbaOptions, admission: HbaAccess): string {
   // `+` matches every role in the group, and each member of the cluster has one.
   const user = `+${quoteName(options.replicationUser)}`;
   const kind = options.tls ? "hostssl" : "host";
@@ -93,7 +93,7 @@ export function formatMaps(rules: readonly NamedHbaRule[]): string {
 export function formatIdent(
   options: InstanceOptions,
   osUser: string,
-  admission: Admission,
+  admission: HbaAccess,
   roles: readonly string[] = [],
 ): string {
   const users = new Set([osUser, "root"]);

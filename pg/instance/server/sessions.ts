@@ -59,7 +59,7 @@ select pid
        end`;
 
 /** Terminates a running server's sessions and streams. */
-export class Sessions {
+export class ServerSessions {
   readonly #dataDir: string;
   readonly #logPath: string;
 

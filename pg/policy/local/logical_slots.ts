@@ -22,7 +22,7 @@ import type { PrimaryServer } from "./server_view.ts";
 import type { LocalView } from "./view.ts";
 
 /** What an agent knows about failover slots. */
-export interface SlotFacts {
+export interface FailoverSlotFacts {
   /** The slots of the local server. */
   readonly local: readonly FailoverSlot[];
   /** The settings in its files. */
@@ -37,14 +37,19 @@ export function usableSlotNames(slots: readonly FailoverSlot[]): string[] {
 }
 
 /** The settings that failover slots need. A server that is not up keeps those that are already written. */
-export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: SlotFacts): SlotSettings {
+export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: FailoverSlotFacts): SlotSettings {
   const { server } = view;
   if (server.kind === "primary") return primarySettings(state, view, server, facts);
   if (server.kind === "standby") return standbySettings(state, view, facts);
   return facts.written;
 }
 
-function primarySettings(state: ClusterState, view: LocalView, server: PrimaryServer, facts: SlotFacts): SlotSettings {
+function primarySettings(
+  state: ClusterState,
+  view: LocalView,
+  server: PrimaryServer,
+  facts: FailoverSlotFacts,
+): SlotSettings {
   // A deposed primary is about to be stopped, and must not release more WAL to its consumers.
   if (!localEpoch(state, view)) return facts.written;
   if (facts.local.length === 0) return NO_SLOT_SETTINGS;
@@ -54,7 +59,7 @@ function primarySettings(state: ClusterState, view: LocalView, server: PrimarySe
 }
 
 /** A standby lists the other members' slots in advance, so that a promotion needs no change of settings. */
-function standbySettings(state: ClusterState, view: LocalView, facts: SlotFacts): SlotSettings {
+function standbySettings(state: ClusterState, view: LocalView, facts: FailoverSlotFacts): SlotSettings {
   const { local, written } = facts;
   const onPrimary = primarySlots(state, view, facts);
   // While the primary does not report, the written settings tell whether it had slots.
@@ -95,7 +100,7 @@ function awaitedStandbySlots(
 function primarySlots(
   state: ClusterState,
   { server, rendered }: LocalView,
-  facts: SlotFacts,
+  facts: FailoverSlotFacts,
 ): readonly string[] | null {
   const { phase } = state;
   const isStreaming = server.kind === "standby" && server.streaming;
@@ -108,13 +113,13 @@ function primarySlots(
  * A former primary's own slots, which block the synchronization of slots with the same names. They stay until it
  * streams from an open primary, because it may become the primary again before that.
  */
-export function supersededSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
+export function supersededSlots(state: ClusterState, view: LocalView, facts: FailoverSlotFacts): string[] {
   if (primarySlots(state, view, facts) === null) return [];
   return facts.local.filter(({ isSynced }) => !isSynced).map(({ name }) => name);
 }
 
 /** The slots that are not yet synchronized or dropped: on this standby, or on any that streams from this primary. */
-export function unsettledSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
+export function unsettledSlots(state: ClusterState, view: LocalView, facts: FailoverSlotFacts): string[] {
   const local = usableSlotNames(facts.local);
   const { server } = view;
   if (server.kind === "primary") {

@@ -8,7 +8,7 @@ import {
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, NO_SLOT_SETTINGS, type SlotSettings } from "../../cluster/mod.ts";
-import { type SlotFacts, supersededSlots, unsettledSlots, wantedSlotSettings } from "./logical_slots.ts";
+import { type FailoverSlotFacts, supersededSlots, unsettledSlots, wantedSlotSettings } from "./logical_slots.ts";
 import type { LocalView } from "./view.ts";
 
 const ORIGINAL = { name: "s", isSynced: false, isUsable: true };
@@ -18,10 +18,10 @@ const ON_STANDBY: SlotSettings = { sendsFeedback: true, syncs: true, standbySlot
 const PAUSED = { ...ON_STANDBY, syncs: false };
 
 function facts(
-  local: SlotFacts["local"],
+  local: FailoverSlotFacts["local"],
   reported: readonly string[] | null = ["s"],
   written = NO_SLOT_SETTINGS,
-): SlotFacts {
+): FailoverSlotFacts {
   return { local, written, reportedBy: () => reported };
 }
 
@@ -60,7 +60,7 @@ Deno.test("wantedSlotSettings() lets a standby copy slots only from an open prim
   const usual = testView(2);
   const waiting = testView(2, { server: standby({ streaming: false }) });
   const cascading = testView(2, { cascade: 3 });
-  const cases: [string, ClusterState, LocalView, SlotFacts, SlotSettings][] = [
+  const cases: [string, ClusterState, LocalView, FailoverSlotFacts, SlotSettings][] = [
     ["no slots", OPEN, usual, facts([], []), NO_SLOT_SETTINGS],
     ["a new slot", OPEN, usual, facts([]), ON_STANDBY],
     ["a dropped slot", OPEN, usual, facts([COPY], [], ON_STANDBY), ON_STANDBY],
@@ -77,7 +77,7 @@ Deno.test("wantedSlotSettings() lets a standby copy slots only from an open prim
 
 Deno.test("wantedSlotSettings() changes nothing during a failover", () => {
   const narrow = { ...PAUSED, standbySlots: "pgraft_3" };
-  const cases: [LocalView, SlotFacts][] = [
+  const cases: [LocalView, FailoverSlotFacts][] = [
     [testView(2), facts([], null)],
     [primaryWith([2, 3]), facts([], null)],
     [testView(2), facts([COPY], null, ON_STANDBY)],
@@ -93,7 +93,7 @@ Deno.test("wantedSlotSettings() changes nothing during a failover", () => {
 
 Deno.test("supersededSlots() keeps a former primary's slots until it streams from an open primary", () => {
   const waiting = testView(2, { server: standby({ streaming: false }) });
-  const cases: [ClusterState, LocalView, SlotFacts, string[]][] = [
+  const cases: [ClusterState, LocalView, FailoverSlotFacts, string[]][] = [
     [OPEN, testView(2), facts([ORIGINAL]), ["s"]],
     [OPEN, testView(2), facts([COPY]), []],
     [OPEN, testView(2), facts([ORIGINAL], null), []],
@@ -108,7 +108,7 @@ Deno.test("supersededSlots() keeps a former primary's slots until it streams fro
 });
 
 Deno.test("unsettledSlots() names copies that are missing or left over", () => {
-  const cases: [LocalView, SlotFacts, string[]][] = [
+  const cases: [LocalView, FailoverSlotFacts, string[]][] = [
     [testView(2), facts([COPY]), []],
     [testView(2), facts([{ ...COPY, isUsable: false }]), ["s"]],
     [testView(2), facts([COPY], []), ["s"]],

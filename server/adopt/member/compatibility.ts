@@ -14,13 +14,13 @@ import {
   quoteLiteral,
 } from "../../../base/mod.ts";
 import { type Binaries, freeBytesAt, parseMountPoints, runSingleUserMode } from "../../../pg/instance/mod.ts";
+import type { AdoptedServerFacts } from "../messages.ts";
 import { runOnMember } from "./machine.ts";
-import type { ServerFacts } from "../messages.ts";
 
 /** Disk space needed beyond the size of the data, for WAL and for growth during the base backup. */
 const SPARE = { share: 0.1, bytes: 256 * 2 ** 20 };
 
-type Needs = ServerFacts["needs"];
+type Needs = AdoptedServerFacts["needs"];
 
 /** How much data will be written to the file system that contains `path`. */
 interface DiskDemand {

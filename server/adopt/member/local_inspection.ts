@@ -15,7 +15,7 @@ import {
   readTextFileIfExists,
 } from "../../../base/mod.ts";
 import { settingFlags, wasManaged } from "../../../pg/instance/mod.ts";
-import type { ServerFacts, SourceOf, SourceReport, StepInput } from "../messages.ts";
+import type { AdoptedServerFacts, SourceOf, SourceReport, StepInput } from "../messages.ts";
 import { ForeignServer } from "./foreign_server.ts";
 import { continueAs, runOnMember, succeeds } from "./machine.ts";
 import { inspectServer } from "./preflight.ts";
@@ -87,7 +87,7 @@ async function findProcessOwner(pid: number): Promise<string> {
 }
 
 /** Lists what the adoption does not carry over. */
-function listNotes({ unit, startFile }: SourceOf<"local">, server: ServerFacts): string[] {
+function listNotes({ unit, startFile }: SourceOf<"local">, server: AdoptedServerFacts): string[] {
   const notes: string[] = [];
   if (unit === null && startFile === null) {
     notes.push("automatic startup: no service was found for this server, so manually disable anything that starts it");
@@ -101,7 +101,7 @@ function listNotes({ unit, startFile }: SourceOf<"local">, server: ServerFacts):
 /** Lists what prevents an adoption in place. */
 async function listProblems(
   { startFile }: SourceOf<"local">,
-  server: ServerFacts,
+  server: AdoptedServerFacts,
   { user, dataDir }: { readonly user: string; readonly dataDir: string },
 ): Promise<string[]> {
   const problems: string[] = [];

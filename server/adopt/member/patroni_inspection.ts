@@ -4,13 +4,13 @@
  *
  * @module
  */
-import * as v from "valibot";
 import { dirname, isAbsolute, join } from "node:path";
+import * as v from "valibot";
 import { readCommandLine, readTextFileIfExists } from "../../../base/mod.ts";
 import { mergeImported } from "../../compat/import.ts";
 import { effectivePatroniKeys, flattenPatroniKeys, keysBelow, type PatroniKeys } from "../../compat/patroni_file.ts";
 import { importPatroniNode } from "../../compat/patroni_import.ts";
-import type { ServerFacts, SourceOf, SourceReport } from "../messages.ts";
+import type { AdoptedServerFacts, SourceOf, SourceReport } from "../messages.ts";
 import { LocalPatroni, patroniSlotName, queryRole } from "./patroni.ts";
 import { inspectServer } from "./preflight.ts";
 import { showUnit, systemctl } from "./services.ts";
@@ -75,7 +75,7 @@ export async function inspectPatroni(service: string): Promise<SourceReport> {
 /** Lists what in Patroni's state or configuration prevents the adoption. */
 async function setupProblems(
   keys: PatroniKeys,
-  server: ServerFacts,
+  server: AdoptedServerFacts,
   { isPaused, isLeader }: { readonly isPaused: boolean; readonly isLeader: boolean },
 ): Promise<string[]> {
   const problems: string[] = [];

@@ -5,7 +5,7 @@
  */
 import * as v from "valibot";
 import { librariesOf } from "../../../pg/instance/mod.ts";
-import { COLLATION, LINES, type ServerFacts, SLOTS, TABLESPACES, TEXTS } from "../messages.ts";
+import { type AdoptedServerFacts, COLLATION, LINES, SLOTS, TABLESPACES, TEXTS } from "../messages.ts";
 import type { ForeignServer } from "./foreign_server.ts";
 
 const OLDEST_MAJOR = 14;
@@ -182,7 +182,7 @@ async function requireSupported(server: ForeignServer): Promise<number> {
  *
  * @throws {Error} If the server is unreachable or too old, or the role is not a superuser.
  */
-export async function inspectServer(server: ForeignServer): Promise<ServerFacts> {
+export async function inspectServer(server: ForeignServer): Promise<AdoptedServerFacts> {
   const major = await requireSupported(server);
   // pgraft's own session settings would hide the server's.
   const settings = v.parse(SETTINGS, JSON.parse(await server.queryAsClient(SETTINGS_SQL)));

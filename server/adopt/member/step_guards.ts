@@ -23,7 +23,7 @@ export interface StepContext {
 
 type AttemptInput = { readonly id: string };
 /** Handles one request of the coordinator. */
-export type Step<I, O> = (input: I, context: StepContext) => Promise<O>;
+export type AdoptionStep<I, O> = (input: I, context: StepContext) => Promise<O>;
 /** The body of a step, which runs once its wrapper has verified the member's record. */
 type Work<I, O> = (record: AdoptionRecord, context: StepContext, input: I) => Promise<O>;
 
@@ -34,7 +34,7 @@ export async function recordOf({ id }: AttemptInput, { files }: StepContext): Pr
 }
 
 /** Wraps a step that mainly reads or waits. It takes no lock, so that it cannot block a rollback. */
-export function unlockedStep<I extends AttemptInput, O>(work: Work<I, O>): Step<I, O> {
+export function unlockedStep<I extends AttemptInput, O>(work: Work<I, O>): AdoptionStep<I, O> {
   return async (input, context) => {
     const record = await recordOf(input, context);
     if (record === null || await context.files.decision() === ROLL_BACK) {
@@ -47,7 +47,7 @@ export function unlockedStep<I extends AttemptInput, O>(work: Work<I, O>): Step<
 }
 
 /** Wraps a step that advances the adoption. It fails once this member has begun to roll back. */
-export function forwardStep<I extends AttemptInput, O>(work: Work<I, O>): Step<I, O> {
+export function forwardStep<I extends AttemptInput, O>(work: Work<I, O>): AdoptionStep<I, O> {
   return async (input, context) => {
     using _lock = await context.files.lock();
     return await unlockedStep(work)(input, context);
@@ -55,7 +55,7 @@ export function forwardStep<I extends AttemptInput, O>(work: Work<I, O>): Step<I
 }
 
 /** Wraps a rollback step, and records the decision first. Does nothing on a member that the attempt never reached. */
-export function rollbackStep(work: Work<AttemptInput, void>): Step<AttemptInput, void> {
+export function rollbackStep(work: Work<AttemptInput, void>): AdoptionStep<AttemptInput, void> {
   return async (input, context) => {
     using _lock = await context.files.lock();
     const record = await recordOf(input, context);

@@ -11,8 +11,8 @@ import { pathExists, readTextFileIfExists, writeAll, writePrivateFile } from "..
 import { createPrivateDir } from "../../../pg/instance/mod.ts";
 import { checkHost } from "../../members/local/host_checks.ts";
 import { prepareDataDirectory } from "../../members/local/init_files.ts";
-import { loadConfigFile, requireValidConfig } from "../../members/local/require_config.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
+import { loadConfigFile, requireValidConfig } from "../../members/local/require_config.ts";
 import {
   type AdoptionRecord,
   ROLL_BACK,
@@ -37,7 +37,14 @@ import { type AdoptionFiles, workDirOf } from "./record.ts";
 import { inspectRemoteServer, storePassword } from "./remote_server.ts";
 import { SourceReplica } from "./replica.ts";
 import { disableUnit, enableUnit, PGRAFT_SERVICE, systemctl, usesPgraftService } from "./services.ts";
-import { forwardStep, recordOf, rollbackStep, type Step, type StepContext, unlockedStep } from "./step_guards.ts";
+import {
+  type AdoptionStep,
+  forwardStep,
+  recordOf,
+  rollbackStep,
+  type StepContext,
+  unlockedStep,
+} from "./step_guards.ts";
 import { hasTakeoverBegun, stopPrimary, takeOverData } from "./takeover.ts";
 
 /** A file in the work directory with the LSN at which the replica's WAL was verified to end. */
@@ -66,7 +73,7 @@ async function openReplica(record: AdoptionRecord, { files }: StepContext): Prom
 }
 
 /** The implementation of each step. */
-export const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>> } = {
+export const MEMBER_STEPS: { readonly [N in StepName]: AdoptionStep<StepInput<N>, StepOutput<N>> } = {
   // Preflight checks and preparation
   inspectSource,
   checkMachine: (input, { files }) => checkMember(files, input),

@@ -21,7 +21,7 @@ import { timelineOfName } from "../../../pg/instance/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { WalBacklog } from "../backlog/backlog.ts";
 import { wholeSegmentOf } from "../backlog/segment_files.ts";
-import type { WalReader } from "../backlog/wal_reader.ts";
+import type { WalRangeReader } from "../backlog/wal_reader.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
 import { commandProgressOf, inheritedFiles } from "./command_progress.ts";
 import type { ArchiverStats, InheritedFile } from "./inherited_file.ts";
@@ -62,7 +62,7 @@ export class ArchiveCommandFeeder {
 
   constructor(
     private readonly member: BackupMember,
-    private readonly reader: Pick<WalReader, "read">,
+    private readonly reader: Pick<WalRangeReader, "read">,
     private readonly backlog: Pick<WalBacklog, "limitBytes">,
   ) {}
 

@@ -7,7 +7,7 @@ import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clo
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { walFileOf } from "../backlog/segment_files.ts";
-import type { WalReader } from "../backlog/wal_reader.ts";
+import type { WalRangeReader } from "../backlog/wal_reader.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
 
@@ -73,7 +73,7 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
   }
   const stats = { archived: 0, failed: 0, lastFailed: "" };
   const world: World = { command, mode: "on", missing: new Set(), stats, clock: manualClock() };
-  const read: WalReader["read"] = (copy, range) => {
+  const read: WalRangeReader["read"] = (copy, range) => {
     const name = walFileOf(copy, range);
     return Promise.resolve(world.missing.has(name) ? null : new TextEncoder().encode(name));
   };

@@ -10,7 +10,7 @@ import { removeTemporaryInstance } from "../../../pg/backup/postgres/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { WalBacklog } from "../backlog/backlog.ts";
 import { storeKeys } from "../key_files.ts";
-import type { BackupMember, Step } from "../member.ts";
+import type { BackupLoopStep, BackupMember } from "../member.ts";
 import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import { RepositoryMonitor } from "../repository/monitor.ts";
 import { temporaryDestinationOf } from "../scratch_directories.ts";
@@ -56,7 +56,7 @@ function createOwnership(member: BackupMember, monitor: RepositoryMonitor): Owne
 /** A node's repository work: the background steps, and reading archived WAL for a standby. */
 export class Archiving {
   /** Each runs in a loop of its own. */
-  readonly steps: Readonly<Record<RepositoryStepName, Step>>;
+  readonly steps: Readonly<Record<RepositoryStepName, BackupLoopStep>>;
   readonly archiver: Archiver;
   readonly standbyWal: StandbyWalSource;
   readonly #member: BackupMember;

@@ -13,7 +13,7 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { WalBacklog } from "../backlog/backlog.ts";
-import { BackupMember, type Step } from "../member.ts";
+import { type BackupLoopStep, BackupMember } from "../member.ts";
 import type { KvSnapshot } from "../repository/kv_snapshot.ts";
 import { BACKUP_SETUP, type SetupState } from "../setup_state.ts";
 import { ArchiveCommandFeeder } from "./archive_command.ts";
@@ -149,7 +149,7 @@ export class BackupService {
     return this.#archiving;
   }
 
-  #start(steps: Readonly<Record<string, Step>>): void {
+  #start(steps: Readonly<Record<string, BackupLoopStep>>): void {
     for (const [task, step] of Object.entries(steps)) this.#scope.spawn((signal) => this.#repeat(task, step, signal));
   }
 
@@ -159,7 +159,7 @@ export class BackupService {
   }
 
   /** Runs a step until the signal aborts. Every error is logged, and the step is retried at the next tick. */
-  async #repeat(task: string, step: Step, signal: AbortSignal): Promise<void> {
+  async #repeat(task: string, step: BackupLoopStep, signal: AbortSignal): Promise<void> {
     const { node } = this.#member;
     const { clock } = node;
     const waker = new Waker(clock);

@@ -22,7 +22,7 @@ import {
   WalWriter,
 } from "../../../pg/backup/archive/mod.ts";
 import { segmentOf } from "../../../pg/instance/mod.ts";
-import type { WalReader } from "../backlog/wal_reader.ts";
+import type { WalRangeReader } from "../backlog/wal_reader.ts";
 import type { BackupMember, ServingInstance } from "../member.ts";
 import type { RepositoryMonitor } from "../repository/monitor.ts";
 import { MissingWalWait } from "./missing_wal.ts";
@@ -39,7 +39,7 @@ const TICK_SLACK_MS = 500;
 export interface ArchiverContext {
   readonly member: BackupMember;
   readonly monitor: RepositoryMonitor;
-  readonly reader: WalReader;
+  readonly reader: WalRangeReader;
   readonly ownership: Ownership;
 }
 

@@ -11,12 +11,12 @@ import { formatLsn, messageOf } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   ArchiveDamage,
+  type ArchiveInventory,
   backupKeys,
   type BackupTask,
   type Defect,
   defectsOfDamage,
   findBackup,
-  type Inventory,
   keysWithReplacedKey,
   newestBackup,
   planRandomRestore,
@@ -48,7 +48,7 @@ const KEYS_PER_READ = 64;
 
 type TestTask = Extract<BackupTask, { kind: "test" }>;
 
-function allKeysOf({ keys, ranges }: Inventory): string[] {
+function allKeysOf({ keys, ranges }: ArchiveInventory): string[] {
   return [...keys, ...ranges.map(({ key }) => key)];
 }
 

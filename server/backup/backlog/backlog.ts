@@ -17,7 +17,7 @@ import { SaveQueue } from "./save_queue.ts";
 import { MIN_FREE_BYTES, SavedSegments, segmentOfSavedName } from "./saved_segments.ts";
 import { wholeSegmentOf } from "./segment_files.ts";
 import { advanceArchiveSlot, dropArchiveSlot } from "./slot.ts";
-import { WalReader } from "./wal_reader.ts";
+import { WalRangeReader } from "./wal_reader.ts";
 
 const MAX_SAVES_PER_ROUND = 16;
 
@@ -53,7 +53,7 @@ function wantedSegments(member: BackupMember, serving: ServingInstance, endLsn: 
 
 /** One node's unarchived WAL. */
 export class WalBacklog {
-  readonly reader: WalReader;
+  readonly reader: WalRangeReader;
   readonly #member: BackupMember;
   readonly #saved: SavedSegments;
   readonly #unsaved = new SaveQueue();
@@ -67,7 +67,7 @@ export class WalBacklog {
   constructor(member: BackupMember) {
     this.#member = member;
     this.#saved = new SavedSegments(join(member.node.config.node.dataDir, BACKLOG_DIRECTORY));
-    this.reader = new WalReader(member, this.#saved);
+    this.reader = new WalRangeReader(member, this.#saved);
   }
 
   /** How much unarchived WAL is retained before the oldest is dropped. The default is half of the available space. */

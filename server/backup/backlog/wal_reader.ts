@@ -13,7 +13,7 @@ import { readSegmentRange, walFileOf } from "./segment_files.ts";
  * Reads WAL ranges, each of which must lie within one segment. Every method returns null if none of the places that it
  * tries has the range.
  */
-export class WalReader {
+export class WalRangeReader {
   constructor(private readonly member: BackupMember, private readonly saved: SavedSegments) {}
 
   /** Reads from this node, or else from the others. */

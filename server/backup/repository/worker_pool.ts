@@ -10,7 +10,7 @@ import type { DelegatingStore, RetryOptions } from "../../../pg/backup/postgres/
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { Protection } from "./envelope.ts";
-import { type OpenRequest, type WorkerPriority, WorkerProcess } from "./worker_process.ts";
+import { type WorkerOpenRequest, type WorkerPriority, WorkerProcess } from "./worker_process.ts";
 import { performWorkerTask, type WorkerTask } from "./worker_protocol.ts";
 
 /**
@@ -40,7 +40,7 @@ interface Delegation {
  * own concurrency. If no worker can be started, tasks run in this process.
  */
 export class WorkerPool {
-  readonly #openRequest: OpenRequest;
+  readonly #openRequest: WorkerOpenRequest;
   readonly #signal: AbortSignal;
   /** The command that starts a worker, or null to run all tasks in this process. */
   readonly #command: readonly string[] | null;

@@ -35,7 +35,7 @@ const ERROR_CLASSES: Readonly<Record<string, new (message: string) => Error>> = 
   RepositoryUnavailable,
 };
 
-export type OpenRequest = Extract<WorkerRequest, { type: "open" }>;
+export type WorkerOpenRequest = Extract<WorkerRequest, { type: "open" }>;
 
 export interface WorkerPriority {
   /** How much is added to the normal nice value. A higher value means a lower CPU priority. */
@@ -83,7 +83,7 @@ export class WorkerProcess {
   /** Only an open worker gets new tasks. A closing one has had its input closed, and has yet to exit. */
   #state: "open" | "closing" | "exited" = "open";
 
-  constructor(command: readonly string[], open: OpenRequest, priority: WorkerPriority) {
+  constructor(command: readonly string[], open: WorkerOpenRequest, priority: WorkerPriority) {
     this.priority = priority;
     // nice(1) takes an increment to this process's own value.
     const increment = Math.max(0, normalNice() + priority.nice - getPriority(0));

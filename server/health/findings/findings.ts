@@ -9,7 +9,7 @@ import type { Examination } from "../measure/facts.ts";
 import { DOCTOR_RULES } from "../rules/doctor/mod.ts";
 import { type Facts, isServing, type MemberFacts } from "../rules/facts.ts";
 import { isCausedByWork } from "../rules/planned_work.ts";
-import { type Cause, CHECKS, type Draft, type Rule } from "../rules/rule.ts";
+import { type Cause, CHECKS, type FindingDraft, type Rule } from "../rules/rule.ts";
 import { STATUS_RULES } from "../rules/status/mod.ts";
 import type { DoctorJson } from "../schemas.ts";
 import type { ClusterView } from "../status.ts";
@@ -90,7 +90,7 @@ export class Findings {
   }
 
   /** Completes a draft, and records that it was seen now. */
-  #toSymptom(draft: Omit<Draft, "causes">, { check }: Rule, facts: Facts, member?: MemberJson): SymptomJson {
+  #toSymptom(draft: Omit<FindingDraft, "causes">, { check }: Rule, facts: Facts, member?: MemberJson): SymptomJson {
     const { nowMs, work, members } = facts;
     const memberId = member?.id ?? null;
     // One code can stand for different conditions, which the title tells apart. The figures in it may change.

@@ -5,10 +5,10 @@
  * @module
  */
 import { type FindingJson, SEVERITIES, type SymptomJson } from "../../status/finding_schemas.ts";
-import { type Cause, type Draft, WRITES_STOP } from "../rules/rule.ts";
+import { type Cause, type FindingDraft, WRITES_STOP } from "../rules/rule.ts";
 
 /** A comparator that sorts by descending severity. */
-export function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
+export function worstFirst(a: Pick<FindingDraft, "severity">, b: Pick<FindingDraft, "severity">): number {
   return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 }
 

@@ -8,7 +8,7 @@ import type { ProbeTotals } from "../../../pg/agent/mod.ts";
 import type { CopyObstacle } from "../../../pg/instance/mod.ts";
 import type { MissingExtension } from "../../catalog/extension_watch.ts";
 import type { DatabaseFailure } from "../../postgres/database_check.ts";
-import type { Machine } from "../../postgres/tuning.ts";
+import type { MachineResources } from "../../postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
 import type { DelayingRouters } from "../../router/service.ts";
 import type { LockWaits, RoleDefault, ServerFacts, SubscriptionFacts } from "./server_facts.ts";
@@ -58,7 +58,7 @@ export interface Examination extends Measured {
   readonly settings: Readonly<Record<string, string>>;
   readonly maxOpenFiles: number | null;
   /** Null on a witness. */
-  readonly machine: Machine | null;
+  readonly machine: MachineResources | null;
   /** The sections whose port other machines reach without TLS. */
   readonly withoutTls: readonly string[];
   readonly links: readonly LinkFacts[];

@@ -10,7 +10,7 @@ import type { FindingCode, FindingJson } from "../../status/finding_schemas.ts";
 import type { Facts, MemberFacts } from "./facts.ts";
 
 /** A finding as a rule yields it. findings/findings.ts adds the node, the check and the start time. */
-export interface Draft {
+export interface FindingDraft {
   /**
    * - `problem`: causes harm now, or at the next failure.
    * - `warning`: will cause harm later, or may be intended.
@@ -47,7 +47,7 @@ export interface Cause {
 /** The findings that say that the cluster does not accept writes. */
 export const WRITES_STOP: readonly Cause[] = [{ code: "no_quorum" }, { code: "not_writable" }];
 
-export type Drafts = Iterable<Draft>;
+export type Drafts = Iterable<FindingDraft>;
 
 /**
  * The doctor's checks in display order. Each names the input that must be complete before it may report "ok":

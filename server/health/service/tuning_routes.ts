@@ -12,7 +12,7 @@ import { MemberCall, type MemberResponses } from "../../platform/member_call.ts"
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import {
   describeMachine,
-  type Machine,
+  type MachineResources,
   measureMachine,
   PRELOAD,
   smallestOf,
@@ -40,7 +40,7 @@ interface Setting {
 
 /** What one node contributes to a proposal. */
 interface TuningInput {
-  readonly machine: Machine;
+  readonly machine: MachineResources;
   /** The result of `SET_ELSEWHERE`; null if PostgreSQL could not be queried. */
   readonly rows: Setting[] | null;
 }

@@ -38,7 +38,7 @@ export function createMessage(node: LocalNode, notification: WebhookNotification
  * Calls must not overlap. `state` must return the same `target` object until the target is set again, because the
  * backoff is tied to its identity.
  */
-export class Outbox {
+export class WebhookOutbox {
   /** When each pending notification was first seen, by its key. */
   #firstSeenMs = new Map<string, number>();
   /** The last message delivered. It is not sent again if its removal cannot be stored, as on a full disk. */

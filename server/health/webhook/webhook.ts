@@ -20,7 +20,7 @@ import type { ClusterJson } from "../../status/schemas.ts";
 import { symptomsOf } from "../findings/symptoms.ts";
 import { CHART_INTERVAL_MS } from "../measure/monitor.ts";
 import { findingsToAnnounce, primaryChangeNotifications } from "./notifications.ts";
-import { Outbox } from "./outbox.ts";
+import { WebhookOutbox } from "./outbox.ts";
 import {
   type AnnouncedFinding,
   applyToWebhook,
@@ -35,8 +35,8 @@ const LOG = logger("webhook");
 /** Sends this node's notifications and, while it is the leader, the cluster's. */
 export class Webhook {
   readonly #waker: Waker;
-  readonly #clusterOutbox: Outbox;
-  readonly #localOutbox: Outbox;
+  readonly #clusterOutbox: WebhookOutbox;
+  readonly #localOutbox: WebhookOutbox;
   readonly #path: string;
   #localState = NO_WEBHOOK;
   /** What `observe` saw last. The replicated values are immutable, so a change shows as a new object. */
@@ -45,12 +45,12 @@ export class Webhook {
   constructor(private readonly node: LocalNode, private readonly cluster: () => ClusterJson) {
     this.#waker = new Waker(node.clock);
     this.#path = join(node.config.node.dataDir, WEBHOOK_FILE);
-    this.#clusterOutbox = new Outbox(
+    this.#clusterOutbox = new WebhookOutbox(
       node,
       () => node.state(WEBHOOK),
       (command) => node.internal.propose(WEBHOOK, command),
     );
-    this.#localOutbox = new Outbox(node, () => this.#localState, (command) => this.#changeLocalState(command));
+    this.#localOutbox = new WebhookOutbox(node, () => this.#localState, (command) => this.#changeLocalState(command));
   }
 
   /** Why the last delivery failed; null if it succeeded. */

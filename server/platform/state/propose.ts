@@ -23,7 +23,7 @@ import { LEVEL, type NodeMachine, type StatePart } from "./machine.ts";
 import { MEMBER_TABLE, namesIn } from "./member_table.ts";
 
 /** An operation, with the feature level that it needs. */
-export interface Proposal extends PartOperation {
+export interface StateProposal extends PartOperation {
   readonly level: number;
 }
 
@@ -33,7 +33,7 @@ type Claim = { readonly kind: "applied"; readonly result: Uint8Array } | { reado
 /** Changes the replicated state. */
 export class Proposer {
   /** `commit` appends an operation to the log, and resolves with its encoded result once it is applied here. */
-  constructor(readonly commit: (operation: Proposal, options: ProposeOptions) => Promise<Uint8Array>) {}
+  constructor(readonly commit: (operation: StateProposal, options: ProposeOptions) => Promise<Uint8Array>) {}
 
   /**
    * Commits a command, and resolves with its result once it is applied here.
@@ -100,7 +100,7 @@ export class Proposer {
   }
 
   /** Commits an operation under its idempotency key. Throws if the call was cancelled. */
-  async #claim(operation: Proposal, deadline: CallDeadline): Promise<Claim> {
+  async #claim(operation: StateProposal, deadline: CallDeadline): Promise<Claim> {
     const result = await this.commit(operation, proposeLimitsFor(deadline));
     if (result[0] === IDEMPOTENCY_OK) return { kind: "applied", result: result.subarray(1) };
 
@@ -152,13 +152,13 @@ function operationOf<S, C, R>(
   part: StatePart<S, C, R>,
   command: C,
   idempotencyKey: IdempotencyKey | null,
-): Proposal {
+): StateProposal {
   const level = Math.max(part.level ?? NO_LEVEL.level, part.levelOf?.(command) ?? NO_LEVEL.level);
   return { part: part.id, level, idempotencyKey, data: part.commands.encode(command) };
 }
 
 /** Builds an operation that only claims an idempotency key. */
-function markerOperation(key: Uint8Array, fingerprint: Uint8Array): Proposal {
+function markerOperation(key: Uint8Array, fingerprint: Uint8Array): StateProposal {
   return { part: NO_PART, level: NO_LEVEL.level, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
 }
 

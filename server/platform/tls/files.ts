@@ -16,7 +16,7 @@ const PRIVATE_KEY = /-----BEGIN (?:[A-Z]+ )?PRIVATE KEY-----/;
 const ENCRYPTED_KEY = /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
 
 /** The paths of the TLS files, and the section that configures them. */
-export interface TlsFiles {
+export interface ConfiguredTlsFiles {
   /** The section of the settings, such as `raft`. */
   readonly section: string;
   readonly cert: string;
@@ -48,7 +48,10 @@ export class TlsError extends Error {
  * @param known The result of an earlier call. A file with the same content is not parsed again.
  * @throws {TlsError} If a file is unreadable or invalid.
  */
-export async function readTlsFiles({ section, cert, key, ca }: TlsFiles, known?: TlsMaterial): Promise<TlsMaterial> {
+export async function readTlsFiles(
+  { section, cert, key, ca }: ConfiguredTlsFiles,
+  known?: TlsMaterial,
+): Promise<TlsMaterial> {
   return {
     cert: await readCertificates(`${section}.tls_cert`, cert, known?.cert),
     key: await readKey(`${section}.tls_key`, key, known?.key),

@@ -8,7 +8,7 @@ import { once } from "node:events";
 import type { AddressInfo } from "node:net";
 import tls from "node:tls";
 import { messageOf } from "../../../base/mod.ts";
-import { TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
+import { type ConfiguredTlsFiles, TlsError, type TlsMaterial } from "./files.ts";
 
 /** The time limit for the test handshake. A busy machine must not keep a node from starting. */
 const HANDSHAKE_TIMEOUT_MS = 60_000;
@@ -20,7 +20,7 @@ const HANDSHAKE_TIMEOUT_MS = 60_000;
  * @throws {TlsError} If the handshake fails or times out.
  */
 export async function testHandshake(
-  files: TlsFiles,
+  files: ConfiguredTlsFiles,
   { cert, key }: TlsMaterial,
   authorities: string,
   { isClientCertificate }: { readonly isClientCertificate: boolean },

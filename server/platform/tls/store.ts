@@ -6,16 +6,16 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { logger } from "../observe/logger.ts";
-import { FileWatcher } from "./file_watcher.ts";
-import { leafCertificate, readTlsFiles, type TlsFiles, type TlsMaterial } from "./files.ts";
 import { type CertificateExpiry, firstExpiry } from "./chain.ts";
+import { FileWatcher } from "./file_watcher.ts";
+import { type ConfiguredTlsFiles, leafCertificate, readTlsFiles, type TlsMaterial } from "./files.ts";
 import { type CertificateUsage, subjectOf, ValidityError, verifyTls } from "./verify.ts";
 
 const LOG = logger("tls");
 
 /** A certificate's files and its use. */
 export interface TlsRequirement {
-  readonly files: TlsFiles;
+  readonly files: ConfiguredTlsFiles;
   readonly use: CertificateUsage;
   /** Whether clients must present a certificate signed by `files.ca`. */
   readonly requiresClientCertificate: boolean;

@@ -8,7 +8,7 @@ import { createPrivateKey, type X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { present } from "../../../base/mod.ts";
 import { certificationPath, type PathEntry } from "./chain.ts";
-import { leafCertificate, parseCertificates, TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
+import { type ConfiguredTlsFiles, leafCertificate, parseCertificates, TlsError, type TlsMaterial } from "./files.ts";
 import { testHandshake } from "./loopback_handshake.ts";
 
 /**
@@ -36,7 +36,7 @@ export interface CertificateUsage {
  * @throws {TlsError} If the certificate would be rejected; the message gives the remedy.
  */
 export async function verifyTls(
-  files: TlsFiles,
+  files: ConfiguredTlsFiles,
   material: TlsMaterial,
   { name, isClientCertificate }: CertificateUsage,
 ): Promise<void> {
@@ -73,7 +73,7 @@ function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
-function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
+function checkDates(files: ConfiguredTlsFiles, { file, certificate }: PathEntry): void {
   const now = new Date();
   const setting = `${files.section}.tls_${file}`;
   const description = `the certificate of ${subjectOf(certificate)} in ${files[file]}`;
@@ -95,7 +95,7 @@ function checkDates(files: TlsFiles, { file, certificate }: PathEntry): void {
 
 /** Checks that the certification path ends at a trusted CA. */
 function checkChain(
-  { section, cert, ca }: TlsFiles,
+  { section, cert, ca }: ConfiguredTlsFiles,
   path: readonly PathEntry[],
   authorities: readonly X509Certificate[],
 ): void {
@@ -117,7 +117,7 @@ function checkChain(
 
 /** Throws a {@linkcode TlsError} unless a certificate names the host by which others reach this node. */
 export function checkCertificateName(
-  { section, cert }: Pick<TlsFiles, "section" | "cert">,
+  { section, cert }: Pick<ConfiguredTlsFiles, "section" | "cert">,
   leaf: X509Certificate,
   { host, setting }: CertificateUsage["name"],
 ): void {
@@ -141,7 +141,11 @@ export function checkCertificateName(
 }
 
 /** Checks the extended key usage. A certificate without that extension is valid for all purposes. */
-function checkPurpose({ section, cert }: TlsFiles, leaf: X509Certificate, isClientCertificate: boolean): void {
+function checkPurpose(
+  { section, cert }: ConfiguredTlsFiles,
+  leaf: X509Certificate,
+  isClientCertificate: boolean,
+): void {
   const bytes = leaf.raw.toString("hex");
   if (!bytes.includes(PURPOSES_EXTENSION)) return;
 

@@ -17,7 +17,7 @@ import { bytesOfRawText, errorResponse } from "../../../pg/protocol/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { downloadName, type TunnelId } from "./download_names.ts";
-import { downloadInto, type Frames, framesOf } from "./frames.ts";
+import { downloadInto, framesOf, type TunnelFrames } from "./frames.ts";
 
 /** Each session takes a connection to both peer ports, which Raft needs too. */
 const MAX_SESSIONS = 20;
@@ -52,7 +52,7 @@ export class TunnelClientEnd {
   }
 
   /** Returns what a client sends; null if no client has this download name. */
-  serveDownload(name: string): Frames | null {
+  serveDownload(name: string): TunnelFrames | null {
     const client = this.#clients.get(name);
     return client ? framesOf(client, this.node.clock) : null;
   }

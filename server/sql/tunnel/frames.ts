@@ -24,7 +24,7 @@ const HEADER_BYTES = 2;
 const MAX_PAYLOAD_BYTES = 0xffff;
 
 /** The body of a download. Each chunk is one whole frame. */
-export type Frames = ReadableStream<Uint8Array<ArrayBuffer>>;
+export type TunnelFrames = ReadableStream<Uint8Array<ArrayBuffer>>;
 
 /** How a download into a connection has ended. */
 export type DownloadOutcome =
@@ -35,7 +35,7 @@ export type DownloadOutcome =
   | { readonly kind: "interrupted"; readonly reason: string };
 
 /** Streams what a connection sends as frames. If the peer cancels the stream, that closes the connection. */
-export function framesOf(connection: Deno.Conn, clock: Clock): Frames {
+export function framesOf(connection: Deno.Conn, clock: Clock): TunnelFrames {
   const buffer = new Uint8Array(HEADER_BYTES + MAX_PAYLOAD_BYTES);
   // A read that outlasts the keep-alive interval stays pending for the next pull.
   let pendingRead: Promise<number | "closed"> | null = null;

@@ -7,7 +7,7 @@ import type { Scope } from "../../../base/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { downloadName, type TunnelId } from "./download_names.ts";
-import { downloadInto, type Frames, framesOf } from "./frames.ts";
+import { downloadInto, framesOf, type TunnelFrames } from "./frames.ts";
 
 const LOG = logger("node");
 
@@ -20,7 +20,7 @@ export async function openServerEnd(
   scope: Scope,
   socketPath: string,
   tunnel: TunnelId,
-): Promise<Frames | null> {
+): Promise<TunnelFrames | null> {
   const server = await Deno.connect({ transport: "unix", path: socketPath })
     .catch(logAtDebug("An SQL tunnel could not connect"));
   if (!server) return null;

@@ -12,7 +12,7 @@ import { socketIn } from "../../../pg/instance/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { type SocketAddress, TunnelClientEnd } from "./client_end.ts";
 import { parseServerDownloadName } from "./download_names.ts";
-import type { Frames } from "./frames.ts";
+import type { TunnelFrames } from "./frames.ts";
 import { openServerEnd } from "./server_end.ts";
 
 /** How long a stop waits for sessions. One whose client does not read may never end. */
@@ -39,7 +39,7 @@ export class SqlTunnels {
   }
 
   /** Serves either direction of a tunnel. Returns null if the name belongs to no tunnel. */
-  async #serveDownload(name: string): Promise<Frames | null> {
+  async #serveDownload(name: string): Promise<TunnelFrames | null> {
     const tunnel = parseServerDownloadName(name);
     if (!tunnel) return this.#clientEnd.serveDownload(name);
     // A request for the server's direction opens a new tunnel to the local PostgreSQL.

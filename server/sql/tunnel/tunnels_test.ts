@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { present, Scope, systemClock, writeAll } from "../../../base/mod.ts";
 import { socketIn } from "../../../pg/instance/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
-import type { Frames } from "./frames.ts";
+import type { TunnelFrames } from "./frames.ts";
 import { SqlTunnels } from "./tunnels.ts";
 
 const PORT = 5432;
@@ -14,7 +14,7 @@ Deno.test("a tunnel reports a server that is down, and carries bytes both ways o
   scope.defer(() => Deno.remove(root, { recursive: true }));
 
   // The nodes register in the order of their IDs.
-  const downloads: ((name: string) => Promise<Frames | null>)[] = [];
+  const downloads: ((name: string) => Promise<TunnelFrames | null>)[] = [];
   async function* download({ id }: { id: number }, name: string): AsyncGenerator<Uint8Array> {
     yield* present(await downloads[id - 1]?.(name), "the download");
   }

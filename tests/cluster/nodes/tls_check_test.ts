@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { firstExpiry } from "../../../server/platform/tls/chain.ts";
-import { verifyTls } from "../../../server/platform/tls/verify.ts";
-import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
-import { readTlsFiles, TlsError, type TlsFiles } from "../../../server/platform/tls/files.ts";
 import { configureLogging } from "../../../server/platform/observe/logging.ts";
+import { firstExpiry } from "../../../server/platform/tls/chain.ts";
+import { type ConfiguredTlsFiles, readTlsFiles, TlsError } from "../../../server/platform/tls/files.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
+import { verifyTls } from "../../../server/platform/tls/verify.ts";
 import {
   type Authority,
   type CertificateFiles,
@@ -113,7 +113,7 @@ const CASES: readonly Case[] = [
   },
 ];
 
-function filesOf({ ours }: Ground, { cert, key, ca }: CertificateFiles & { readonly ca?: string }): TlsFiles {
+function filesOf({ ours }: Ground, { cert, key, ca }: CertificateFiles & { readonly ca?: string }): ConfiguredTlsFiles {
   return { section: "raft", cert, key, ca: ca ?? ours.ca };
 }
 
@@ -128,7 +128,7 @@ async function withGround(run: (ground: Ground) => Promise<void>): Promise<void>
   });
 }
 
-async function check(files: TlsFiles): Promise<void> {
+async function check(files: ConfiguredTlsFiles): Promise<void> {
   await verifyTls(files, await readTlsFiles(files), USE);
 }
 

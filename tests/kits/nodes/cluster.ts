@@ -3,7 +3,8 @@ import { tmpdir } from "node:os";
 import { basename, dirname, join, resolve } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { LocalNode } from "../../../cli/lab/node.ts";
+import { LabNode } from "../../../cli/lab/node.ts";
+import { INIT } from "../../wording/patterns/init.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { tryTool } from "../programs.ts";
 import { NodeClient } from "./client.ts";
@@ -13,7 +14,6 @@ import { type ManagedProcess, startProcess } from "./process.ts";
 import { IS_IN_LANE, RUN_PGRAFT } from "./program.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes, userVariable } from "./user.ts";
-import { INIT } from "../../wording/patterns/init.ts";
 
 const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 3000;
@@ -442,7 +442,7 @@ function startNode(root: string, options: ClusterOptions, place: NodeLocation, f
   const ca = options.init && Deno.readTextFileSync(join(initDirectory(root, 1), "ca.crt"));
   const client = new NodeClient({ api, token, ca });
   // Two nodes may have one ID, so each has a directory for its log.
-  const node = new LocalNode(Deno.makeTempDirSync({ dir: logsOf(root) }), { ...place, host: HOST, ports: {} });
+  const node = new LabNode(Deno.makeTempDirSync({ dir: logsOf(root) }), { ...place, host: HOST, ports: {} });
   node.command = commandOf(options, id);
   Deno.writeTextFileSync(node.logFile, "");
 

@@ -1,9 +1,9 @@
 import { describeLogEvent, type HostPort, nextRandom, type PortState, present } from "../../../base/mod.ts";
 import {
+  type AgentHost,
   type AgentOptions,
   type AgentPorts,
   AgentReports,
-  type Machine,
   type OnStop,
   peerAgentPorts,
   startAgent,
@@ -258,7 +258,7 @@ function broadcast({ sim, node, agent }: Scheduler, report: AgentReport): void {
 }
 
 /** The agent's files, and its probes of other members. A member's port number is its id. */
-function machineOf(scheduler: Scheduler): Machine {
+function machineOf(scheduler: Scheduler): AgentHost {
   const { sim, node } = scheduler;
   const reach = ({ port }: HostPort): SimPgNode | null => {
     const other = sim.nodes.get(port);

@@ -85,3 +85,11 @@ Deno.test("a folder imports only what its mod.ts allows", () => {
   });
   assertEquals(violations, []);
 });
+
+Deno.test("no two exported types of the shipped code share a name", () => {
+  const declarations = [...FOLDERS.values()].flat().flatMap((path) =>
+    Array.from(read(path).matchAll(/^export (?:interface|type|class) (\w+)/gm), ([, name]) => ({ name, path }))
+  );
+  const shared = Map.groupBy(declarations, ({ name }) => name).values().filter((group) => group.length > 1);
+  assertEquals([...shared], []);
+});

@@ -6,7 +6,7 @@
  */
 import { quoteShellWord } from "../../../../base/mod.ts";
 import { DAY_MS, type Facts, type MemberFacts } from "../facts.ts";
-import type { Draft, Drafts, Rule } from "../rule.ts";
+import type { Drafts, FindingDraft, Rule } from "../rule.ts";
 
 const EXPIRY_WARNING_DAYS = 14;
 
@@ -77,7 +77,7 @@ function* checkCertificates({ name, nowMs, certificates }: MemberFacts): Drafts 
     const isValid = days > 0;
     const isUrgent = days < 1;
     const expires = isValid ? "expires" : "expired";
-    const draft: Draft = {
+    const draft: FindingDraft = {
       severity: isValid ? "warning" : "problem",
       code: isUrgent ? "certificate_expiry" : "certificate",
       title: `a certificate of ${owner} ${describeExpiry(days)}`,

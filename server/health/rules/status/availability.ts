@@ -10,7 +10,7 @@ import { isNodeUnreachable, type LayoutJson } from "../../../status/schemas.ts";
 import { recoveryCommand } from "../../../status/service.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
-import type { Cause, Draft, Drafts, Rule } from "../rule.ts";
+import type { Cause, Drafts, FindingDraft, Rule } from "../rule.ts";
 import { EXPLAIN } from "../suggested_commands.ts";
 import { linkFaultsOf, outageOf } from "./causes.ts";
 
@@ -37,7 +37,7 @@ function* checkAvailability(facts: Facts): Drafts {
   else yield* checkFaultTolerance(facts);
 }
 
-function removedFinding(facts: Facts): Draft {
+function removedFinding(facts: Facts): FindingDraft {
   return {
     severity: "problem",
     code: "no_quorum",
@@ -49,7 +49,7 @@ function removedFinding(facts: Facts): Draft {
   };
 }
 
-function noQuorumFinding(facts: Facts): Draft {
+function noQuorumFinding(facts: Facts): FindingDraft {
   const unreachable = facts.members.filter(isNodeUnreachable);
   const missing = unreachable.map(({ name }) => name).join(", ");
   return {
@@ -64,7 +64,7 @@ function noQuorumFinding(facts: Facts): Draft {
   };
 }
 
-function notWritableFinding(facts: Facts): Draft {
+function notWritableFinding(facts: Facts): FindingDraft {
   const causes = whyNotWritable(facts);
   if (isUpgradePause(facts)) causes.push({ code: "upgrade" });
   return {

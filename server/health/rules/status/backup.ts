@@ -5,7 +5,7 @@
  */
 import type { BackupProblem } from "../../../../pg/backup/archive/mod.ts";
 import type { Facts } from "../facts.ts";
-import { type Draft, type Drafts, type Rule, WRITES_STOP } from "../rule.ts";
+import { type Drafts, type FindingDraft, type Rule, WRITES_STOP } from "../rule.ts";
 
 const BACKUP_LIST = "pgraft ctl backup list";
 
@@ -18,7 +18,7 @@ function* checkBackupProblems(facts: Facts): Drafts {
   for (const problem of facts.backupProblems) yield problemDraft(problem, facts);
 }
 
-function problemDraft({ severity, code, title, text }: BackupProblem, { primary, nameOf }: Facts): Draft {
+function problemDraft({ severity, code, title, text }: BackupProblem, { primary, nameOf }: Facts): FindingDraft {
   const draft = { severity, code, title, text, command: BACKUP_LIST };
   switch (code) {
     case "backup_repository":

@@ -5,9 +5,9 @@
  * @module
  */
 import { quoteShellWord } from "../../../../base/mod.ts";
-import { asSuperuser, clientOptions, queryOn, quoteRoleDefault, serverLog } from "../suggested_commands.ts";
 import type { Facts, MemberFacts } from "../facts.ts";
-import type { Draft, Drafts, Rule } from "../rule.ts";
+import type { Drafts, FindingDraft, Rule } from "../rule.ts";
+import { asSuperuser, clientOptions, queryOn, quoteRoleDefault, serverLog } from "../suggested_commands.ts";
 
 /** About half of the age at which PostgreSQL refuses writes. */
 const MAX_XID_AGE = 1_000_000_000;
@@ -87,7 +87,7 @@ function* checkHiddenWarnings(member: MemberFacts, { primary }: Facts): Drafts {
   const { id, server } = member;
   if (!server || id !== primary?.id) return;
 
-  const draftFor = (scope: string, advice: string, command: string): Draft => ({
+  const draftFor = (scope: string, advice: string, command: string): FindingDraft => ({
     severity: "warning",
     code: "hidden_warnings",
     subject: scope,

@@ -19,7 +19,7 @@ import {
   memberOf,
 } from "../facts.ts";
 import { isStartingNormally } from "../planned_work.ts";
-import { type Cause, type Draft, type Drafts, type Rule, WRITES_STOP } from "../rule.ts";
+import { type Cause, type Drafts, type FindingDraft, type Rule, WRITES_STOP } from "../rule.ts";
 import { FINISH_UPGRADE, serverLog } from "../suggested_commands.ts";
 import { fullDiskOf, linkFaultsOf, outageOf } from "./causes.ts";
 
@@ -65,7 +65,7 @@ function* checkNodeState(member: MemberFacts, facts: Facts): Drafts {
   }
 }
 
-function unreachableDraft(member: MemberFacts): Draft {
+function unreachableDraft(member: MemberFacts): FindingDraft {
   const { name, failure } = member;
   const detail = failure ?? "Check the host and the network, and start pgraft if it is not running";
   return {
@@ -78,7 +78,7 @@ function unreachableDraft(member: MemberFacts): Draft {
   };
 }
 
-function keptForRollbackDraft({ name }: MemberFacts, upgrade: NonNullable<Facts["upgrade"]>): Draft {
+function keptForRollbackDraft({ name }: MemberFacts, upgrade: NonNullable<Facts["upgrade"]>): FindingDraft {
   return {
     severity: "warning",
     code: "rollback_standby",
@@ -89,7 +89,7 @@ function keptForRollbackDraft({ name }: MemberFacts, upgrade: NonNullable<Facts[
   };
 }
 
-function stoppedByOperatorDraft({ id, name }: MemberFacts): Draft {
+function stoppedByOperatorDraft({ id, name }: MemberFacts): FindingDraft {
   return {
     severity: "problem",
     code: "server",
@@ -99,7 +99,7 @@ function stoppedByOperatorDraft({ id, name }: MemberFacts): Draft {
   };
 }
 
-function outOfServiceDraft(member: MemberFacts, facts: Facts): Draft {
+function outOfServiceDraft(member: MemberFacts, facts: Facts): FindingDraft {
   return {
     severity: "problem",
     code: "server",
@@ -147,7 +147,7 @@ function whyNotServing(member: MemberFacts, facts: Facts): Cause[] {
 }
 
 /** Reports a node that could not be measured, so that it does not count as healthy. */
-function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
+function unmeasuredDraft(member: MemberFacts, { primary }: Facts): FindingDraft {
   const { id, name, failure, disks = [] } = member;
   const causes: Cause[] = [
     { code: "disk_unknown", memberId: id },
@@ -158,7 +158,7 @@ function unmeasuredDraft(member: MemberFacts, { primary }: Facts): Draft {
   if (id === primary?.id) causes.push(...WRITES_STOP);
 
   const reason = failure ?? "The first health check has not completed yet";
-  const draft: Draft = {
+  const draft: FindingDraft = {
     severity: "problem",
     code: "state_unknown",
     title: `the state of ${name} is unknown`,
