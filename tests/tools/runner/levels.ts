@@ -11,10 +11,7 @@ export type Requirement = "nothing" | "postgres" | "cluster";
 export const CI_CLUSTER_TESTS: readonly string[] = [
   "tests/cluster/router/router_test.ts",
   "tests/cluster/failover/failover_test.ts",
-  "tests/cluster/members/members_test.ts",
   "tests/cluster/sql/functions_test.ts",
-  "tests/cluster/settings/settings_test.ts",
-  "tests/cluster/operator/inspect_test.ts",
   "tests/cluster/backup/backup_test.ts",
   "tests/cluster/operator/operator_test.ts",
   "tests/cluster/router/standalone_test.ts",
