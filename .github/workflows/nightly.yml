@@ -1,4 +1,4 @@
-# The gate's pending jobs. A failure prints the command that repeats it.
+# The pending jobs of the gate and the soak. A failure prints the command that repeats it.
 name: nightly
 
 on:
@@ -15,11 +15,12 @@ jobs:
       fail-fast: false
       matrix:
         jobs:
-          - check examples unit postgres sim
-          - cluster
-          - fuzz
-          - incidents
-          - install
+          - gate check examples unit postgres sim fuzz
+          - gate cluster
+          - gate incidents
+          - gate install
+          - soak cluster
+          - soak fuzz
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:
@@ -33,7 +34,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/install --gate
-      - run: npx -y deno@2.9.6 task gate ${{ matrix.jobs }} --minutes 340
+      - run: npx -y deno@2.9.6 task ${{ matrix.jobs }} --minutes 340
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         if: always()
         with:

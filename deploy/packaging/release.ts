@@ -17,19 +17,23 @@ import { releaseBlockers, releaseNotes, type ReleaseSource } from "./release_rul
 import { DIST, printBuilt, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
 import { requireVersion } from "./verify.ts";
 
+async function hasPassed(suite: "gate" | "soak"): Promise<boolean> {
+  const status = new Deno.Command(Deno.execPath(), { args: ["task", suite, "--status"], cwd: SOURCE_ROOT });
+  return (await status.output()).success;
+}
+
 async function readSource({ hasStandIns }: Dependencies): Promise<ReleaseSource> {
   const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
   // `deno task jsr` changes these two files.
   const changes = await runBuildTool("git", ["status", "--porcelain", "--", ":!deno.json", ":!deno.lock"]);
-  const gate = await new Deno.Command(Deno.execPath(), { args: ["task", "gate", "--status"], cwd: SOURCE_ROOT })
-    .output();
   return {
     version: VERSION,
     changelog: await readSourceText("CHANGELOG.md"),
     tags: tags.split("\n"),
     isClean: changes === "",
     hasStandIns,
-    hasPassedGate: gate.success,
+    hasPassedGate: await hasPassed("gate"),
+    hasPassedSoak: await hasPassed("soak"),
   };
 }
 

@@ -9,6 +9,8 @@ export interface ReleaseSource {
   readonly hasStandIns: boolean;
   /** Whether the record shows that every job of the gate has passed on this code. */
   readonly hasPassedGate: boolean;
+  /** The same for the soak. */
+  readonly hasPassedSoak: boolean;
 }
 
 /** Returns the changelog's section for a version; empty if there is none. */
@@ -23,6 +25,8 @@ export function releaseBlockers(source: ReleaseSource): string[] {
   const blockers: string[] = [];
   if (releaseNotes(source) === "") blockers.push(`Add the section [${version}] to CHANGELOG.md`);
   if (!source.hasPassedGate) blockers.push("Pass every job of the gate: deno task gate");
+  const isPatchRelease = !/^\d+\.\d+\.0(?!\d)/.test(version);
+  if (!isPatchRelease && !source.hasPassedSoak) blockers.push("Pass every job of the soak: deno task soak");
   if (!source.isClean) blockers.push("Commit all changes");
   if (!tags.includes(`v${version}`)) blockers.push(`Tag the commit as v${version}`);
   if (source.hasStandIns) blockers.push("Replace the stand-ins for @std: deno task jsr");

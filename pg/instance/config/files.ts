@@ -18,7 +18,7 @@ import { ACTIVE_HBA_FILE, ACTIVE_IDENT_FILE } from "../host/layout.ts";
 import type { InstanceOptions } from "../host/options.ts";
 import { type BadLine, commentOut, findFatalAlterations } from "./bad_lines.ts";
 import { CertificateCopies } from "./certificates.ts";
-import { type HbaAccess, formatHba, formatIdent, OWNED_FILE_MARK } from "./hba.ts";
+import { formatHba, formatIdent, type HbaAccess, OWNED_FILE_MARK } from "./hba.ts";
 import { ParameterFile } from "./parameter_file.ts";
 import { primaryConninfo, type ReplicationLogin, type UpstreamConnection, writePassFile } from "./replication_login.ts";
 import { logDestination, STEADY_SETTINGS } from "./settings.ts";

@@ -42,6 +42,20 @@ function formatShare(share: number): string {
   return `${formatFigure(share * 100)}% of the CPU time (limit: ${MAX_FOREIGN_SHARE * 100}%)`;
 }
 
+/** The share of all CPU time that is in use during the next milliseconds. */
+export async function sampleBusyShare(durationMs: number): Promise<number> {
+  return (await cpuSharesDuring(() => delay(durationMs))).busy;
+}
+
+/** Says how much CPU time other work uses; null if the machine is quiet. */
+export async function describeForeignWork(): Promise<string | null> {
+  let busy = 1;
+  for (let sample = 0; sample < MAX_SAMPLES && busy > MAX_FOREIGN_SHARE; sample++) {
+    busy = await sampleBusyShare(SAMPLE_MS);
+  }
+  return busy > MAX_FOREIGN_SHARE ? `other work uses ${formatShare(busy)}` : null;
+}
+
 /**
  * Runs a benchmark unless the machine is busy, and fails it if the hypervisor took too much CPU time meanwhile. Local
  * work that starts after the benchmark is not detected.
@@ -51,12 +65,9 @@ export async function runOnQuietMachine(run: () => Promise<void>): Promise<void>
     print(`${ALLOW_BUSY_VARIABLE} is set: the machine may be busy, so do not rely on the timings.`);
     return await run();
   }
-  let busy = 1;
-  for (let sample = 0; sample < MAX_SAMPLES && busy > MAX_FOREIGN_SHARE; sample++) {
-    ({ busy } = await cpuSharesDuring(() => delay(SAMPLE_MS)));
-  }
-  if (busy > MAX_FOREIGN_SHARE) {
-    print(`The machine is busy, so nothing was measured: other work uses ${formatShare(busy)}.`);
+  const foreignWork = await describeForeignWork();
+  if (foreignWork !== null) {
+    print(`The machine is busy, so nothing was measured: ${foreignWork}.`);
     print(`Stop that work, or set ${ALLOW_BUSY_VARIABLE}=1 if the timings do not matter.`);
     Deno.exitCode = 1;
     return;

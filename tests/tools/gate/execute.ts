@@ -10,8 +10,8 @@ import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { type TestCommand, testCommand } from "../runner/command.ts";
 import { formatProblems, lacksProgram, type TestCase } from "../runner/report.ts";
-import { type GateJob, matches, POSTGRES } from "./jobs.ts";
-import type { Run } from "./record.ts";
+import { type GateJob, lockOf, POSTGRES } from "./jobs.ts";
+import { type Usage, UsageMeter } from "./usage.ts";
 
 export interface Execution {
   /** The path of the bundle that nodes run. */
@@ -26,9 +26,12 @@ export interface Execution {
 }
 
 export interface Outcome {
-  readonly result: Run["result"];
+  /** `skipped`: a program was missing, so some or all of the job's tests did not run. */
+  readonly result: "passed" | "failed" | "skipped" | "interrupted";
   /** What failed or is missing, and what to do about it. */
   readonly details: readonly string[];
+  /** Absent if the job did not start. */
+  readonly usage?: Usage;
 }
 
 /** Where `.ci/install --gate` installs the programs that Debian lacks. */
@@ -37,6 +40,9 @@ const INSTALL_HINT = "Install what is missing, as root: .ci/install --gate";
 const JOB_TIMEOUT_MS = 90 * 60_000;
 /** The time that a job with a longer fixed duration gets for its setup and final checks. */
 const OVERTIME_MS = 30 * 60_000;
+const MAX_FAILURE_CHARACTERS = 400;
+/** How the programs of the gate begin the description of a failure. */
+const FAILURE_START = /^.{0,12}\b(?:error:|\w*Error:|FAILED|Failed\b)/m;
 /** `setsid` keeps Ctrl-C from the job, so that only the sandbox stops it. */
 const SANDBOX = [
   ...["setsid", "unshare", "--pid", "--mount", "--ipc", "--fork", "--mount-proc", "--kill-child"],
@@ -56,7 +62,7 @@ function environmentOf(job: GateJob, directory: string, { bundle, lane }: Execut
     [BUNDLE_VARIABLE]: bundle,
     [LANE_VARIABLE]: lane,
     GATE_POSTGRES: job.postgres === null ? "" : installationOf(job.postgres),
-    GATE_CONTAINERS: String(matches(job, "install")),
+    GATE_CONTAINERS: String(lockOf(job) === "containers"),
     TEST_OLDEST_BIN_DIR: `${installationOf(POSTGRES.oldest)}/bin`,
     TEST_NEW_BIN_DIR: `${installationOf(POSTGRES.newest)}/bin`,
     TEST_EARLIER_MINOR_BIN_DIR: `${installationOf("earlier-minor")}/bin`,
@@ -70,20 +76,21 @@ async function commandOf({ work }: GateJob, directory: string, { seed, args }: E
   return { argv: [...argv, ...args], readCases: () => Promise.resolve([]) };
 }
 
-/** Runs a command in the sandbox until it exits or `signal` aborts, and returns whether it succeeded. */
+/** Runs a command in the sandbox until it exits or `signal` aborts. */
 async function runSandboxed(
   argv: readonly string[],
   env: Record<string, string>,
   { output, signal }: Pick<Execution, "output" | "signal">,
-): Promise<boolean> {
+): Promise<{ isSuccess: boolean; usage: Usage }> {
   const [command = "", ...args] = [...SANDBOX, ...argv];
   const child = new Deno.Command(command, { args, env, cwd: REPOSITORY_ROOT, stdin: "piped", stdout: "piped" }).spawn();
+  using meter = new UsageMeter(child.pid);
   const copying = child.stdout.pipeTo(output, { preventClose: true });
   const aborted = new Promise((resolve) => signal.addEventListener("abort", resolve));
   if (!signal.aborted) await Promise.race([copying, aborted]);
   await child.stdin.close();
   await copying;
-  return (await child.status).success;
+  return { isSuccess: (await child.status).success, usage: meter.usage };
 }
 
 /** The outcome of a job that ran to its end. */
@@ -95,6 +102,20 @@ export function judge({ work }: GateJob, isSuccess: boolean, cases: readonly Tes
   return { result: "passed", details };
 }
 
+/** Returns the first failure of a job as one line for the record, without the paths of this machine. */
+export function firstFailure(details: readonly string[], log: string): string {
+  const start = log.search(FAILURE_START);
+  const fromLog = start < 0 ? log.trimEnd().split("\n").at(-1) ?? "" : log.slice(start);
+  const text = details.find((detail) => !detail.startsWith("Skipped: ")) ?? fromLog;
+  const [beforeStack = ""] = text.split(/\n\s*(?:at |deno task )/, 1);
+  return beforeStack
+    .replaceAll(`${REPOSITORY_ROOT}/`, "")
+    .replaceAll(/\/\S*\/pgraft-[\da-f]{8,}/g, "TMPDIR")
+    .replaceAll(/\s+/g, " ")
+    .trim()
+    .slice(0, MAX_FAILURE_CHARACTERS);
+}
+
 export async function execute(job: GateJob, execution: Execution): Promise<Outcome> {
   if (job.postgres !== null && !await pathExists(`${installationOf(job.postgres)}/bin/postgres`)) {
     return { result: "skipped", details: [`PostgreSQL ${job.postgres} is not installed in ${TOOLS}`, INSTALL_HINT] };
@@ -104,7 +125,8 @@ export async function execute(job: GateJob, execution: Execution): Promise<Outco
     // It replaces /tmp, also for the nodes' user.
     await Deno.chmod(directory, 0o1777);
     const env = environmentOf(job, directory, execution);
-    if (!await runSandboxed(["true"], env, execution) && !execution.signal.aborted) {
+    const trial = await runSandboxed(["true"], env, execution);
+    if (!trial.isSuccess && !execution.signal.aborted) {
       return {
         result: "skipped",
         details: ["Cannot create namespaces: run as root, and a container with --privileged"],
@@ -115,10 +137,10 @@ export async function execute(job: GateJob, execution: Execution): Promise<Outco
     const timeoutMs = Math.max(JOB_TIMEOUT_MS, job.expectedSeconds * 1000 + OVERTIME_MS);
     const timeout = AbortSignal.timeout(timeoutMs);
     const signal = AbortSignal.any([execution.signal, timeout]);
-    const isSuccess = await runSandboxed(command.argv, env, { output: execution.output, signal });
+    const { isSuccess, usage } = await runSandboxed(command.argv, env, { output: execution.output, signal });
     if (execution.signal.aborted) return { result: "interrupted", details: [] };
-    if (timeout.aborted) return { result: "failed", details: [`It timed out after ${timeoutMs / 60_000} min`] };
-    return judge(job, isSuccess, await command.readCases());
+    if (timeout.aborted) return { result: "failed", details: [`It timed out after ${timeoutMs / 60_000} min`], usage };
+    return { ...judge(job, isSuccess, await command.readCases()), usage };
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

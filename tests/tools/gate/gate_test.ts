@@ -1,14 +1,15 @@
-import { assertEquals } from "@std/assert";
-import { dirname, join } from "node:path";
+import { assert, assertEquals, assertNotEquals, assertThrows } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { stagingFolder } from "../../../deploy/packaging/tools.ts";
-import { needing, runTool } from "../../kits/programs.ts";
+import { needing } from "../../kits/programs.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { listFiles } from "../runner/jobs.ts";
 import type { TestCase } from "../runner/report.ts";
-import { judge } from "./execute.ts";
-import { hashSources } from "./hash.ts";
-import { discoverJobs } from "./jobs.ts";
-import { type JobStatus, RECORD_FILE, type Run, statusOf } from "./record.ts";
+import { firstFailure, judge, type Outcome } from "./execute.ts";
+import { seedOf } from "./gate.ts";
+import { discoverJobs, type GateJob } from "./jobs.ts";
+import { decidingRun, type Inputs, parseRecord, type Run, withRun } from "./record.ts";
+import { type Demand, nextJob } from "./schedule.ts";
+import { readWorkingTree, Sources } from "./sources.ts";
 
 const JOBS = await discoverJobs();
 
@@ -18,27 +19,48 @@ Deno.test("every test file belongs to a job, and job names are unique", async ()
   assertEquals(new Set(JOBS.map((job) => job.name)).size, JOBS.length);
 });
 
-Deno.test("a failure stays until the hash changes, and a skipped or interrupted job stays pending", () => {
-  const cases: [Run["result"][], JobStatus][] = [
-    [["passed"], "passed"],
-    [["failed", "passed"], "failed"],
-    [["passed", "failed"], "failed"],
-    [["skipped", "interrupted"], "pending"],
-    [["skipped", "interrupted", "passed"], "passed"],
+const INPUTS: Inputs = { product: "p", files: "f", harness: "h" };
+
+function run(result: Run["result"], fields: Partial<Run> = {}): Run {
+  return { job: "j", result, seconds: 1, cpus: 1, load: 1, seed: null, started: "", ...INPUTS, ...fields };
+}
+
+Deno.test("a failure stays until the product, the job's files or the harness change", () => {
+  const cases: [Run["result"][], Partial<Inputs>, Run["result"] | undefined][] = [
+    [["passed"], {}, "passed"],
+    [["failed", "passed"], {}, "failed"],
+    [["passed", "failed"], {}, "failed"],
+    [["passed"], { product: "new" }, undefined],
+    [["passed"], { files: "new" }, undefined],
+    [["passed"], { harness: "new" }, "passed"],
+    [["failed"], { product: "new" }, undefined],
+    [["failed"], { files: "new" }, undefined],
+    [["failed"], { harness: "new" }, undefined],
   ];
-  for (const [results, status] of cases) {
-    const record = results.map((result) => ({
-      hash: "a",
-      job: "j",
-      result,
-      seed: 1,
-      seconds: 1,
-      load: 1,
-      started: "",
-    }));
-    assertEquals(statusOf(record, "a", "j"), status);
-    assertEquals(statusOf(record, "b", "j"), "pending");
+  for (const [results, change, expected] of cases) {
+    const record = results.map((result) => run(result));
+    assertEquals(
+      decidingRun(record, "j", { ...INPUTS, ...change })?.result,
+      expected,
+      JSON.stringify([results, change]),
+    );
   }
+});
+
+Deno.test("the record keeps each job's latest run, and the failures of the newest product", () => {
+  const [other, failure, fixed] = [run("passed", { job: "k" }), run("failed"), run("passed", { files: "fixed" })];
+  assertEquals(withRun([run("passed", { product: "old" }), other, failure], fixed), [other, failure, fixed]);
+
+  const next = run("passed", { product: "next" });
+  assertEquals(withRun([other, failure, fixed], next), [other, next]);
+});
+
+Deno.test("lines of the old format are ignored with one warning, and a damaged line is an error", () => {
+  const old = JSON.stringify({ hash: "a", job: "j", result: "passed" });
+  const warnings: string[] = [];
+  const record = parseRecord([old, JSON.stringify(run("passed")), old].join("\n"), (text) => warnings.push(text));
+  assertEquals([record, warnings.length], [[run("passed")], 1]);
+  assertThrows(() => parseRecord("{}", () => {}), Error, "Line 1");
 });
 
 Deno.test("a job passes only if all of its tests ran, and a missing program hides no other failure", () => {
@@ -47,7 +69,7 @@ Deno.test("a job passes only if all of its tests ran, and a missing program hide
   const skipped: TestCase = { ...passed, outcome: "skipped" };
   const failed: TestCase = { ...passed, outcome: "failed" };
   const missing: TestCase = { ...failed, error: "NotFound: Failed to spawn 'java': entity not found" };
-  const cases: [isSuccess: boolean, TestCase[], Run["result"]][] = [
+  const cases: [isSuccess: boolean, TestCase[], Outcome["result"]][] = [
     [true, [passed], "passed"],
     [true, [], "failed"],
     [true, [passed, skipped], "skipped"],
@@ -58,27 +80,87 @@ Deno.test("a job passes only if all of its tests ran, and a missing program hide
   for (const [isSuccess, tests, result] of cases) assertEquals(judge(job, isSuccess, tests).result, result);
 });
 
-Deno.test(needing("the hash covers code and tests, but not the version, the record or prose", "git"), async () => {
-  await using root = await stagingFolder();
-  await runTool(["git", "init", root.path]);
-  const edits: [path: string, text: string, changesHash: boolean][] = [
-    ["deno.json", `{ "version": "1.0.0-rc.1", "links": [] }`, true],
-    ["a.ts", `"1.0.0"`, true],
-    ["deploy/chart/Chart.yaml", "name: a\nversion: 1.0.0-rc.1", true],
-    ["deno.json", `{ "version": "1.0.0" }`, false],
-    ["deploy/chart/Chart.yaml", "name: a\nversion: 1.0.0", false],
-    [RECORD_FILE, "{}", false],
-    ["docs/a.md", "Prose.", false],
-    ["docs/a.md", "Prose.\n\n```sh start\npgraft serve\n```", true],
-    ["a.ts", `"1.0.1"`, true],
-    ["tests/a_test.ts", "test()", true],
+Deno.test("the record has the first failure in one line, without a stack or this machine's paths", () => {
+  const assertion = `Failed: a test\n    AssertionError: 1 is not 2 in ${REPOSITORY_ROOT}/a.ts\n      at b.ts:1`;
+  const cases: [details: string[], log: string, expected: string][] = [
+    [["Skipped: b", assertion, "Failed: c"], "", "Failed: a test AssertionError: 1 is not 2 in a.ts"],
+    [[], "ready\n  12.5 Error: no /tmp/pgraft-0123abcd/x\n    at y\nlog", "12.5 Error: no TMPDIR/x"],
+    [[], "seed 1\nseed 2 lost a commit\n", "seed 2 lost a commit"],
   ];
-  let previous = "";
-  for (const [path, text, changesHash] of edits) {
-    await Deno.mkdir(dirname(join(root.path, path)), { recursive: true });
-    await Deno.writeTextFile(join(root.path, path), text);
-    const hash = await hashSources(root.path);
-    assertEquals(hash !== previous, changesHash, `${path}: ${text}`);
-    previous = hash;
+  for (const [details, log, expected] of cases) assertEquals(firstFailure(details, log), expected);
+});
+
+Deno.test("a job starts only if the CPUs, the locks and the time allow it", () => {
+  const job = (cpus: number, lock: Demand["lock"] = null, seconds = 60): Demand => ({ cpus, lock, seconds });
+  const cases: [name: string, next: Demand, running: Demand[], busy: number, starts: boolean][] = [
+    ["three light jobs", job(0.5), [job(0.5), job(0.5)], 0.5, true],
+    ["two single-threaded jobs", job(1), [job(1)], 0.5, true],
+    ["too much recorded CPU use", job(0.7), [job(0.6), job(0.6)], 0.5, false],
+    ["a busy machine", job(0.1), [job(0.1)], 0.9, false],
+    ["a heavy job on its own", job(2), [], 0, true],
+    ["an installation beside a cluster", job(0.5, "containers"), [job(0.5)], 0.3, true],
+    ["two installations", job(0.1, "containers"), [job(0.1, "containers")], 0, false],
+    ["an exclusive job beside another", job(0.1, "machine"), [job(0.1)], 0, false],
+    ["a job beside an exclusive one", job(0.1), [job(0.1, "machine")], 0, false],
+    ["a job that would miss the deadline", job(0.1, null, 601), [], 0, false],
+  ];
+  for (const [name, next, running, busy, starts] of cases) {
+    assertEquals(nextJob([next], running, { cpus: 2, busy, seconds: 600 }) !== undefined, starts, name);
   }
+});
+
+Deno.test(needing("an edit repeats exactly the jobs that depend on it", "git"), async (t) => {
+  const tree = await readWorkingTree(REPOSITORY_ROOT);
+  const keyOf = (sources: Sources, job: GateJob): string => {
+    const { product, files } = sources.inputsOf(job);
+    return product + files;
+  };
+  const before = new Sources(tree);
+  const keys = new Map(JOBS.map((job) => [job, keyOf(before, job)]));
+  const edit = (path: string, text: string | RegExp = /$/, replacement = "$& "): Sources => {
+    const edited = present(tree.get(path), path).replace(text, replacement);
+    assertNotEquals(edited, tree.get(path));
+    return new Sources(new Map([...tree, [path, edited]]));
+  };
+  const repeatedBy = (after: Sources): string[] =>
+    JOBS.filter((job) => keyOf(after, job) !== keys.get(job)).map(({ name }) => name);
+  // These paths are assembled, so that this test does not depend on the files that it edits.
+  const inTests = (path: string): string => ["tests", path].join("/");
+
+  await t.step("shipped code: every job, with new seeds", () => {
+    const after = edit("raft/mod.ts");
+    assertEquals(repeatedBy(after).length, JOBS.length);
+    assert(JOBS.some((job) => seedOf(job, after.product) !== seedOf(job, before.product)));
+  });
+  await t.step("a test: its job, with the same product", () => {
+    assertEquals(repeatedBy(edit(inTests("cluster/failover/failover_test.ts"))), ["cluster/failover/failover"]);
+    assertEquals(repeatedBy(edit("base/bytes_test.ts")).length, 1);
+  });
+  await t.step("a script or a snapshot: the job that reads it", () => {
+    assertEquals(repeatedBy(edit(inTests("cluster/setup/timer_spy.ts"))), ["cluster/setup/idle"]);
+    assertEquals(repeatedBy(edit(inTests("wording/snapshots/cli/patronictl.snap"))).length, 1);
+  });
+  await t.step("an incident's replay or expected outcome: that incident", () => {
+    const replay = edit(inTests("incidents/replays/network.ts"), '"network/packet-loss": {');
+    assertEquals(repeatedBy(replay), ["incidents/network/packet-loss"]);
+    const outcome = edit(inTests("incidents/catalog.ts"), 'id: "hosts/frozen-manager",');
+    assertEquals(repeatedBy(outcome), ["incidents/hosts/frozen-manager"]);
+  });
+  await t.step("a kit: the jobs that import it", () => {
+    const repeated = repeatedBy(edit(inTests("kits/postgres/session_kit.ts")));
+    assertEquals(["cluster/router/full", "sim/search"].map((name) => repeated.includes(name)), [true, false]);
+  });
+  await t.step("a page: the jobs that run its blocks, unless only its prose changes", () => {
+    const page = ["docs", "start", "docker.md"].join("/");
+    assert(repeatedBy(edit(page, "```sh up\n")).includes("install/compose"));
+    assert(!repeatedBy(edit(page)).includes("install/compose"));
+  });
+  await t.step("the version: no job", () => {
+    const { version } = JSON.parse(tree.get("deno.json") ?? "{}");
+    const released = new Map(tree);
+    for (const [path, text] of tree) {
+      if (/^deno\.json$|Chart\.yaml$|\.md$/.test(path)) released.set(path, text.replaceAll(version, "9.9.9"));
+    }
+    assertEquals(repeatedBy(new Sources(released)), []);
+  });
 });

@@ -1,19 +1,27 @@
 /**
- * The gate's jobs: every test file in the repository, every incident, and the programs that take a seed.
+ * The jobs of the gate and the soak: every test file in the repository, every incident, and the programs that take a seed.
  *
  * @module
  */
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { ADDED_INCIDENTS } from "../../incidents/additions.ts";
 import { INCIDENTS } from "../../incidents/catalog.ts";
 import { HOLDOUT_INCIDENTS } from "../../incidents/holdout.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { examplesJob, listFiles, planJobs, type TestJob } from "../runner/jobs.ts";
+import type { Demand } from "./schedule.ts";
 
 export type Work =
   | { readonly kind: "tests"; readonly tests: TestJob }
-  /** `args` are those of `deno`. `seedFlag` is the option that takes the seed, if the program has one. */
-  | { readonly kind: "program"; readonly args: readonly string[]; readonly seedFlag: string | null };
+  | {
+    readonly kind: "program";
+    /** The arguments of `deno`. */
+    readonly args: readonly string[];
+    /** The option that takes the seed, if the program has one. */
+    readonly seedFlag: string | null;
+    /** The modules from which the job's own files are found. */
+    readonly entries: readonly string[];
+  };
 
 export interface GateJob {
   readonly name: string;
@@ -45,7 +53,19 @@ const SYSTEM_POSTGRES = [
   "cluster/failover/versions",
 ];
 
-/** These run alone, because they saturate the CPUs or share the container engine. */
+/** The long jobs of the soak. It also has the jobs for other PostgreSQL versions. */
+const SOAK = [
+  "cluster/chaos",
+  "cluster/failover/versions",
+  "cluster/logical/logical",
+  "cluster/router/load",
+  "cluster/router/sessions",
+  "cluster/stand/faults_planted",
+  "fuzz/operators",
+  "fuzz/protocols",
+];
+
+/** These run alone, because they saturate the CPUs on purpose. */
 const EXCLUSIVE = [
   "cluster/chaos",
   "cluster/failover/quota",
@@ -53,8 +73,6 @@ const EXCLUSIVE = [
   "cluster/router/load",
   "cluster/router/sessions",
   "fuzz/floods",
-  "install",
-  "sim/mutations",
 ];
 
 const DEFAULT_SECONDS = 120;
@@ -65,8 +83,13 @@ export function matches(job: { readonly name: string }, name: string): boolean {
   return `${job.name}/`.startsWith(`${name}/`);
 }
 
-export function isExclusive(job: GateJob): boolean {
-  return EXCLUSIVE.some((name) => matches(job, name));
+export function suiteOf(job: GateJob): "gate" | "soak" {
+  return job.name.includes("@") || SOAK.some((name) => matches(job, name)) ? "soak" : "gate";
+}
+
+export function lockOf(job: GateJob): Demand["lock"] {
+  if (EXCLUSIVE.some((name) => matches(job, name))) return "machine";
+  return matches(job, "install") ? "containers" : null;
 }
 
 function testJobs(tests: TestJob): GateJob[] {
@@ -77,19 +100,26 @@ function testJobs(tests: TestJob): GateJob[] {
   return [job, ...others.map((major) => ({ ...job, name: `${job.name}@${major}`, postgres: major }))];
 }
 
-function task(name: string, command: string, seedFlag: string | null = null): GateJob {
-  const work: Work = { kind: "program", args: ["task", ...command.split(" ")], seedFlag };
+function task(name: string, command: string, entries: readonly string[], seedFlag: string | null = null): GateJob {
+  const work: Work = { kind: "program", args: ["task", ...command.split(" ")], seedFlag, entries };
   return { name, work, postgres: null, expectedSeconds: DEFAULT_SECONDS };
+}
+
+function simulation(name: string, flags: string, seedFlag: string | null = null): GateJob {
+  return task(`sim/${name}`, `sim ${flags}`, ["tests/sim/main.ts"], seedFlag);
 }
 
 /** A randomized program that runs for a fixed time. */
 function timed(name: string, path: string, minutes: number): GateJob {
-  const work: Work = { kind: "program", args: ["run", "-A", path, `--minutes=${minutes}`], seedFlag: "--seed" };
+  const args = ["run", "-A", path, `--minutes=${minutes}`];
+  const work: Work = { kind: "program", args, seedFlag: "--seed", entries: [path] };
   return { name, work, postgres: POSTGRES.image, expectedSeconds: minutes * 60 + DEFAULT_SECONDS };
 }
 
 function incidentJob(id: string): GateJob {
-  const work: Work = { kind: "program", args: ["run", "-A", "tests/incidents/main.ts", id], seedFlag: null };
+  const main = "tests/incidents/main.ts";
+  const entries = [main, `tests/incidents/replays/${dirname(id)}.ts`];
+  const work: Work = { kind: "program", args: ["run", "-A", main, id], seedFlag: null, entries };
   return { name: `incidents/${id}`, work, postgres: POSTGRES.image, expectedSeconds: DEFAULT_SECONDS };
 }
 
@@ -100,25 +130,26 @@ function shards(count: number, create: (shard: number) => GateJob): GateJob[] {
 export async function discoverJobs(): Promise<GateJob[]> {
   const tests = [await examplesJob(), ...planJobs(await listFiles("", "_test.ts"))];
   const jobs = [
-    task("check", "check"),
+    // It also reads the other tests, but `.ci/run` checks those for every commit.
+    task("check", "check", await listFiles("tests/tools/architecture", ".ts")),
     ...tests.flatMap(testJobs),
     ...[...INCIDENTS, ...HOLDOUT_INCIDENTS, ...ADDED_INCIDENTS].map(({ id }) => incidentJob(id)),
-    task("sim/fixed", "sim --ci"),
-    task("sim/search", "sim --search"),
-    ...shards(2, (shard) => task(`sim/raft/${shard}`, "sim --seeds=1500", "--from")),
-    ...shards(4, (shard) => task(`sim/failover/${shard}`, "sim --pg --every-step --seeds=250", "--from")),
-    ...shards(2, (shard) => task(`sim/upgrade/${shard}`, "sim --pg --upgrades --every-step --seeds=200", "--from")),
-    task("sim/archive", "sim --archive --seeds=400", "--from"),
+    simulation("fixed", "--ci"),
+    simulation("search", "--search"),
+    ...shards(2, (shard) => simulation(`raft/${shard}`, "--seeds=1500", "--from")),
+    ...shards(4, (shard) => simulation(`failover/${shard}`, "--pg --every-step --seeds=250", "--from")),
+    ...shards(2, (shard) => simulation(`upgrade/${shard}`, "--pg --upgrades --every-step --seeds=200", "--from")),
+    simulation("archive", "--archive --seeds=400", "--from"),
     ...shards(
       MUTATION_SHARDS,
-      (shard) => task(`sim/mutations/${shard}`, `sim --planted --shard=${shard}/${MUTATION_SHARDS}`),
+      (shard) => simulation(`mutations/${shard}`, `--planted --shard=${shard}/${MUTATION_SHARDS}`),
     ),
     timed("fuzz/protocols", "tests/fuzz/main.ts", 20),
     timed("fuzz/operators", "tests/fuzz/operators/main.ts", 20),
     timed("cluster/chaos", "tests/cluster/chaos/main.ts", 120),
   ];
 
-  for (const name of [...Object.keys(OTHER_VERSIONS), ...SYSTEM_POSTGRES, ...EXCLUSIVE]) {
+  for (const name of [...Object.keys(OTHER_VERSIONS), ...SYSTEM_POSTGRES, ...SOAK, ...EXCLUSIVE]) {
     if (!jobs.some((job) => matches(job, name))) throw new Error(`The gate lists "${name}", which matches no job`);
   }
   return jobs;

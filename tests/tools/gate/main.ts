@@ -1,5 +1,5 @@
 /**
- * `deno task gate`: everything that must pass before a release.
+ * `deno task gate` and `deno task soak`: everything that must pass before a release.
  *
  * @module
  */
@@ -7,23 +7,25 @@ import { parseArgs } from "node:util";
 import { messageOf } from "../../../base/mod.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
+import { describeForeignWork } from "../../bench/measure/quiet.ts";
 import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { interruptSignal } from "../runner/interrupt.ts";
 import { execute } from "./execute.ts";
-import { Gate } from "./gate.ts";
-import { hashSources } from "./hash.ts";
-import { discoverJobs, type GateJob, matches } from "./jobs.ts";
+import { Gate, seedOf } from "./gate.ts";
+import { discoverJobs, type GateJob, matches, suiteOf } from "./jobs.ts";
 import { readRecord, RECORD_FILE } from "./record.ts";
+import { readWorkingTree, Sources } from "./sources.ts";
 
 const EXIT = { passed: 0, failed: 1, error: 2, incomplete: 3 };
 /** A timer holds at most 2^31 ms. */
 const MAX_MINUTES = 7 * 24 * 60;
 
 const USAGE = `Usage: deno task gate [NAME…] [options]
+       deno task soak [NAME…] [options]
 
 Runs the jobs that have no result for the current code, and records them in ${RECORD_FILE}.
-NAME selects a job or a folder, such as cluster/backup. It needs root and .ci/install --gate.
+NAME selects a job or a folder, such as cluster/backup. It needs root, .ci/install --gate and an idle machine.
 
   --minutes N      stop within N minutes; the next call resumes
   --status         print the totals and the slowest jobs, and run nothing
@@ -32,10 +34,11 @@ NAME selects a job or a folder, such as cluster/backup. It needs root and .ci/in
 
 Exit code: ${EXIT.passed} if all passed, ${EXIT.failed} if one failed, ${EXIT.incomplete} if some are pending.`;
 
-async function selectJobs(names: readonly string[]): Promise<GateJob[]> {
-  const jobs = await discoverJobs();
+/** A folder selects only the jobs of the suite, whereas a job's full name selects it in either. */
+async function selectJobs(suite: "gate" | "soak", names: readonly string[]): Promise<GateJob[]> {
+  const jobs = (await discoverJobs()).filter((job) => suiteOf(job) === suite || names.includes(job.name));
   const unknown = names.find((name) => !jobs.some((job) => matches(job, name)));
-  if (unknown !== undefined) throw new Error(`No job is named "${unknown}": see deno task gate --list`);
+  if (unknown !== undefined) throw new Error(`The ${suite} has no job "${unknown}": see deno task ${suite} --list`);
   return jobs.filter((job) => names.length === 0 || names.some((name) => matches(job, name)));
 }
 
@@ -44,7 +47,7 @@ async function debug(gate: Gate, args: readonly string[]): Promise<number> {
   await using folder = await stagingFolder();
   const shared = { bundle: await bundleProgram(folder.path), lane: "0/1", args, output: Deno.stdout.writable, signal };
   for (const job of gate.jobs) {
-    const { result, details } = await execute(job, { ...shared, seed: gate.seedOf(job) });
+    const { result, details } = await execute(job, { ...shared, seed: seedOf(job, gate.product) });
     print([...details, `${result} ${job.name}`].join("\n"));
     if (result !== "passed") return result === "failed" ? EXIT.failed : EXIT.incomplete;
   }
@@ -53,11 +56,14 @@ async function debug(gate: Gate, args: readonly string[]): Promise<number> {
 
 async function resume(gate: Gate, minutes: number): Promise<void> {
   if (!(minutes > 0 && minutes <= MAX_MINUTES)) throw new Error(`--minutes must be above 0 and at most ${MAX_MINUTES}`);
+  const foreignWork = await describeForeignWork();
+  if (foreignWork !== null) throw new Error(`The machine is busy, so no job was started: ${foreignWork}`);
+
   const limitMs = Math.round(minutes * 60_000);
   const deadlineMs = performance.now() + limitMs;
   const signal = AbortSignal.any([interruptSignal(), AbortSignal.timeout(limitMs)]);
 
-  print(`Gate ${gate.hash}: ${gate.progress()}`);
+  print(`Product ${gate.product}: ${gate.progress()}`);
   await using folder = await stagingFolder();
   await gate.runPending({ bundle: await bundleProgram(folder.path), deadlineMs, signal });
 }
@@ -69,6 +75,7 @@ async function main(args: string[]): Promise<number> {
     allowPositionals: true,
     options: {
       minutes: { type: "string" },
+      soak: { type: "boolean" },
       status: { type: "boolean" },
       list: { type: "boolean" },
       help: { type: "boolean" },
@@ -79,7 +86,9 @@ async function main(args: string[]): Promise<number> {
     return EXIT.passed;
   }
 
-  const gate = new Gate(await selectJobs(names), await hashSources(REPOSITORY_ROOT), await readRecord(REPOSITORY_ROOT));
+  const jobs = await selectJobs(options.soak ? "soak" : "gate", names);
+  const sources = new Sources(await readWorkingTree(REPOSITORY_ROOT));
+  const gate = new Gate(jobs, sources, await readRecord(REPOSITORY_ROOT, print));
   if (debugIndex >= 0) return await debug(gate, args.slice(debugIndex + 1));
   if (options.list) {
     for (const status of ["passed", "failed", "pending"] as const) {

@@ -1,6 +1,6 @@
 /**
- * The gate's record: one JSON line for each run of a job. It is only appended to and names no machine, so it can be
- * committed, and the records of several machines can be concatenated.
+ * The gate's record, with one JSON line for each run. It has each job's latest result, and all failures of the newest
+ * product. It names no machine, so it can be committed, and the records of several machines can be concatenated.
  *
  * @module
  */
@@ -10,45 +10,76 @@ import { readTextFileIfExists } from "../../../base/mod.ts";
 
 export const RECORD_FILE = "tests/gate.jsonl";
 
+/** The hashes of what a run depends on; see sources.ts. */
+const INPUTS = v.object({ product: v.string(), files: v.string(), harness: v.string() });
+
 const RUN = v.object({
-  hash: v.string(),
   job: v.string(),
-  /** `skipped`: a program was missing, so some or all of the job's tests did not run. */
-  result: v.picklist(["passed", "failed", "skipped", "interrupted"]),
-  /** Null if the job's seeds are fixed in its source. */
-  seed: v.nullable(v.number()),
+  result: v.picklist(["passed", "failed"]),
+  /** The first assertion that failed. */
+  failure: v.optional(v.string()),
   seconds: v.number(),
+  /** The mean number of CPUs that the job used; null if that was not measured. */
+  cpus: v.nullable(v.number()),
   /** The mean of the machine's load average while the job ran. */
   load: v.number(),
+  /** Null if the job's seeds are fixed in its source. */
+  seed: v.nullable(v.number()),
   started: v.string(),
+  ...INPUTS.entries,
 });
 
+/** In the old format, one hash covered the product and all tests. */
+const OLD_RUN = v.object({ hash: v.string() });
+
+export type Inputs = v.InferOutput<typeof INPUTS>;
 export type Run = v.InferOutput<typeof RUN>;
 export type JobStatus = "passed" | "failed" | "pending";
 
-export async function readRecord(root: string): Promise<Run[]> {
-  const lines = (await readTextFileIfExists(join(root, RECORD_FILE)) ?? "").split("\n");
-  return lines.flatMap((line, index) => {
+/** Returns the runs, oldest first. `warn` is called once if some lines have the old format. */
+export function parseRecord(text: string, warn: (message: string) => void): Run[] {
+  const runs: Run[] = [];
+  let oldLines = 0;
+  for (const [index, line] of text.split("\n").entries()) {
+    if (line === "") continue;
     try {
-      return line === "" ? [] : [v.parse(RUN, JSON.parse(line))];
+      const json: unknown = JSON.parse(line);
+      if (v.is(OLD_RUN, json)) oldLines += 1;
+      else runs.push(v.parse(RUN, json));
     } catch (cause) {
       throw new Error(`Line ${index + 1} of ${RECORD_FILE} is invalid: restore the file with Git`, { cause });
     }
-  });
+  }
+  if (oldLines > 0) warn(`Ignoring ${oldLines} results in ${RECORD_FILE}: their old format does not name the product`);
+  return runs.sort((a, b) => a.started.localeCompare(b.started));
 }
 
-export function appendRun(root: string, run: Run): Promise<void> {
-  return Deno.writeTextFile(join(root, RECORD_FILE), `${JSON.stringify(run)}\n`, { append: true });
+export async function readRecord(root: string, warn: (message: string) => void): Promise<Run[]> {
+  return parseRecord(await readTextFileIfExists(join(root, RECORD_FILE)) ?? "", warn);
 }
 
-/** One failure outweighs any number of passes, so that a flaky test cannot be rerun until it passes. */
-export function statusOf(record: readonly Run[], hash: string, job: string): JobStatus {
-  const results = record.filter((run) => run.hash === hash && run.job === job).map((run) => run.result);
-  if (results.includes("failed")) return "failed";
-  return results.includes("passed") ? "passed" : "pending";
+/** Replaces the file atomically. It is sorted by job, so that a diff shows what has changed. */
+export async function writeRecord(root: string, record: readonly Run[]): Promise<void> {
+  const lines = record.toSorted((a, b) => a.job.localeCompare(b.job)).map((run) => `${JSON.stringify(run)}\n`);
+  const draft = join(root, "dist", `gate-${crypto.randomUUID()}.jsonl`);
+  await Deno.writeTextFile(draft, lines.join(""));
+  await Deno.rename(draft, join(root, RECORD_FILE));
 }
 
-/** The latest run of a job that completed, with any hash. */
-export function lastCompletedRun(record: readonly Run[], job: string): Run | undefined {
-  return record.findLast((run) => run.job === job && (run.result === "passed" || run.result === "failed"));
+/** Adds a run, and drops those that it makes obsolete. */
+export function withRun(record: readonly Run[], run: Run): Run[] {
+  const runs = [...record, run];
+  const latest = new Map(runs.map((one) => [one.job, one]));
+  // A failure outlives the job's next run, or an edit that is reverted later would erase it.
+  return runs.filter((one) => latest.get(one.job) === one || (one.result === "failed" && one.product === run.product));
+}
+
+/**
+ * Finds the run that decides a job's status. One failure outweighs any number of passes, so that a flaky test cannot be
+ * rerun until it passes. The harness can cause a failure, but not a pass, so a change to it clears only failures.
+ */
+export function decidingRun(record: readonly Run[], job: string, inputs: Inputs): Run | undefined {
+  const runs = record.filter((run) => run.job === job && run.product === inputs.product && run.files === inputs.files);
+  const failure = runs.find((run) => run.result === "failed" && run.harness === inputs.harness);
+  return failure ?? runs.findLast((run) => run.result === "passed");
 }
