@@ -137,6 +137,6 @@ export class Sources {
     if (!path.endsWith(".md")) return text;
 
     const relevant = reference.endsWith("#") ? (text.match(TESTED_BLOCK) ?? []).join("\n") : text;
-    return relevant.replaceAll(`pgraft-${this.#version}`, "");
+    return relevant.replaceAll(this.#version, "");
   }
 }
