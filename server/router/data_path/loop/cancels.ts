@@ -68,32 +68,32 @@ export function adoptCancel(
   if (owner) return cancelStatement(owner, request, () => answer({ isTaken: true }));
 
   const members = new Set<MemberId>();
-  for (const { stage, readable, target } of loop.sessions) {
-    if (stage === "open" && !readable && target) members.add(target.member);
+  for (const { stage, protocol, target } of loop.sessions) {
+    if (stage === "open" && !protocol && target) members.add(target.member);
   }
   answer({ members: [...members] });
 }
 
 function findSessionByKey(loop: Loop, request: CancelRequest): Session | undefined {
   if (!loop.shared.cancelKeys.mayContain(request)) return undefined;
-  return loop.sessions.values().find(({ readable }) =>
-    readable?.backend.pid === request.pid && readable.backend.key === request.key
+  return loop.sessions.values().find(({ protocol }) =>
+    protocol?.backend.pid === request.pid && protocol.backend.key === request.key
   );
 }
 
 /** Cancels the current statement of one of this loop's sessions. */
 function cancelStatement(session: Session, request: CancelRequest, onDone: () => void): void {
-  const readable = present(session.readable, "the messages of a session with a cancel key");
+  const protocol = present(session.protocol, "the messages of a session with a cancel key");
   const { loop, stage, target } = session;
   const previous = session.cancel;
   // The number of ReadyForQuery messages so far identifies the running statement.
-  const { readyCount } = readable.backend;
+  const { readyCount } = protocol.backend;
   const isRepeated = previous !== null && loop.cancels.has(previous) && previous.statement?.readyCount === readyCount;
   if (isRepeated) loop.counters.dropped_cancels += 1;
 
   // While a session is paused for a planned stop, its statement is still unread in the client's socket.
   const isAboutToBeHeld = loop.isHolding && (stage === "inspecting" || session.isIdle);
-  if (readable.move || isAboutToBeHeld) {
+  if (protocol.move || isAboutToBeHeld) {
     cancelUnsentRequest(session);
     return onDone();
   }
@@ -102,7 +102,7 @@ function cancelStatement(session: Session, request: CancelRequest, onDone: () =>
   if (isRepeated || loop.cancels.size >= MAX_CANCELS) return onDone();
 
   // After a move, the client still has the key of its first backend.
-  session.cancel = register(loop, readable.movedKey ?? request, { session, readyCount }, onDone);
+  session.cancel = register(loop, protocol.movedKey ?? request, { session, readyCount }, onDone);
   dispatch(loop, session.cancel, [target]);
 }
 
@@ -151,7 +151,7 @@ function isSameStatementRunning({ statement }: PendingCancel<Session>, verdict: 
   // The router can't see a passthrough session's statements, so after any wait it assumes a new one.
   if (statement === null) return verdict === "at_once";
   const { session, readyCount } = statement;
-  return session.stage === "open" && session.readable?.backend.readyCount === readyCount;
+  return session.stage === "open" && session.protocol?.backend.readyCount === readyCount;
 }
 
 /** Drops held requests whose epoch has ended. */

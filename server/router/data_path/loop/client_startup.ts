@@ -10,7 +10,7 @@ import { WOULD_BLOCK } from "../io/libc.ts";
 import { CONNECTION_LOST, ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
 import type { HandedClient } from "../ipc/shared_state.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
-import { ReadableSession } from "../state/readable_session.ts";
+import { ProtocolState } from "../state/protocol_state.ts";
 import { type Loop, Session } from "../state/session.ts";
 import { readClientHello } from "../wire/client_hello.ts";
 import { readProxyHeader } from "../wire/proxy_header.ts";
@@ -54,14 +54,14 @@ export function startSession(loop: Loop, client: HandedClient): void {
   loop.sessions.add(session);
 }
 
-function exceedsTlsLimit({ client, readable }: Session): boolean {
-  const isLoggedIn = readable !== null && readable.backend.readyCount > 0;
+function exceedsTlsLimit({ client, protocol }: Session): boolean {
+  const isLoggedIn = protocol !== null && protocol.backend.readyCount > 0;
   return !isLoggedIn && client.tls !== null && client.tls.bytesReceived() > MAX_TLS_BYTES_BEFORE_LOGIN;
 }
 
 /** Handles a client's events in the stages in which neither the relay nor a script reads it. */
 function onClientWithoutRelay(session: Session, events: number): void {
-  const { loop, client, readable } = session;
+  const { loop, client, protocol } = session;
   switch (session.stage) {
     case "opening":
       return receive(session);
@@ -79,7 +79,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
     case "parked":
       // The session is paused for a planned stop. Those whose clients have sent a request are restored first.
       if (events & CONNECTION_LOST) return session.close();
-      if (readable?.move) readable.move.isClientWaiting = true;
+      if (protocol?.move) protocol.move.isClientWaiting = true;
       loop.needsFrequentRestores = true;
       // The client's data stays in the socket, so backpressure slows down a client that floods.
       return client.watch(0);
@@ -165,7 +165,7 @@ function handleFirstPacket(session: Session): void {
 function onStartupPacket(session: Session): void {
   const login = readLogin(session.buffered);
   if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
-  session.readable = new ReadableSession(session.buffered, login);
+  session.protocol = new ProtocolState(session.buffered, login);
   passToServer(session);
 }
 

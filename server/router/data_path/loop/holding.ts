@@ -20,7 +20,7 @@ import type { RouterScript } from "../scripts/exchange.ts";
 import type { InspectionResult } from "../scripts/inspect_session.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
 import type { InspectionRound } from "../state/loop_state.ts";
-import type { ReadableSession } from "../state/readable_session.ts";
+import type { ProtocolState } from "../state/protocol_state.ts";
 import type { Search } from "../state/search_cache.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { inspectIdleSession, knownBlocker, pollSearch, snapshotOfSession } from "./inspecting.ts";
@@ -38,7 +38,7 @@ const INACTIVE_MS = 1000;
 /** Queries an idle session's state, and records the verdict in the round. Relaying resumes afterwards. */
 function* inspect(
   session: Session,
-  readable: ReadableSession,
+  protocol: ProtocolState,
   round: InspectionRound<Session>,
   search: Search,
 ): RouterScript<void> {
@@ -50,10 +50,10 @@ function* inspect(
   const { result, forClient } = yield* inspectIdleSession(session, server, search, purpose);
 
   if (result instanceof MoveBlocker) {
-    readable.inspected = result;
+    protocol.inspected = result;
   } else if (purpose === "move") {
     // A survey's snapshot is incomplete, so it is not kept.
-    readable.inspected = result === "retry" ? null : result;
+    protocol.inspected = result === "retry" ? null : result;
   }
   recordVerdict(session, round, result);
 
@@ -78,11 +78,11 @@ function recordVerdict(session: Session, round: InspectionRound<Session>, result
 }
 
 /** Stops reading an idle session, in both directions. */
-function hold(session: Session, readable: ReadableSession): void {
+function hold(session: Session, protocol: ProtocolState): void {
   const { client, server, target } = session;
   if (!server || !target) return;
   session.enter("held", Infinity);
-  readable.beginMove(target.epoch);
+  protocol.beginMove(target.epoch);
   client.watch(POLL_EVENT.readable);
   server.watch(POLL_EVENT.peerEnded);
 }
@@ -93,8 +93,8 @@ export function beginRound(loop: Loop): InspectionRound<Session> {
   loop.onTraffic = inspectOrHold;
   // The database may have changed since the last round.
   loop.searches.clear();
-  for (const { stage, readable } of loop.sessions) {
-    if (stage === "open" && readable) readable.inspected = null;
+  for (const { stage, protocol } of loop.sessions) {
+    if (stage === "open" && protocol) protocol.inspected = null;
   }
   loop.round = {
     startMs: loop.nowMs,
@@ -115,9 +115,9 @@ export function endRound(loop: Loop): void {
 
 /** Lets a session continue on its current server, whether it is held or only its client was paused. */
 export function releaseHold(session: Session): void {
-  const { stage, readable, server } = session;
-  if (stage !== "held" || !readable || !server) return resumeReading(session);
-  readable.cancelMove();
+  const { stage, protocol, server } = session;
+  if (stage !== "held" || !protocol || !server) return resumeReading(session);
+  protocol.cancelMove();
   resumeRelay(session, server);
 }
 
@@ -139,14 +139,14 @@ export function isAffected({ loop, target, server }: Session): boolean {
  * cursor WITH HOLD continues like one in a transaction, and is inspected again after each request.
  */
 export function inspectOrHold(session: Session): boolean {
-  const { readable, stage, isLoggingIn, isIdle } = session;
+  const { protocol, stage, isLoggingIn, isIdle } = session;
   const { round, isHolding } = session.loop;
   // The router cannot query an encrypted session or a replication connection.
-  if (!round || !readable || readable.login.isReplication) return false;
+  if (!round || !protocol || protocol.login.isReplication) return false;
   if (stage !== "open" || isLoggingIn || !isAffected(session)) return false;
 
   // Before the hold, one verdict is enough. During it, a session whose client has sent more is inspected again.
-  if (!isHolding && round.verdicts.has(session)) return parkEarly(session, readable, round);
+  if (!isHolding && round.verdicts.has(session)) return parkEarly(session, protocol, round);
 
   // If nothing is known yet, inspect the session. That needs the finished search of its database's catalog.
   const result = knownBlocker(session) ?? snapshotOfSession(session);
@@ -154,7 +154,7 @@ export function inspectOrHold(session: Session): boolean {
   if (isIdle && search && mayInspect(session, round)) {
     round.queued.delete(session);
     round.inspecting.add(session);
-    session.run("inspecting", inspect(session, readable, round, search));
+    session.run("inspecting", inspect(session, protocol, round, search));
     return true;
   }
   if (isIdle && search && !isActive(session, round)) round.queued.add(session);
@@ -167,14 +167,14 @@ export function inspectOrHold(session: Session): boolean {
   }
   // Even a session that cannot move is held: it survives if the stop is called off.
   if (isIdle && isFinal) {
-    hold(session, readable);
+    hold(session, protocol);
     return true;
   }
 
   // Keep an idle session idle until its inspection can begin.
   const awaitsInspection = isIdle && result === null;
   // A client that always has a request in flight would never be seen idle, so let its pipeline drain.
-  const mustDrain = !isIdle && session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
+  const mustDrain = !isIdle && session.hasUnansweredRequest && protocol.frontend.hasSentWholeRequests(protocol.backend);
   if (awaitsInspection || mustDrain) {
     session.client.removeInterest(POLL_EVENT.readable);
     return true;
@@ -204,7 +204,7 @@ function isActive({ lastTrafficMs }: Session, { startMs }: InspectionRound<Sessi
  * If the client sends a request, or the stop is called off, the session gets a new backend on the same server. A
  * standby may not stop at all, so its sessions keep theirs.
  */
-function parkEarly(session: Session, readable: ReadableSession, { verdicts }: InspectionRound<Session>): boolean {
+function parkEarly(session: Session, protocol: ProtocolState, { verdicts }: InspectionRound<Session>): boolean {
   const { isIdle, lastTrafficMs, target } = session;
   const { activeStop, sessions, shared, nowMs } = session.loop;
   if (!activeStop || !isPrimaryTarget(target)) return false;
@@ -216,7 +216,7 @@ function parkEarly(session: Session, readable: ReadableSession, { verdicts }: In
   // The client may have sent more since the verdict.
   const isStillMovable = snapshotOfSession(session) !== null && knownBlocker(session) === null;
   if (!isStillMovable) return false;
-  hold(session, readable);
+  hold(session, protocol);
   parkSession(session);
   return true;
 }

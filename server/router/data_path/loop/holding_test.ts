@@ -46,7 +46,7 @@ for (
 ) {
   Deno.test(`the hold ${name}`, () => {
     const loop = loopAfter(heldMs, sessions);
-    const session = { stage, loop, isIdle: false, busySinceMs: START_MS, readable: { login: {} } } as Session;
+    const session = { stage, loop, isIdle: false, busySinceMs: START_MS, protocol: { login: {} } } as Session;
     assertEquals(isAwaited(session, START_MS), expected);
   });
 }

@@ -14,7 +14,7 @@ import { type DatabaseMoveFacts, MOVE_SETTING, movePresetOf } from "../scripts/d
 import type { RouterScript } from "../scripts/exchange.ts";
 import { type InspectionResult, inspectSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveBlocker } from "../scripts/move_blocker.ts";
-import type { ReadableSession } from "../state/readable_session.ts";
+import type { ProtocolState } from "../state/protocol_state.ts";
 import type { Search } from "../state/search_cache.ts";
 import type { Session } from "../state/session.ts";
 import { codeOf } from "../wire/framing.ts";
@@ -26,14 +26,14 @@ const STARTUP_SETTING = /(?<![\w.])([\w.]+)[=\0]/g;
 const NOTIFICATION = codeOf("A");
 
 /** Returns the search of a session's database, or null until it has finished. The first call starts it. */
-export function pollSearch({ loop, readable, target }: Session, member = target?.member ?? 0): Search | null {
-  return loop.searches.poll(member, readable?.login.database ?? "", loop.nowMs);
+export function pollSearch({ loop, protocol, target }: Session, member = target?.member ?? 0): Search | null {
+  return loop.searches.poll(member, protocol?.login.database ?? "", loop.nowMs);
 }
 
 /** Why a session can't move, as far as that is known without querying it; null if nothing is known. */
-export function knownBlocker({ readable }: Session): MoveBlocker | null {
-  if (readable === null) return new MoveBlocker("encrypted");
-  const { login, credential, frontend, backend, inspected } = readable;
+export function knownBlocker({ protocol }: Session): MoveBlocker | null {
+  if (protocol === null) return new MoveBlocker("encrypted");
+  const { login, credential, frontend, backend, inspected } = protocol;
   if (frontend.framing.isInvalid) return new MoveBlocker("unreadable");
   if (frontend.hasSentDuringLogin) {
     return new MoveBlocker("unreadable", "the client sent a statement during authentication");
@@ -49,8 +49,8 @@ export function knownBlocker({ readable }: Session): MoveBlocker | null {
 }
 
 /** The state of a session that was inspected and can move; else null. */
-export function snapshotOfSession({ readable }: Session): SessionSnapshot | null {
-  const inspected = readable?.inspected ?? null;
+export function snapshotOfSession({ protocol }: Session): SessionSnapshot | null {
+  const inspected = protocol?.inspected ?? null;
   return inspected instanceof MoveBlocker ? null : inspected;
 }
 
@@ -73,8 +73,8 @@ export function* inspectIdleSession(
   purpose: "survey" | "move",
 ): RouterScript<Inspection> {
   const { loop } = session;
-  const readable = present(session.readable, "an idle session's messages");
-  const { carriedSettings, hasStyleChanged, frontend } = readable;
+  const protocol = present(session.protocol, "an idle session's messages");
+  const { carriedSettings, hasStyleChanged, frontend } = protocol;
   if (search.result.kind === "failed") return blocked("unsearched", search.result.reason);
   const { facts } = search.result;
   const [databaseBlocker] = facts.blockers;
@@ -82,10 +82,10 @@ export function* inspectIdleSession(
 
   // A function may have changed a custom setting from the startup packet, which PostgreSQL does not list either.
   const notes = frontend.ensureNotes();
-  for (const [, name = ""] of lowerAscii(readable.startup).matchAll(STARTUP_SETTING)) notes.noteName(name);
+  for (const [, name = ""] of lowerAscii(protocol.startup).matchAll(STARTUP_SETTING)) notes.noteName(name);
   if (notes.markers.has("command")) return blocked("backend_state", notes.markers.get("command"));
 
-  if (!areSettingNamesKnown(readable, facts)) return blocked("computed_setting");
+  if (!areSettingNamesKnown(protocol, facts)) return blocked("computed_setting");
 
   // PostgreSQL does not list custom settings, so the inspection asks for every name that may be in use.
   const names = [
@@ -118,15 +118,15 @@ export function* inspectIdleSession(
  * Whether an idle session must be asked for its advisory locks. Only a statement can take one, so a search of its own
  * server that began after its last response has seen them all.
  */
-export function mayHoldAdvisoryLock({ readable, target, lastTrafficMs }: Session, search: Search): boolean {
+export function mayHoldAdvisoryLock({ protocol, target, lastTrafficMs }: Session, search: Search): boolean {
   const { member, startedMs, result } = search;
   if (result.kind === "failed" || member !== target?.member || lastTrafficMs >= startedMs) return true;
-  const pid = (readable?.movedKey ?? readable?.backend)?.pid;
+  const pid = (protocol?.movedKey ?? protocol?.backend)?.pid;
   return !pid || result.facts.advisoryLockPids.includes(pid);
 }
 
 /** Whether the router can name every custom setting that a session may have. It can query them only by name. */
-function areSettingNamesKnown({ frontend, backend }: ReadableSession, facts: DatabaseMoveFacts): boolean {
+function areSettingNamesKnown({ frontend, backend }: ProtocolState, facts: DatabaseMoveFacts): boolean {
   if (frontend.notes?.markers.has("computed") && !facts.isListComplete) return false;
   // The search returns names in UTF-8, which a session with another encoding would misread.
   const areAscii = !/[\x80-\xff]/.test(facts.settings.join());
@@ -135,7 +135,7 @@ function areSettingNamesKnown({ frontend, backend }: ReadableSession, facts: Dat
 
 /** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
 export function isWorking(session: Session): boolean {
-  const { stage, readable, isLoggingIn, isIdle, loop: { round } } = session;
-  if (stage !== "open" || isLoggingIn || !readable || readable.login.isReplication) return false;
+  const { stage, protocol, isLoggingIn, isIdle, loop: { round } } = session;
+  if (stage !== "open" || isLoggingIn || !protocol || protocol.login.isReplication) return false;
   return !isIdle || !!round?.cursors.has(session);
 }

@@ -16,15 +16,15 @@ const SEARCH: Search = {
 for (
   const [name, change, expected] of [
     ["it had none and has been idle since before the search", {}, false],
-    ["the search has found one", { readable: { backend: HOLDER } }, true],
-    ["the search has found one in the backend it moved to", { readable: { backend: OTHER, movedKey: HOLDER } }, true],
-    ["its backend is unknown", { readable: { backend: {} } }, true],
+    ["the search has found one", { protocol: { backend: HOLDER } }, true],
+    ["the search has found one in the backend it moved to", { protocol: { backend: OTHER, movedKey: HOLDER } }, true],
+    ["its backend is unknown", { protocol: { backend: {} } }, true],
     ["it had traffic when the search began", { lastTrafficMs: 1000 }, true],
     ["another server was searched", { target: { member: 2 } }, true],
   ] as const
 ) {
   Deno.test(`a session is ${expected ? "asked" : "not asked"} for advisory locks if ${name}`, () => {
-    const session = { readable: { backend: OTHER }, target: { member: 1 }, lastTrafficMs: 999, ...change };
+    const session = { protocol: { backend: OTHER }, target: { member: 1 }, lastTrafficMs: 999, ...change };
     assertEquals(mayHoldAdvisoryLock(session as Session, SEARCH), expected);
   });
 }

@@ -7,7 +7,7 @@
  */
 import { encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { STALE_STATEMENT } from "../scripts/statements.ts";
-import type { ReadableSession } from "../state/readable_session.ts";
+import type { ProtocolState } from "../state/protocol_state.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
 
 /** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
@@ -46,7 +46,7 @@ const STALE_PLAN = encodeRawMessage(
  * the backend parser has just parsed, because this consumes the error offsets that it has recorded.
  */
 export function amendResponse(
-  { staleErrors, backend }: ReadableSession,
+  { staleErrors, backend }: ProtocolState,
   response: RawText,
 ): { text: RawText; isFatal: boolean } {
   let text = "";

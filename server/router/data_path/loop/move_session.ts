@@ -41,8 +41,8 @@ export function* moveSession(
   snapshot: SessionSnapshot,
 ): RouterScript<MoveBlocker | "moved"> {
   const { loop, portKind } = session;
-  const readable = present(session.readable, "a moving session's messages");
-  const { credential } = readable;
+  const protocol = present(session.protocol, "a moving session's messages");
+  const { credential } = protocol;
   const socket = yield* connectTo(session, target);
   const verdict = checkClientHba(session);
   if (verdict.kind === "refused") throw new MoveRefusedError(verdict.why);
@@ -53,7 +53,7 @@ export function* moveSession(
   const server = serverConnectionOf(socket);
   const keyData = yield* logInAgain(
     server,
-    startupPacketFor(session, readable),
+    startupPacketFor(session, protocol),
     credential ?? { kind: "other" },
     (proof) => fetchVerifier(session, proof),
   );
@@ -68,7 +68,7 @@ export function* moveSession(
   const blocker = yield* rebuildSession(server, snapshot, exemptSetting);
   if (blocker) return blocker;
 
-  readable.finishMove(snapshot, keyData, server.asyncMessages);
+  protocol.finishMove(snapshot, keyData, server.asyncMessages);
   session.attempts.clearFailures();
   loop.moving.delete(session);
   loop.counters.moved += 1;

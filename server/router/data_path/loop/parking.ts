@@ -12,8 +12,8 @@ import { knownBlocker } from "./inspecting.ts";
 
 /** Detaches a held or restoring session from its server. If the session can't move, it ends. */
 export function parkSession(session: Session): void {
-  const { loop, server, stage, readable } = session;
-  const move = present(readable?.move, "a held session's move");
+  const { loop, server, stage, protocol } = session;
+  const move = present(protocol?.move, "a held session's move");
   // A held session is paused between transactions, and is still on its original server.
   const wasHeld = stage === "held";
   if (wasHeld && server) {

@@ -118,7 +118,7 @@ function endStop(loop: Loop, stop: LoopStop): void {
 
 /** Whether the hold that began at `holdMs` still waits for a session. */
 export function isAwaited(session: Session, holdMs: number): boolean {
-  const { stage, isLoggingIn, busySinceMs, isIdle, readable } = session;
+  const { stage, isLoggingIn, busySinceMs, isIdle, protocol } = session;
   const { nowMs, round, sessions, shared, settings } = session.loop;
   const { quietTimeoutMs, holdTimeoutMs } = settings;
   const heldMs = nowMs - holdMs;
@@ -137,7 +137,7 @@ export function isAwaited(session: Session, holdMs: number): boolean {
   // The router itself is using the session, for example to inspect it.
   if (stage !== "open") return true;
   // An idle session is about to be held. Replication and TLS passthrough sessions never are.
-  return isIdle && !readable?.login.isReplication;
+  return isIdle && !protocol?.login.isReplication;
 }
 
 /** Whether the hold may begin, as far as this loop is concerned. */

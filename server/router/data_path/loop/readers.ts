@@ -58,8 +58,8 @@ export function balanceReaders(loop: Loop): void {
 }
 
 /** Whether a reader must be evicted. Replication and TLS passthrough sessions are left alone. */
-function mustLeave({ loop, target, readable }: Session): boolean {
-  return target !== null && readable?.login.isReplication === false && loop.routes.mustEvictFrom(target);
+function mustLeave({ loop, target, protocol }: Session): boolean {
+  return target !== null && protocol?.login.isReplication === false && loop.routes.mustEvictFrom(target);
 }
 
 /** Begins to move a reader that must leave, if it is between transactions. Returns whether it did. */

@@ -8,7 +8,7 @@ import { bytesOfRawText, type RawText, rawTextOf } from "../../../../pg/protocol
 import { SOCKET_ERROR } from "../io/libc.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { BYTES_FROM } from "../state/loop_state.ts";
-import type { ReadableSession } from "../state/readable_session.ts";
+import type { ProtocolState } from "../state/protocol_state.ts";
 import type { Session } from "../state/session.ts";
 import { amendResponse } from "./move_errors.ts";
 
@@ -98,20 +98,20 @@ export function recordTraffic(session: Session, side: Side, size: number): void 
 
 /** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
 function relayBytes(session: Session, bytes: Uint8Array, received: number, side: Side): void {
-  const { client, server, readable } = session;
+  const { client, server, protocol } = session;
   if (server === null) return;
   recordTraffic(session, side, received);
 
   if (side === "client") {
-    if (readable) parseClientBytes(session, readable, bytes, received);
+    if (protocol) parseClientBytes(session, protocol, bytes, received);
     if (session.isLoggingIn) trackLogin(session, side, received);
     return send(session, client, server, bytes, received);
   }
 
-  const size = readable ? readable.parseServerBytes(bytes, received) : received;
+  const size = protocol ? protocol.parseServerBytes(bytes, received) : received;
   if (session.isLoggingIn) trackLogin(session, side, received);
-  if (readable?.mustAmendResponse) {
-    sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
+  if (protocol?.mustAmendResponse) {
+    sendAmended(session, protocol, server, rawTextOf(bytes, 0, size));
   } else {
     send(session, server, client, bytes, size);
   }
@@ -119,12 +119,12 @@ function relayBytes(session: Session, bytes: Uint8Array, received: number, side:
   if (size < received && session.stage === "open") session.terminate("cancelled_wait");
 }
 
-function parseClientBytes(session: Session, readable: ReadableSession, bytes: Uint8Array, size: number): void {
-  const { frontend, backend } = readable;
+function parseClientBytes(session: Session, protocol: ProtocolState, bytes: Uint8Array, size: number): void {
+  const { frontend, backend } = protocol;
   const { nowMs, round } = session.loop;
   // A request to an idle session begins new work, unless an open cursor WITH HOLD continues the earlier work.
   if (frontend.isIdle(backend) && !round?.cursors.has(session)) session.busySinceMs = nowMs;
-  readable.parseClientBytes(bytes, size);
+  protocol.parseClientBytes(bytes, size);
 }
 
 /** Sends as many bytes as the other side accepts. */
@@ -163,7 +163,7 @@ function endWriting(session: Session, from: Socket, to: Socket): void {
     // Only the client gets a TLS alert. A server might exit without reading it, which resets the connection and
     // discards results.
     to.tls?.shutdown();
-  } else if (session.readable && session.hasUnansweredRequest && !session.isLoggingIn) {
+  } else if (session.protocol && session.hasUnansweredRequest && !session.isLoggingIn) {
     // With client_connection_check_interval, a half-close would abort the running statement. sweep.ts forwards it once
     // no more results arrive.
     return;
@@ -173,15 +173,15 @@ function endWriting(session: Session, from: Socket, to: Socket): void {
 
 /** Detects from the relayed traffic when the server has authenticated a session. */
 function trackLogin(session: Session, side: Side, size: number): void {
-  const { readable } = session;
-  session.isClientsTurn = side === "server" || readable?.frontend.framing.isBetweenMessages === false;
-  if (!readable) return trackEncryptedLogin(session, side, size);
+  const { protocol } = session;
+  session.isClientsTurn = side === "server" || protocol?.frontend.framing.isBetweenMessages === false;
+  if (!protocol) return trackEncryptedLogin(session, side, size);
 
-  const { backend } = readable;
+  const { backend } = protocol;
   // The first ReadyForQuery ends the login. In a stream that cannot be parsed, it would never be seen.
   const isLoginOver = backend.readyCount > 0 || backend.framing.isInvalid;
   if (!isLoginOver) return;
-  readable.finishLogin();
+  protocol.finishLogin();
   session.client.tls?.endReadLimit();
   session.quotas.registerCancelKey(backend);
   session.quotas.releaseLogin();
@@ -194,9 +194,9 @@ function trackEncryptedLogin({ encryptedLogin, quotas }: Session, side: Side, si
 }
 
 /** The slow path for a moved session: sends the parameters that the move has changed, then the amended response. */
-function sendAmended(session: Session, readable: ReadableSession, server: Socket, response: RawText): void {
-  const amended = amendResponse(readable, response);
-  const text = readable.takeParameterStatus() + amended.text;
+function sendAmended(session: Session, protocol: ProtocolState, server: Socket, response: RawText): void {
+  const amended = amendResponse(protocol, response);
+  const text = protocol.takeParameterStatus() + amended.text;
   send(session, server, session.client, bytesOfRawText(text), text.length);
   if (amended.isFatal && session.stage === "open") session.terminate("lost_state");
 }

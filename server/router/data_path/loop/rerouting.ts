@@ -28,19 +28,19 @@ export function terminateOldSessions(loop: Loop): void {
  * Whether a session stays open during a major upgrade's pause. A replication client must still confirm the primary's
  * last WAL, and any TLS passthrough session may be one.
  */
-function isLeftToServer({ loop, target, stage, readable }: Session): boolean {
+function isLeftToServer({ loop, target, stage, protocol }: Session): boolean {
   const { table } = loop;
-  const mayBeReplication = !readable || readable.login.isReplication;
+  const mayBeReplication = !protocol || protocol.login.isReplication;
   const isPaused = table.upgradeWaitMs > 0 && table.epoch === 0;
   return isPaused && isPrimaryTarget(target) && stage === "open" && mayBeReplication;
 }
 
 /** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
 function reroute(session: Session): void {
-  const { readable, stage } = session;
+  const { protocol, stage } = session;
   const { table, isHolding } = session.loop;
   // The session was paused between transactions for a planned stop, so it can wait for the next server.
-  if (readable?.move) return parkSession(session);
+  if (protocol?.move) return parkSession(session);
   // Nothing of the client has been forwarded, so it does not notice another attempt.
   if (stage === "connecting") return connectAgain(session);
   // The stop was planned, but this session could not be paused. Tell the client why.

@@ -33,9 +33,9 @@ const TOLERATED_FAILURES = 3;
 const UNLOGGED_WAIT_MS = 2000;
 
 /** The files that had content when a session's primary stopped: none if they are kept, null if that is unknown. */
-function lostUnloggedFiles({ loop, readable }: Session): readonly string[] | null {
+function lostUnloggedFiles({ loop, protocol }: Session): readonly string[] | null {
   const { table } = loop;
-  const epoch = readable?.move?.epoch ?? 0;
+  const epoch = protocol?.move?.epoch ?? 0;
   if (epoch === 0 || table.keptUnlogged.includes(epoch)) return [];
   return table.unlogged.find((report) => report.epoch === epoch)?.filled ?? null;
 }
@@ -69,7 +69,7 @@ export function restoreParkedSessions(loop: Loop): void {
     if (restoring < limit) {
       restoring += 1;
       session.run("restoring", restore(session, target));
-    } else if ((session.readable?.move?.failures ?? 0) <= TOLERATED_FAILURES) {
+    } else if ((session.protocol?.move?.failures ?? 0) <= TOLERATED_FAILURES) {
       // It waits only for its turn, which does not count towards its timeout.
       session.restartWait();
     }
@@ -77,8 +77,8 @@ export function restoreParkedSessions(loop: Loop): void {
   loop.needsFrequentRestores = awaitingStop < moving.length;
 }
 
-function isClientWaiting({ readable }: Session): boolean {
-  return readable?.move?.isClientWaiting === true;
+function isClientWaiting({ protocol }: Session): boolean {
+  return protocol?.move?.isClientWaiting === true;
 }
 
 /**
@@ -92,8 +92,8 @@ function concurrencyLimit(session: Session, target: RoutingTarget): number {
 
 /** Makes one attempt. Afterwards the session is open, terminated, or parked for a retry. */
 function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
-  const { loop, readable } = session;
-  const move = present(readable?.move, "a parked session's move");
+  const { loop, protocol } = session;
+  const move = present(protocol?.move, "a parked session's move");
   const snapshot = present(snapshotOfSession(session), "its state");
   try {
     // The new primary has the old epoch's WAL only up to the fork. If the session has seen more, its client must lose

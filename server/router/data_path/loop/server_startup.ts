@@ -20,7 +20,7 @@ import { ENCRYPTION_RESPONSE, POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { isPrimaryTarget } from "../route_table.ts";
 import { NoResponseError, type RouterScript, ServerError } from "../scripts/exchange.ts";
 import { isScramRequest, relayScram } from "../scripts/scram.ts";
-import type { ReadableSession } from "../state/readable_session.ts";
+import type { ProtocolState } from "../state/protocol_state.ts";
 import type { Session } from "../state/session.ts";
 import { encodeClientRefusal } from "../wire/refusal.ts";
 import { withStartupParameter } from "../wire/startup.ts";
@@ -39,7 +39,7 @@ export const READ_ONLY_SETTING = "default_transaction_read_only";
 /**
  * The startup packet for a session's current server. On a primary, sessions of the read-only port are made read-only.
  */
-export function startupPacketFor({ portKind, target }: Session, { startup, login }: ReadableSession): RawText {
+export function startupPacketFor({ portKind, target }: Session, { startup, login }: ProtocolState): RawText {
   if (portKind !== "read_only" || !isPrimaryTarget(target) || login.isReplication) return startup;
   return withStartupParameter(startup, READ_ONLY_SETTING, "on");
 }
@@ -49,8 +49,8 @@ export function startupPacketFor({ portKind, target }: Session, { startup, login
  * unless `encryption` says otherwise.
  */
 export function checkClientHba(
-  { loop, from, target, server, readable, hasTls }: Session,
-  encryption: RelayedConnection["encryption"] = readable && !hasTls ? "none" : "tls",
+  { loop, from, target, server, protocol, hasTls }: Session,
+  encryption: RelayedConnection["encryption"] = protocol && !hasTls ? "none" : "tls",
 ): HbaVerdict {
   const { host, member } = present(target, "a target");
   const routerAddress = loop.poller.tcp.localAddress(present(server, "a server").fd);
@@ -61,7 +61,7 @@ export function checkClientHba(
     server: host,
     hbaVersions: loop.table.hbaVersions[member] ?? null,
     encryption,
-    login: readable?.login ?? null,
+    login: protocol?.login ?? null,
   }, loop.nowMs);
 }
 
@@ -79,7 +79,7 @@ export function forwardStartup(session: Session, server: Socket): void {
   // The server may trust the router's address. If the client's own rule demands a password, nothing may reach the
   // server before it has asked for one.
   const needsPassword = !verdict.allowsMethod(AUTHENTICATION_CODE.ok);
-  const startupBytes = session.readable?.startup.length ?? 0;
+  const startupBytes = session.protocol?.startup.length ?? 0;
   if (needsPassword && session.buffered.length > startupBytes) {
     return refuseByHba(session, "the client sent a message before the password request");
   }
@@ -98,9 +98,9 @@ function forwardEncryptionRequest(session: Session, server: Socket): void {
 
 /** Sends the client's buffered bytes. Returns whether the server's socket has accepted them all. */
 function trySendBuffered(session: Session, server: Socket): boolean {
-  const { readable, buffered } = session;
-  const bytes = readable
-    ? bytesOfRawText(startupPacketFor(session, readable) + rawTextOf(buffered, readable.startup.length))
+  const { protocol, buffered } = session;
+  const bytes = protocol
+    ? bytesOfRawText(startupPacketFor(session, protocol) + rawTextOf(buffered, protocol.startup.length))
     : buffered;
   session.clearBuffered();
   if (!server.sendAtOnce(bytes)) return false;
@@ -141,7 +141,7 @@ export function onEncryptionResponse(session: Session, server: Socket): void {
 
 /** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
 function* logIn(session: Session, socket: Socket, allowsMethod: (request: number) => boolean): RouterScript<void> {
-  const { readable, from, hasTls } = session;
+  const { protocol, from, hasTls } = session;
   const client = clientConnectionOf(session);
   const server = serverConnectionOf(socket);
   try {
@@ -164,8 +164,8 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
     let forClient = "";
     if (!hasTls || !isScramRequest(first)) {
       forClient = encodeRawMessage(type, body);
-    } else if (readable) {
-      readable.credential = yield* relayScram(client, server, body, (proof) => fetchVerifier(session, proof));
+    } else if (protocol) {
+      protocol.credential = yield* relayScram(client, server, body, (proof) => fetchVerifier(session, proof));
     }
 
     startRelay(session, socket);
@@ -174,9 +174,9 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
   } catch (error) {
     // Send only once: a client that does not read gets no more time.
     session.client.send(encodeLoginFailure(error));
-    if (!(error instanceof ServerError) || !readable) throw error;
+    if (!(error instanceof ServerError) || !protocol) throw error;
     // Closing the session logs this error with the client's real address.
-    readable.backend.loginError = error.body;
+    protocol.backend.loginError = error.body;
     session.close();
   }
 }

@@ -79,10 +79,10 @@ function findClients({ sessions }: Loop, backends: readonly string[]): Record<st
 }
 
 /** Identifies a session's current backend; null if it has none, or it cannot be identified. */
-function backendKeyOf({ loop, target, server, readable }: Session): string | null {
+function backendKeyOf({ loop, target, server, protocol }: Session): string | null {
   if (!target || !server) return null;
   // After a move, `backend` still has the process ID that the client got at its login.
-  const pid = readable?.movedKey?.pid ?? readable?.backend.pid;
+  const pid = protocol?.movedKey?.pid ?? protocol?.backend.pid;
   if (pid) return backendKeyByPid(target.member, pid);
 
   // The process ID is unknown during the login, and with TLS passthrough.

@@ -59,10 +59,10 @@ function awaitsClient({ stage, client, isClientsTurn }: Session): boolean {
 
 /** Whether a login has stalled while other sessions are queued. */
 function mustYieldLoginSlot(session: Session): boolean {
-  const { loop, stage, readable, deadlineMs } = session;
+  const { loop, stage, protocol, deadlineMs } = session;
   if (loop.shared.quotas.count("waiting") === 0) return false;
   // A server can stall a login too, as when the database is locked or a standby's disk hangs.
-  if (stage === "open" && readable && deadlineMs <= loop.nowMs) return true;
+  if (stage === "open" && protocol && deadlineMs <= loop.nowMs) return true;
 
   const isFull = loop.shared.quotas.count("logins") >= loop.table.maxLogins;
   const limitMs = isFull ? STALLED_LOGIN_MS.noSlotFree : STALLED_LOGIN_MS.slotFree;
@@ -77,7 +77,7 @@ function sweepOpen(session: Session): void {
   const hasElapsed = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
 
   // The end of an encrypted login may have gone undetected.
-  if (!session.readable && session.deadlineMs <= nowMs) session.quotas.releaseLogin();
+  if (!session.protocol && session.deadlineMs <= nowMs) session.quotas.releaseLogin();
 
   // Forward a half-close that the relay has delayed because a statement was running.
   const isFlushed = client.pending === null && server?.pending === null;
@@ -94,7 +94,7 @@ function sweepOpen(session: Session): void {
 
 /** Acts on a session that has reached the deadline of its stage. */
 function expire(session: Session): void {
-  const { loop, script, stage, connectError, readable } = session;
+  const { loop, script, stage, connectError, protocol } = session;
   // This throws inside the script, which decides whether to retry or give up.
   if (script) return session.resume("timed out");
   switch (stage) {
@@ -102,7 +102,7 @@ function expire(session: Session): void {
       return terminateUnmovedSession(
         session,
         new Error(
-          loop.table.why || readable?.move?.lastError || "timed out waiting for a server to accept connections",
+          loop.table.why || protocol?.move?.lastError || "timed out waiting for a server to accept connections",
         ),
       );
     case "opening":

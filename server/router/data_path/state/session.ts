@@ -28,7 +28,7 @@ import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
 import { ConnectAttempts } from "./connect_attempts.ts";
 import { EncryptedLogin } from "./encrypted_login.ts";
 import type { LoopState, PendingCancel } from "./loop_state.ts";
-import type { ReadableSession } from "./readable_session.ts";
+import type { ProtocolState } from "./protocol_state.ts";
 import { SessionQuotas } from "./session_quotas.ts";
 
 /** How many reads drain a client before a close. Unread data causes a reset, which may discard our error message. */
@@ -109,7 +109,7 @@ export class Session {
   encryptionRequests = 0;
   clientTls: ClientTls = "none";
   /** Null until the startup packet is read, which it never is if the encryption passes through. */
-  readable: ReadableSession | null = null;
+  protocol: ProtocolState | null = null;
 
   // Written by loop/relay.ts, for each packet. If a number began as undefined, V8 would allocate on every update.
   /** When the client's open transaction or request began. */
@@ -186,25 +186,25 @@ export class Session {
 
   /** The login role; empty if the startup packet is encrypted. */
   get user(): string {
-    return this.readable?.login.user ?? "";
+    return this.protocol?.login.user ?? "";
   }
 
   /** Whether the router may use the connection to the server: nothing is in flight in either direction. */
   get isIdle(): boolean {
-    const { stage, readable, client, server } = this;
-    if (stage !== "open" || readable === null || server === null) return false;
+    const { stage, protocol, client, server } = this;
+    if (stage !== "open" || protocol === null || server === null) return false;
     const hasUnsentBytes = client.pending !== null || server.pending !== null;
     const isClosing = client.hasEnded || server.hasEnded;
     if (hasUnsentBytes || isClosing) return false;
-    return readable.frontend.isIdle(readable.backend);
+    return protocol.frontend.isIdle(protocol.backend);
   }
 
   /** Whether a request has reached the server, and its answer has not come. */
   get hasUnansweredRequest(): boolean {
-    const { readable } = this;
+    const { protocol } = this;
     // The router can't see into an encrypted session, so it assumes the worst.
-    if (!readable) return true;
-    const { frontend, backend } = readable;
+    if (!protocol) return true;
+    const { frontend, backend } = protocol;
     return frontend.isUnsynced || frontend.requestCount > backend.readyCount;
   }
 
@@ -289,7 +289,7 @@ export class Session {
 
   /** Closes the session in any stage, and releases its quotas. */
   close(): void {
-    const { loop, readable } = this;
+    const { loop, protocol } = this;
     if (this.#stage === "closed") return;
     this.#stage = "closed";
     this.quotas.releaseAll();
@@ -301,11 +301,11 @@ export class Session {
     this.abortScript();
 
     // Log a failed login with the client's address, because PostgreSQL's own log has only the router's.
-    if (readable?.backend.loginError) {
+    if (protocol?.backend.loginError) {
       this.log("info", "router_login_failed", "Client login failed", {
-        user: readable.login.user,
-        database: readable.login.database,
-        detail: decodeRawText(new ServerError(readable.backend.loginError).message),
+        user: protocol.login.user,
+        database: protocol.login.database,
+        detail: decodeRawText(new ServerError(protocol.backend.loginError).message),
       });
     }
     loop.sessions.delete(this);
@@ -321,10 +321,10 @@ export class Session {
 
   /** Ends an established session and counts the reason. The client gets the error if it can take a message. */
   terminate(reason: SessionEndReason, error?: ClientRefusal): void {
-    const { loop, client, target, readable } = this;
+    const { loop, client, target, protocol } = this;
     loop.counters.terminated[reason] += 1;
     // An error inserted in the middle of a server's message would corrupt the stream.
-    const canSendMessage = readable?.backend.framing.isBetweenMessages && !client.pending;
+    const canSendMessage = protocol?.backend.framing.isBetweenMessages && !client.pending;
     if (error && canSendMessage) this.#sendFinalError(error);
     this.close();
 

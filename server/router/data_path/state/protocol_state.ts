@@ -32,7 +32,7 @@ interface SessionMove {
 }
 
 /** The protocol state of a session. It outlives the server connection when the session moves. */
-export class ReadableSession {
+export class ProtocolState {
   readonly frontend = new FrontendParser();
   readonly backend = new BackendParser();
   /** The client's startup packet. */
