@@ -32,7 +32,8 @@ const MAX_CANCELS = 1000;
 export function beginCancel(session: Session, request: CancelRequest): void {
   const { loop, quotas } = session;
   const { cancels, counters, shared } = loop;
-  // Requests need no login, so the limits keep floods away from other threads, routers and servers.
+  // Requests need no login, so the limits keep floods away from other threads, routers and servers. A key that may
+  // be this router's is exempt from the address's quota; any other uses some of it up.
   const isAdmitted = cancels.size < MAX_CANCELS &&
     (shared.cancelKeys.mayContain(request) || shared.quotas.claimCancel(quotas.addressSlot, loop.nowMs));
   if (!isAdmitted) {
@@ -58,6 +59,7 @@ export function beginCancel(session: Session, request: CancelRequest): void {
 
 /**
  * Carries out a request that another loop or router has received, if its session is here. Answers when that is done.
+ * Otherwise it answers with the servers of this loop's TLS passthrough sessions, whose keys are unknown.
  */
 export function adoptCancel(
   loop: Loop,
@@ -69,7 +71,8 @@ export function adoptCancel(
 
   const members = new Set<MemberId>();
   for (const { stage, protocol, target } of loop.sessions) {
-    if (stage === "open" && !protocol && target) members.add(target.member);
+    const isPassthrough = protocol === null;
+    if (stage === "open" && isPassthrough && target) members.add(target.member);
   }
   answer({ members: [...members] });
 }
@@ -89,7 +92,6 @@ function cancelStatement(session: Session, request: CancelRequest, onDone: () =>
   // The number of ReadyForQuery messages so far identifies the running statement.
   const { readyCount } = protocol.backend;
   const isRepeated = previous !== null && loop.cancels.has(previous) && previous.statement?.readyCount === readyCount;
-  if (isRepeated) loop.counters.dropped_cancels += 1;
 
   // While a session is paused for a planned stop, its statement is still unread in the client's socket.
   const isAboutToBeHeld = loop.isHolding && (stage === "inspecting" || session.isIdle);
@@ -99,7 +101,10 @@ function cancelStatement(session: Session, request: CancelRequest, onDone: () =>
   }
   // Outside the relay, a cancel request could only hit one of the router's own queries.
   if (stage !== "open" || !target) return onDone();
-  if (isRepeated || loop.cancels.size >= MAX_CANCELS) return onDone();
+  if (isRepeated || loop.cancels.size >= MAX_CANCELS) {
+    loop.counters.dropped_cancels += 1;
+    return onDone();
+  }
 
   // After a move, the client still has the key of its first backend.
   session.cancel = register(loop, protocol.movedKey ?? request, { session, readyCount }, onDone);
@@ -171,9 +176,8 @@ function forward(loop: Loop, cancel: PendingCancel<Session>, target: RoutingTarg
   const socket = loop.poller.connect(target, (events) => {
     if (!socket) return;
     // The first event ends the connect. After the send, the only event left is the close by the server.
-    const isSent = events & POLL_EVENT.writable && loop.poller.tcp.isConnected(socket.fd) &&
-      socket.sendAtOnce(bytesOfRawText(packet));
-    if (isSent) socket.watch(POLL_EVENT.peerEnded);
+    const hasConnected = (events & POLL_EVENT.writable) !== 0 && loop.poller.tcp.isConnected(socket.fd);
+    if (hasConnected && socket.sendAtOnce(bytesOfRawText(packet))) socket.watch(POLL_EVENT.peerEnded);
     else disconnect(loop, cancel, socket);
   });
   // Cancelling is best effort, so a failed connect is not retried.
