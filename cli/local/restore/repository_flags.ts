@@ -7,8 +7,10 @@ import { resolve } from "node:path";
 import type { NamedSecrets } from "../../../server/backup/restore/named_secrets.ts";
 import { readFlagLayer } from "../../../server/platform/config/flags.ts";
 
-/** Matches the start of a word that sets the key file or the credentials file, as a flag or through `--set`. */
-const SECRET_FLAG = /^(?:--backup-(?:key|s3-credentials)-file|(?:--set=)?backup\.(?:key|s3_credentials)_file)(?:=|$)/;
+/** A flag whose next word is the path of the key file or the credentials file. */
+const SECRET_FLAG = /^--backup-(?:key|s3-credentials)-file$/;
+/** The start of a word that continues with such a path. */
+const SECRET_PREFIX = /^(?:--backup-(?:key|s3-credentials)-file|(?:--set=)?backup\.(?:key|s3_credentials)_file)=/;
 
 /** Translates `--repository` into the flag of its setting. */
 export function withRepositoryFlag(flags: readonly string[], repository: string | null): readonly string[] {
@@ -19,24 +21,24 @@ export function withRepositoryFlag(flags: readonly string[], repository: string 
  * If `word` holds the path of a secret, makes that path absolute. `previous` is the word before it.
  *
  * ```text
- * --backup-key-file=keys        inline value
- * --set backup.key_file=keys    inline value
- * --backup-key-file keys        separate value
+ * --backup-key-file keys
+ * --backup-key-file=keys
+ * --set backup.key_file=keys
+ * --set=backup.key_file=keys
  * ```
  */
 function resolveSecretPath(word: string, previous: string): string {
-  const [prefix = ""] = SECRET_FLAG.exec(word) ?? [];
-  const hasInlineValue = prefix.endsWith("=");
-  const followsBareFlag = previous.startsWith("--") && !previous.includes("=");
-  const isSeparateValue = followsBareFlag && SECRET_FLAG.test(previous);
-  if (!hasInlineValue && !isSeparateValue) return word;
-
-  const path = word.slice(prefix.length);
-  // An empty value must stay empty, instead of resolving to the working directory.
-  return path === "" ? word : prefix + resolve(path);
+  const prefix = SECRET_PREFIX.exec(word)?.[0];
+  if (prefix !== undefined) return prefix + absolutePath(word.slice(prefix.length));
+  return SECRET_FLAG.test(previous) ? absolutePath(word) : word;
 }
 
-/** Makes the paths of a key file and a credentials file among some flags absolute, and returns them too. */
+/** An empty value stays empty, instead of resolving to the working directory. */
+function absolutePath(path: string): string {
+  return path === "" ? "" : resolve(path);
+}
+
+/** Returns the flags with the paths of secrets made absolute, as `settings`, and those paths. */
 export function resolveSecretFlags(
   flags: readonly string[],
 ): { readonly settings: string[]; readonly paths: NamedSecrets } {

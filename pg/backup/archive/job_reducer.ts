@@ -32,12 +32,14 @@ export function refused(why: string): ArchiveRefusal {
 }
 
 /**
- * Fails the active backup job, unless it belongs to `keptEpoch`. Even a waiting job fails: if this cluster was started
- * from a snapshot, the original cluster has already used the job's ID (R50 in docs/internals/rules.md).
+ * Fails the backup in progress, unless it belongs to `keptEpoch`. Even a waiting one fails: if this cluster was started
+ * from a snapshot, the original cluster has already used the backup's ID (R50). A test restore continues, because it
+ * adds no backup to the repository.
  */
-export function withoutBackupJob(archive: WalArchive, keptEpoch?: number): WalArchive {
+export function failInterruptedBackup(archive: WalArchive, keptEpoch?: number): WalArchive {
   const job = activeBackupJob(archive);
   if (job === null || job.task.kind === "test" || job.epoch === keptEpoch) return archive;
+  // Any end time marks the job as inactive. No current time is at hand, because a reducer has no clock.
   return failJob(archive, { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs });
 }
 
@@ -64,6 +66,7 @@ export function applyBackupChange(
       };
     }
     case "trim":
+      // Their later WAL may now expire, so each can be restored only to its own end.
       return updateBackups(archive, change.ids, { isStandalone: true });
     case "keep":
       return findBackup(backups, change.id)
@@ -78,6 +81,7 @@ export function applyBackupChange(
   if (job?.id !== change.id) return refused(`Job ${change.id} is no longer active`);
   switch (change.type) {
     case "read":
+      // A test restore has read objects, and reports the damaged ones.
       return { ...archive, damaged: change.damaged };
     case "progress":
       return withJob(archive, { ...job, state: "running", text: change.text });

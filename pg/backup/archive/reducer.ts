@@ -17,7 +17,7 @@
  */
 import { activeBackupJob, findBackup } from "./catalog.ts";
 import { sharedWalEnd, type WalHistory } from "./history.ts";
-import { applyBackupChange, assignBackupJob, refused, updateBackups, withoutBackupJob } from "./job_reducer.ts";
+import { applyBackupChange, assignBackupJob, failInterruptedBackup, refused, updateBackups } from "./job_reducer.ts";
 import { BACKUP_KEYS_FILE, withKeys } from "./key_ring.ts";
 import type {
   ArchiveCommand,
@@ -123,7 +123,7 @@ function expireFormerArchive(state: ArchiveState, archiveId: string): ArchiveSta
 
 /** Closes an archive permanently. No primary has epoch 0, so none writes to it again. */
 function closed(archive: WalArchive, closedBy: WalArchive["closedBy"]): WalArchive {
-  return { ...withoutBackupJob(archive), epoch: 0, closedBy };
+  return { ...failInterruptedBackup(archive), epoch: 0, closedBy };
 }
 
 function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistory): WalArchive {
@@ -173,7 +173,7 @@ function applyPrimaryChange(
     case "resume":
       // A new primary takes the archive over. Repeating the command has no effect.
       if (archive.epoch === epoch) return archive;
-      return { ...withoutBackupJob(switchHistory(archive, change.history), epoch), epoch };
+      return { ...failInterruptedBackup(switchHistory(archive, change.history), epoch), epoch };
     case "advance":
       if (change.to.lsn < archive.position.lsn) return refused("WAL has already been archived beyond this position");
       // A successful upload clears the last upload error, which is stored as `trouble`.

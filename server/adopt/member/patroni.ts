@@ -12,7 +12,7 @@ import { type AdoptionPlan, MEMBER_WAIT_MS, type SourceOf } from "../messages.ts
 import { ForeignServer } from "./foreign_server.ts";
 import { continueAs, succeeds, waitOnMember } from "./machine.ts";
 
-const READ_TIMEOUT_MS = 15_000;
+const REQUEST_TIMEOUT_MS = 15_000;
 /** Several rounds of Patroni's loop. */
 const PATRONI_WAIT_MS = 90_000;
 /** The most WAL that a standby may have left to replay. Replaying it adds to the downtime. */
@@ -20,8 +20,6 @@ const MAX_BACKLOG_BYTES = 256 * 1024 * 1024;
 const MAX_SLOT_NAME_LENGTH = 63;
 /** The index of the socket directory among the lines of postmaster.pid. */
 const SOCKET_LINE = 4;
-/** The response of Patroni's `/patroni`, which describes one member. */
-const STATUS = v.object({ pause: v.optional(v.boolean(), false) });
 
 /** Yields `primary`, `following` for a standby that streams and replays without delay, or else null. */
 const ROLE_SQL = `select case
@@ -35,8 +33,10 @@ const ROLE_SQL = `select case
     then 'following'
   end`;
 
+/** The response of Patroni's `/patroni`, which describes one member. */
+const STATUS_RESPONSE = v.object({ pause: v.optional(v.boolean(), false) });
 /** The response of Patroni's `/cluster`. */
-const CLUSTER = v.object({
+const CLUSTER_RESPONSE = v.object({
   pause: v.optional(v.boolean(), false),
   members: v.array(v.object({ name: v.string(), role: v.string(), host: v.string() })),
 });
@@ -94,8 +94,8 @@ export class LocalPatroni {
   }
 
   /** Returns the members that Patroni knows, and whether the cluster is paused. */
-  cluster(): Promise<v.InferOutput<typeof CLUSTER>> {
-    return this.get(CLUSTER, "/cluster");
+  cluster(): Promise<v.InferOutput<typeof CLUSTER_RESPONSE>> {
+    return this.get(CLUSTER_RESPONSE, "/cluster");
   }
 
   /** Reads a JSON resource of the REST API, and validates it. */
@@ -104,7 +104,7 @@ export class LocalPatroni {
   }
 
   /** Calls the REST API. */
-  async #send(method: string, path: string, body?: unknown): Promise<string> {
+  async #send(method: string, path: string, body?: unknown, timeoutMs = REQUEST_TIMEOUT_MS): Promise<string> {
     const { keys } = this;
     const scheme = keys.has("restapi.certfile") ? "https" : "http";
     const url = `${scheme}://${keys.get("restapi.connect_address") ?? keys.get("restapi.listen")}${path}`;
@@ -116,8 +116,7 @@ export class LocalPatroni {
       method,
       headers: login.size > 0 ? { authorization: `Basic ${secret.toBase64()}` } : {},
       body: body === undefined ? null : JSON.stringify(body),
-      // The only POST is /restart, which responds once PostgreSQL has started.
-      signal: AbortSignal.timeout(method === "POST" ? MEMBER_WAIT_MS : READ_TIMEOUT_MS),
+      signal: AbortSignal.timeout(timeoutMs),
     }).catch((cause) => {
       throw new Error(`Could not connect to Patroni at ${url}: ${messageOf(cause)}`, { cause });
     });
@@ -161,9 +160,16 @@ export class LocalPatroni {
     await this.#send("PATCH", "/config", { pause: true });
   }
 
-  /** Waits until this member has seen the pause, and checks that its role and the member count still match the plan. */
+  /**
+   * Waits until this member has seen the pause, and runs a checkpoint. Then checks that its role and the member count
+   * still match the plan.
+   */
   async confirmPause({ primary, standbys }: AdoptionPlan): Promise<void> {
-    await waitOnMember("Patroni to pause", async () => (await this.get(STATUS, "/patroni")).pause, PATRONI_WAIT_MS);
+    await waitOnMember(
+      "Patroni to pause",
+      async () => (await this.get(STATUS_RESPONSE, "/patroni")).pause,
+      PATRONI_WAIT_MS,
+    );
     // A checkpoint now shortens the shutdown checkpoint.
     await this.#query("checkpoint");
 
@@ -175,8 +181,10 @@ export class LocalPatroni {
 
   /** Tells a paused Patroni to start PostgreSQL in its former role. */
   restart({ primary }: AdoptionPlan): Promise<void> {
+    // An error counts as "not yet", so this retries until the request succeeds.
     return waitOnMember("Patroni to start PostgreSQL", async () => {
-      if (await this.#needsRestart(primary.name)) await this.#send("POST", "/restart", {});
+      // Patroni responds only once PostgreSQL has started.
+      if (await this.#needsRestart(primary.name)) await this.#send("POST", "/restart", {}, MEMBER_WAIT_MS);
       return true;
     }, PATRONI_WAIT_MS);
   }

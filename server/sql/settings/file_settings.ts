@@ -6,8 +6,8 @@
 import type { Ha } from "../../ha/ha.ts";
 
 /**
- * The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default, which may be
- * outdated and must not be taken for a request.
+ * The last value of each `pgraft.*` name in PostgreSQL's files. A name is skipped if its last line is in pgraft's own
+ * file of parameters: that is a default, which may be outdated, and not a user's request.
  */
 export const USERS_GUC_QUERY = `
   select name, setting from (
@@ -17,9 +17,13 @@ export const USERS_GUC_QUERY = `
      order by 1, seqno desc) as last
    where sourcefile not like '%/pgraft_parameters.conf'`;
 
-/** When the data directory was last cloned or rewound. Either brings the `ALTER SYSTEM` lines of another server. */
-export const COPIED_AT_QUERY =
-  "select pg_catalog.date_part('epoch', modification)::pg_catalog.text as modification from pg_catalog.pg_stat_file('backup_label.old', true)";
+/**
+ * When the data directory was last cloned or rewound, which brings the `ALTER SYSTEM` lines of another server. Both
+ * write `backup_label`, which PostgreSQL renames to `backup_label.old` when it starts. `true` is `missing_ok`.
+ */
+export const COPIED_AT_QUERY = `
+  select pg_catalog.date_part('epoch', modification)::pg_catalog.text as modification
+    from pg_catalog.pg_stat_file('backup_label.old', true)`;
 
 /** The result of one read. */
 export interface FileSettings {

@@ -184,7 +184,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "R50",
     edits: [{
       file: "pg/backup/archive/reducer.ts",
-      old: "withoutBackupJob(switchHistory(archive, change.history), epoch)",
+      old: "failInterruptedBackup(switchHistory(archive, change.history), epoch)",
       new: "switchHistory(archive, change.history)",
     }],
   },
