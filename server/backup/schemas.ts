@@ -79,12 +79,17 @@ export const BACKUPS_RESPONSE = responseSchema("The WAL archive and base backups
       "When the repository was last checked against the cluster's list of backups and WAL",
     ),
     abandoned_timelines: described(
-      v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), until_ms: v.number() })),
+      v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), restorable_until_ms: v.number() })),
       "Timelines with archived WAL that was superseded by a failover",
     ),
-    gaps: v.array(v.object({ from_lsn: v.string(), to_lsn: v.string(), after_ms: v.number(), reason: v.string() })),
+    gaps: v.array(
+      v.object({ from_lsn: v.string(), to_lsn: v.string(), last_restorable_at_ms: v.number(), reason: v.string() }),
+    ),
   })),
-  key: v.nullable(BACKUP_KEY_RESPONSE),
+  backup_key: described(
+    v.nullable(BACKUP_KEY_RESPONSE),
+    "The key that authenticates new objects and, if `encrypts`, encrypts them",
+  ),
   backups: v.array(BACKUP_RESPONSE),
   former_archives: described(
     v.array(

@@ -150,7 +150,13 @@ export function planExtension(
   // Dependencies were discovered last, and are loaded first.
   const preload = [...names].filter(needsPreload).reverse();
   const restart = members.filter(({ answer }) => withLibraries(answer.libraries, preload) !== answer.libraries);
-  return { name, created, preload, libraries, restart: restart.map((member) => member.node_id) };
+  return {
+    name,
+    created,
+    required_libraries: preload,
+    shared_preload_libraries: libraries,
+    nodes_to_restart: restart.map((member) => member.node_id),
+  };
 }
 
 /** Returns an extension as the primary offers it. Throws if a member that has responded lacks its files. */

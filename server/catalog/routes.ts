@@ -79,16 +79,17 @@ export function catalogRoutes(ha: Ha): Route[] {
       databases: await databases.ask(await requirePrimaryId(ha, call), null),
     }),
     "POST /v1/users": ({ body }, call) => {
-      if (body.alter && body.name === superuser && !body.superuser) {
+      if (body.alter_only && body.name === superuser && !body.superuser) {
         throw new Problem(
           "conflict",
           `User ${superuser} must remain a superuser, because pgraft connects as this user`,
         );
       }
-      return applyOnPrimary(call, { kind: "create_user", ...body });
+      const { alter_only: alter, ...user } = body;
+      return applyOnPrimary(call, { kind: "create_user", ...user, alter });
     },
     "POST /v1/users/password": ({ body }, call) => applyOnPrimary(call, { kind: "set_password", ...body }),
-    "POST /v1/databases": ({ body: { name, owner = superuser, alter } }, call) =>
+    "POST /v1/databases": ({ body: { name, owner = superuser, alter_only: alter } }, call) =>
       applyOnPrimary(call, { kind: "create_database", name, owner, alter }),
     "GET /v1/extensions": async ({ database }, call) => {
       const inventory = await collectExtensions(call, database || "postgres");
@@ -101,11 +102,11 @@ export function catalogRoutes(ha: Ha): Route[] {
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
       const plan = planExtension(await collectExtensions(call, body.database), body, ha.node.nameOf);
       if (isDryRun) return plan;
-      if (plan.restart.length > 0) {
-        const libraries = plan.preload.join(", ");
+      if (plan.nodes_to_restart.length > 0) {
+        const libraries = plan.required_libraries.join(", ");
         throw new Problem(
           "conflict",
-          `PostgreSQL on ${plan.restart.map(ha.node.nameOf).join(", ")} has not loaded ${libraries}: ` +
+          `PostgreSQL on ${plan.nodes_to_restart.map(ha.node.nameOf).join(", ")} has not loaded ${libraries}: ` +
             "see pgraft ctl config show, and run pgraft ctl database extension add again",
         );
       }

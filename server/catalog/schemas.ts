@@ -64,7 +64,7 @@ export const CATALOG_API = {
       ...PASSWORD_BODY.entries,
       superuser: FLAG,
       createdb: FLAG,
-      alter: ALTER,
+      alter_only: ALTER,
     }),
   },
   "POST /v1/users/password": {
@@ -75,7 +75,11 @@ export const CATALOG_API = {
   "POST /v1/databases": {
     ...CATALOG_CHANGE,
     summary: "Create a database",
-    body: v.strictObject({ name: NAME, owner: v.optional(NAME), alter: ALTER }),
+    body: v.strictObject({
+      name: NAME,
+      owner: described(v.optional(NAME), "The superuser if omitted, also with `alter_only`"),
+      alter_only: ALTER,
+    }),
   },
   "GET /v1/extensions": {
     access: "administer",
@@ -100,9 +104,9 @@ export const CATALOG_API = {
     response: responseSchema("The changes made, or planned in a dry run", {
       name: v.string(),
       created: described(v.array(v.string()), "The extension and its dependencies, excluding those already installed"),
-      preload: described(v.array(v.string()), "The libraries required in shared_preload_libraries"),
-      libraries: described(v.string(), "The value of shared_preload_libraries on the primary"),
-      restart: described(v.array(UINT), "The nodes that must restart to load the libraries"),
+      required_libraries: described(v.array(v.string()), "The libraries required in shared_preload_libraries"),
+      shared_preload_libraries: described(v.string(), "The value of shared_preload_libraries on the primary"),
+      nodes_to_restart: described(v.array(UINT), "The nodes that must restart to load the libraries"),
     }),
   },
   "POST /v1/drop": {

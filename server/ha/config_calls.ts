@@ -289,5 +289,5 @@ export class LocalSettings {
 /** The configuration version that a member has applied, and its pending parameters. */
 export function memberConfigToJson(config: AgentReport["config"] | undefined): MemberConfigJson {
   const { version = 0, pendingRestart = [], pendingPrimary = [], fault = null } = config ?? {};
-  return { version, pending_restart: pendingRestart, pending_primary: pendingPrimary, error: fault };
+  return { version, pending_restart: pendingRestart, pending_on_primary: pendingPrimary, error: fault };
 }

@@ -27,7 +27,7 @@ export const ALLOW_DOWNTIME = v.optional(
 export const MEMBER_CONFIG_SCHEMA = v.object({
   version: described(UINT, "The configuration version that the node has applied"),
   pending_restart: described(v.array(v.string()), "Parameters that need a restart"),
-  pending_primary: described(v.array(v.string()), "Parameters that must be lowered on the primary first"),
+  pending_on_primary: described(v.array(v.string()), "Parameters that must be lowered on the primary first"),
   error: described(v.nullable(v.string()), "Why PostgreSQL rejected the configuration"),
 });
 

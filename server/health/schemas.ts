@@ -327,7 +327,7 @@ export const HEALTH_API = {
     summary: "Recommend parameters for the smallest database node",
     response: responseSchema("Recommended parameters, which `POST /v1/config` can apply", {
       version: described(UINT, "The configuration version used for comparison"),
-      machine: v.string(),
+      smallest_node: described(v.string(), "The resources for which the parameters are sized"),
       parameters: v.array(v.object({
         name: v.string(),
         value: v.string(),

@@ -66,7 +66,7 @@ export function operationRoutes(shared: Ha, readArchiveReach: ReadArchiveReach):
       const ha = shared.forCall(call);
       requireRaftQuorum(ha);
       const archive = allowDataLoss
-        ? await checkArchiveForFailover(ha, readArchiveReach, { target, skipArchive: body.skip_archive })
+        ? await checkArchiveForFailover(ha, readArchiveReach, { target, skipArchive: body.skip_archive_check })
         : undefined;
       return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag: body.ignore_lag, archive }));
     },
@@ -95,7 +95,7 @@ export function operationRoutes(shared: Ha, readArchiveReach: ReadArchiveReach):
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
       const archive = await checkArchiveForFailover(ha, readArchiveReach, {
         target: body.target,
-        skipArchive: body.skip_archive,
+        skipArchive: body.skip_archive_check,
       });
       return archive ? { nodes, archive: describeArchive(archive, node.nameOf) } : { nodes };
     },

@@ -7,7 +7,7 @@ const assertWording = wordingOf(import.meta.url);
 Deno.test("a node explains itself while there is no database, and has no history", (t) =>
   withNode(async ({ ask }) => {
     const explain = await ask("GET", "/v1/explain");
-    const text = (explain.body.findings as TestJson[])[0]?.text;
+    const text = (explain.body.explanations as TestJson[])[0]?.text;
     await assertWording(t, text);
     assertEquals([explain.status, explain.body], [200, {
       service: null,
@@ -16,9 +16,9 @@ Deno.test("a node explains itself while there is no database, and has no history
       paused: false,
       mode: "quorum",
       sync_rules: [],
-      flushed: null,
+      min_promotion_position: null,
       next_action: null,
-      findings: [{ node_id: null, code: "bootstrap", text }],
+      explanations: [{ node_id: null, code: "bootstrap", text }],
       nodes: [],
     }]);
     const history = await ask("GET", "/v1/failover/history");

@@ -76,9 +76,9 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     paused: state.paused,
     mode: state.mode,
     sync_rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
-    flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
+    min_promotion_position: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next_action: command && (ACTION_NAMES[command.type] ?? command.type),
-    findings: decision.findings.map((finding) => explainFinding(state, finding)).map(explanationToJson),
+    explanations: decision.findings.map((finding) => explainFinding(state, finding)).map(explanationToJson),
     nodes: explainMembers(state, input).map(explanationToJson),
   };
 }

@@ -257,7 +257,7 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
   paused: v.boolean(),
   mode: SYNC_MODE_SCHEMA,
   sync_rules: described(v.array(v.string()), "The synchronous replication configurations in effect"),
-  flushed: described(
+  min_promotion_position: described(
     v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
     "A WAL position that the required standbys had flushed a few seconds ago. " +
       "Only a forced failover promotes a node that is behind it",
@@ -266,7 +266,7 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
     v.nullable(v.string()),
     "The next action that this node would take if it were the Raft leader",
   ),
-  findings: v.array(EXPLANATION),
+  explanations: described(v.array(EXPLANATION), "The reasoning of the failover policy, also in a healthy cluster"),
   nodes: v.array(EXPLANATION),
 });
 /** An explanation of the cluster state. */

@@ -30,7 +30,7 @@ export async function planUsers(
       present(passwords.get(name), "a password"),
       user?.salt ? Uint8Array.fromBase64(user.salt) : undefined,
     );
-    const body = { name, verifier, superuser, createdb, alter: user !== undefined };
+    const body = { name, verifier, superuser, createdb, alter_only: user !== undefined };
     const differs = user === undefined || user.superuser !== superuser || user.createdb !== createdb;
     const description = compact([name, superuser && "superuser", createdb && "createdb"]).join(", ");
     const line = `${user ? "~" : "+"} user ${description}`;
@@ -56,7 +56,7 @@ export async function planDatabases(session: CtlSession, manifest: Manifest): Pr
     changes.push({
       lines: [`${existing ? "~" : "+"} database ${name}, owned by ${owner}`],
       createsObject: existing === undefined,
-      run: () => client.call("POST /v1/databases", { body: { name, owner, alter: existing !== undefined } }),
+      run: () => client.call("POST /v1/databases", { body: { name, owner, alter_only: existing !== undefined } }),
     });
   }
   return changes;

@@ -60,7 +60,7 @@ async function planConfigChange(
 /** Plans a rolling restart if any parameter is waiting for one. */
 export async function planRestart(session: CtlSession): Promise<PlannedChange[]> {
   const { members } = await fetchConfig(session, null);
-  const names = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
+  const names = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_on_primary]));
   if (names.size === 0) return [];
 
   // A single node has no standby to switch over to, so it restarts in place.

@@ -12,7 +12,7 @@ import { formatCell, formatElapsed, formatUtc, tableLines } from "../table.ts";
 /** Describes the health of the backups and the range that can be restored. The lines are not escaped. */
 export function* archiveSummaryLines(
   session: CtlSession,
-  { health, warnings, archive, key, jobs }: BackupsJson,
+  { health, warnings, archive, backup_key: key, jobs }: BackupsJson,
 ): Generator<string> {
   yield health?.text ?? "Backups are disabled; enable them with pgraft ctl backup setup REPOSITORY";
   yield* [...health?.problems ?? [], ...warnings];
@@ -31,11 +31,11 @@ export function* archiveSummaryLines(
     yield `The recovery window starts at ${formatUtc(archive.restorable_from_ms)}`;
   }
   yield* archive.gaps.map((gap) =>
-    `Missing WAL after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.reason}`
+    `Missing WAL after ${formatUtc(gap.last_restorable_at_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.reason}`
   );
   yield* archive.abandoned_timelines.map((branch) =>
     `A failover abandoned timeline ${branch.timeline} from ${branch.fork_lsn} to ${branch.end_lsn}. ` +
-    `Restore it with --time ${new Date(branch.until_ms).toISOString()} or --timeline ${branch.timeline}`
+    `Restore it with --time ${new Date(branch.restorable_until_ms).toISOString()} or --timeline ${branch.timeline}`
   );
 
   const job = jobs.at(-1);

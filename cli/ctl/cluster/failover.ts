@@ -81,7 +81,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     if (args.target !== null) body.target = args.target;
     if (allowDataLoss) body.allow_data_loss = true;
     if (ignoreLag) body.ignore_lag = true;
-    if (skipArchive) body.skip_archive = true;
+    if (skipArchive) body.skip_archive_check = true;
 
     const lines = failoverWarnings(explanation, options);
     const promptsForDataLoss = allowDataLoss && !yes;

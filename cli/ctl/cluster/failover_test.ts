@@ -38,7 +38,7 @@ const EXPLAINED = {
   mode: "quorum",
   sync_rules: ["node 1 needs 1 of 2, 3 (epoch 3)"],
   next_action: null,
-  findings: [{ node_id: null, code: "well", text: "Nothing is to be done" }],
+  explanations: [{ node_id: null, code: "well", text: "Nothing is to be done" }],
   nodes: [
     { node_id: 1, code: "primary", text: "node 1 is the primary" },
     { node_id: 2, code: "node_unreachable", text: "node 2 can't: its agent is gone" },
@@ -266,7 +266,7 @@ Deno.test("failover status describes a failover in progress without protocol ter
     next_action: "promote",
     sync_rules: [],
     nodes: [],
-    findings: [],
+    explanations: [],
   };
   const { out } = await ctl(["failover", "status"], fakeRoutes({ "GET /v1/explain": explanation }));
   assertNotMatch(out, /epoch|seal|grant/i);
@@ -285,10 +285,10 @@ Deno.test("explain NODE tells only what concerns it", async (t) => {
 });
 
 Deno.test("explain lets no text act on a terminal", async (t) => {
-  const findings = [{ node_id: 1, code: "x", text: "a\x1b[2J" }];
+  const explanations = [{ node_id: 1, code: "x", text: "a\x1b[2J" }];
   const { out } = await ctl(
     ["failover", "status"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }),
+    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, explanations, paused: true } }),
   );
   assert(!out.includes("\x1b"));
   await assertWording(t, out);

@@ -64,7 +64,7 @@ async function fetchRisks(client: CtlClient): Promise<RiskPage[]> {
   while (from !== null) {
     const page: RiskPage = await client.call("GET /v1/router/risks", { from });
     pages.push(page);
-    from = page.next ?? null;
+    from = page.next_database ?? null;
   }
   return pages;
 }
@@ -76,7 +76,7 @@ function formatRisks(pages: readonly RiskPage[]): string[] {
   for (const { database, relation, bytes, cache } of unlogged) {
     lines.push(`  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${cache ? ", a cache" : ""}`);
   }
-  for (const { database, text } of pages.flatMap((page) => page.blockers)) {
+  for (const { database, text } of pages.flatMap((page) => page.migration_blockers)) {
     lines.push(`Every session in database ${database} will be terminated because it ${text}.`);
   }
   for (const { database, reason } of pages.flatMap((page) => page.unchecked)) {

@@ -75,7 +75,7 @@ export async function printConfigOutcome(session: CtlSession, response: Response
   const refusals = members.filter(({ error }) => error !== null).map(({ id, error }) =>
     `${session.nameOf(id)} rejected the change: ${error}`
   );
-  const pending = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_primary]));
+  const pending = new Set(members.flatMap((member) => [...member.pending_restart, ...member.pending_on_primary]));
   const needRestart = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
   const exceptions = [
     ...missing.map(({ node, reason }) => `${node} will apply the change later. ${reason}`),

@@ -61,7 +61,7 @@ export function pendingMemberLines(session: CtlSession, config: ConfigJson): str
     const { id, error, version } = member;
     const needRestart = member.pending_restart;
     // PostgreSQL requires limits such as max_connections to be at least as high on a standby as on the primary.
-    const needPrimary = member.pending_primary;
+    const needPrimary = member.pending_on_primary;
     const name = session.nameOf(id);
     if (version !== config.version) lines.push(`${name} is still on configuration version ${version}`);
     if (needRestart.length > 0) lines.push(`${name} requires a restart to apply: ${needRestart.join(", ")}`);

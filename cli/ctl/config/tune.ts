@@ -39,7 +39,7 @@ export const TUNE_COMMAND: CliCommand = ctlCommand({
     const changes = differing.filter((proposal) => !isSkipped(proposal));
     const skipped = differing.filter(isSkipped);
 
-    const heading = escapeLine(`The smallest node has ${response.machine}.`);
+    const heading = escapeLine(`The smallest node has ${response.smallest_node}.`);
     const lines = [heading];
     for (const proposal of differing) {
       lines.push(isSkipped(proposal) ? `  ${describeSkipped(proposal)}` : describeChanged(proposal));

@@ -34,16 +34,16 @@ async function confirmAndPreload(
   const { client } = session;
   const config = await fetchConfig(session, null);
   // The configuration may have libraries that still wait for a restart.
-  const value = withLibraries(config.parameters[LIBRARIES] ?? plan.libraries, plan.preload);
+  const value = withLibraries(config.parameters[LIBRARIES] ?? plan.shared_preload_libraries, plan.required_libraries);
   const body = { parameters: { [LIBRARIES]: value }, author: currentAuthor(session), expected_version: config.version };
-  const job = { kind: "restart", nodes: plan.restart } as const;
+  const job = { kind: "restart", nodes: plan.nodes_to_restart } as const;
 
   // Check both steps first, so that the parameter is not changed if the restart would be refused.
   await client.call("POST /v1/config", { body: { ...body, dry_run: true } });
   await session.checkAction(job);
   const lines = [
     `${plan.name} must be loaded at server start, so ${LIBRARIES} will be set to ${value}.`,
-    `PostgreSQL will restart on ${session.nameNodes(plan.restart)}, one at a time.`,
+    `PostgreSQL will restart on ${session.nameNodes(plan.nodes_to_restart)}, one at a time.`,
     "A switchover will precede the primary's restart. Sessions that cannot be migrated will be terminated.",
     ...await moveRiskLines(session, flags),
     creationEffect,
@@ -78,7 +78,7 @@ export async function addExtension(
     : `Extensions to create in database ${database}: ${plan.created.join(", ")}.`;
 
   // The plan lists the members that have not loaded the extension's libraries. Only their restart needs a prompt.
-  const needsRestart = plan.restart.length > 0;
+  const needsRestart = plan.nodes_to_restart.length > 0;
   if (needsRestart) await confirmAndPreload(session, options, plan, effect);
   else if (dryRun) await session.printDryRun([effect]);
   // Either branch has printed the effects of a dry run. A declined prompt has thrown.

@@ -69,7 +69,7 @@ function formatExplanation(response: ExplainJson, session: CtlSession): string {
       : phaseLine(response),
     ...section("Nodes", response.nodes.map(({ text }) => escapeLine(text))),
     ...section("Synchronous replication", response.sync_rules.map(escapeLine)),
-    ...section("Findings", response.findings.map(({ text }) => escapeLine(text))),
+    ...section("Findings", response.explanations.map(({ text }) => escapeLine(text))),
     ...section("Next action", nextSteps),
   ].join("\n");
 }
@@ -78,15 +78,15 @@ function formatExplanation(response: ExplainJson, session: CtlSession): string {
 async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
   const body = await session.client.call("GET /v1/explain");
   // Without a leader the members' reports are stale, so conclusions from them would mislead.
-  const response = isLeaderless(body) ? { ...body, findings: [], next_action: null } : body;
+  const response = isLeaderless(body) ? { ...body, explanations: [], next_action: null } : body;
   if (node === null) return { body, text: formatExplanation(response, session) };
 
   const concernsNode = ({ node_id }: ExplanationJson): boolean => node_id === node;
   const nodes = response.nodes.filter(concernsNode);
-  const findings = response.findings.filter(concernsNode);
+  const findings = response.explanations.filter(concernsNode);
   if (nodes.length === 0) throw notADatabaseNode(node);
   return {
-    body: { ...response, nodes, findings },
+    body: { ...response, nodes, explanations: findings },
     text: [...nodes, ...findings].map(({ text }) => escapeLine(text)),
   };
 }

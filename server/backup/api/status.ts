@@ -117,12 +117,12 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
       timeline,
       fork_lsn: formatLsn(forkLsn),
       end_lsn: formatLsn(endLsn),
-      until_ms: atMs,
+      restorable_until_ms: atMs,
     })),
     gaps: gaps.map(({ fromLsn, toLsn, afterMs, why }) => ({
       from_lsn: formatLsn(fromLsn),
       to_lsn: formatLsn(toLsn),
-      after_ms: afterMs,
+      last_restorable_at_ms: afterMs,
       reason: why,
     })),
   };
@@ -142,7 +142,7 @@ export function backupsToJson(node: LocalNode): BackupsJson {
       archived_at_ms: old.position.atMs,
       backups: old.backups.map(backupSerializer(old)).map((backup) => ({ ...backup, has_complete_wal: false })),
     })),
-    key: backupKeyToJson(node),
+    backup_key: backupKeyToJson(node),
     backups: archive?.backups.map(backupSerializer(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
   };

@@ -57,7 +57,7 @@ function slot(change: Partial<SlotFacts>): FactsChange {
 }
 
 function config(pending: string[], fault: string | null): FactsChange {
-  return { member: { config: { version: 1, pending_primary: [], pending_restart: pending, error: fault } } };
+  return { member: { config: { version: 1, pending_on_primary: [], pending_restart: pending, error: fault } } };
 }
 
 /** The pattern matches the check, its status and the member, then the values and commands in the finding. */

@@ -116,7 +116,7 @@ function completenessOf(facts: Facts): Record<typeof CHECKS[keyof typeof CHECKS]
     state: facts.has_quorum,
     machines: allResponded,
     // The scan of the databases skipped none, and reached the last one.
-    risks: risks?.unchecked.length === 0 && risks.next === null,
+    risks: risks?.unchecked.length === 0 && risks.next_database === null,
     databases: allResponded && members.every(({ failure }) => !failure),
     clocks: allResponded && raftLinks.every(({ clock }) => clock),
   };

@@ -728,7 +728,7 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
 });
 
 Deno.test("whatever needs an operator is a problem", () => {
-  const config = { version: 1, pending_restart: [], pending_primary: [], error: "too large" };
+  const config = { version: 1, pending_restart: [], pending_on_primary: [], error: "too large" };
   const changes: FactsChange[] = [
     { cluster: { paused: true } },
     { cluster: { service: { code: "no_leader", writable: false, spare_nodes: 0, text: "" } } },
@@ -796,7 +796,7 @@ Deno.test("a cluster with a member that can't be measured is not healthy", () =>
 });
 
 Deno.test("a version that all members refuse is one finding, and so one message", () => {
-  const config = { version: 2, pending_restart: [], pending_primary: [], error: "no such tablespace" };
+  const config = { version: 2, pending_restart: [], pending_on_primary: [], error: "no such tablespace" };
   const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
   assertEquals(findingsToAnnounce(findings).map(({ code }) => code), ["config"]);
 });

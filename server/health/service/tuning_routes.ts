@@ -75,7 +75,7 @@ export function tuningRoutes(ha: Ha): Route[] {
       const machine = smallestOf(inputs.map((input) => input.machine));
       return {
         version,
-        machine: describeMachine(machine),
+        smallest_node: describeMachine(machine),
         parameters: tuneFor(machine, effective).map((proposal) => ({
           ...proposal,
           current: effective[proposal.name] ?? null,

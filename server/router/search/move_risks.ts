@@ -38,7 +38,7 @@ export async function queryMoveRisks(
   let next: string | null = null;
   const deadlineMs = clock.nowMs() + RISKS_BUDGET_MS;
   const unlogged: MoveRisks["unlogged"][number][] = [];
-  const blockers: MoveRisks["blockers"][number][] = [];
+  const blockers: MoveRisks["migration_blockers"][number][] = [];
   const unchecked: MoveRisks["unchecked"][number][] = [];
 
   const databases = await instance.query<{ name: string }>(DATABASES, [from], { connection: "auxiliary" });
@@ -59,9 +59,9 @@ export async function queryMoveRisks(
   }
   return {
     unlogged: unlogged.toSorted((a, b) => b.bytes - a.bytes).slice(0, MAX_LISTED),
-    blockers: blockers.slice(0, MAX_LISTED),
+    migration_blockers: blockers.slice(0, MAX_LISTED),
     unchecked: unchecked.slice(0, MAX_LISTED),
-    next,
+    next_database: next,
   };
 }
 

@@ -18,13 +18,13 @@ export const MOVE_RISKS_RESPONSE = responseSchema(
       })),
       "Non-empty unlogged relations, largest first",
     ),
-    blockers: v.array(v.object({
+    migration_blockers: v.array(v.object({
       database: v.string(),
       reason: v.string(),
       text: described(v.string(), "Why the sessions cannot be moved to another server"),
     })),
     unchecked: v.array(v.object({ database: v.string(), reason: v.string() })),
-    next: described(
+    next_database: described(
       v.nullable(v.string()),
       "First database not examined before the timeout; pass it as `from` to continue",
     ),

@@ -52,7 +52,7 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return [{ primary_id: primary, epoch }];
   },
   pgraft_explain: (context) => {
-    const { findings, nodes } = explainToJson(context.ha.joined());
+    const { explanations: findings, nodes } = explainToJson(context.ha.joined());
     return [...findings, ...nodes].map(({ node_id, code, text }) => ({ node_id, code, explanation: text }));
   },
   pgraft_failover_history: (context) =>

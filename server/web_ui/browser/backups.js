@@ -102,8 +102,12 @@ function restoreAction(newestMs) {
       const base = backups.findLast(({ ended_at_ms }) => ended_at_ms <= atMs);
       if (!base) throw new Error("No base backup was completed before that time");
       // Recovery needs all WAL from the end of the base backup to the target time.
-      const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= base.ended_at_ms);
-      if (gap) throw new Error(`The archive is missing WAL after ${timeText(gap.after_ms)}: ${gap.reason}`);
+      const gap = archive.gaps.find(({ last_restorable_at_ms }) =>
+        last_restorable_at_ms < atMs && last_restorable_at_ms >= base.ended_at_ms
+      );
+      if (gap) {
+        throw new Error(`The archive is missing WAL after ${timeText(gap.last_restorable_at_ms)}: ${gap.reason}`);
+      }
       if (atMs > (archive.archived_at_ms ?? 0)) throw new Error("WAL has not been archived up to that time yet");
 
       const effects = [
@@ -123,7 +127,7 @@ function restoreAction(newestMs) {
 /**
  * Describes the repository's key, and whether an operator has confirmed saving it elsewhere.
  *
- * @param {NonNullable<BackupsJson["key"]>} key
+ * @param {NonNullable<BackupsJson["backup_key"]>} key
  */
 function backupKeyText({ id, encrypts, has_confirmed_copy: isSaved }) {
   const purpose = encrypts ? "encryption enabled" : "authentication only (no encryption)";
@@ -135,7 +139,7 @@ function backupKeyText({ id, encrypts, has_confirmed_copy: isSaved }) {
  *
  * @param {BackupsJson} backups
  */
-function archivePanel({ health, archive, key, jobs }) {
+function archivePanel({ health, archive, backup_key: key, jobs }) {
   if (!health) {
     return panel(
       "Backups are not configured",
@@ -165,7 +169,8 @@ function archivePanel({ health, archive, key, jobs }) {
       ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "start of archive"}, ${archive.lsn}`],
       [
         "Missing WAL",
-        archive && (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.reason}`).join("; ") || "none"),
+        archive &&
+        (archive.gaps.map((gap) => `after ${time(gap.last_restorable_at_ms)}: ${gap.reason}`).join("; ") || "none"),
       ],
       ["Last test restore", time(archive?.tested_at_ms)],
       ["Last job", job ? `${job.kind}, ${job.state}${job.text && `: ${job.text}`}` : null],

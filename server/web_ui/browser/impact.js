@@ -22,9 +22,9 @@ export async function describeSessionImpact() {
 function readSwitchoverRisks() {
   return call("GET /v1/router/risks").catch((error) => ({
     unlogged: [],
-    blockers: [],
+    migration_blockers: [],
     unchecked: [{ database: "The primary", reason: error.message }],
-    next: null,
+    next_database: null,
   }));
 }
 
@@ -43,8 +43,10 @@ export async function describeSwitchoverImpact() {
       : `Writes pause (about ${durationText(downtimeMs)} in the last switchover). No commit is lost.`,
     ...sessions,
   ];
-  if (risks.next !== null) {
-    effects.push(`${risks.next} and all later databases were not checked; see pgraft ctl switchover --dry-run.`);
+  if (risks.next_database !== null) {
+    effects.push(
+      `${risks.next_database} and all later databases were not checked; see pgraft ctl switchover --dry-run.`,
+    );
   }
   for (const { database, relation, bytes } of risks.unlogged) {
     effects.push(`The unlogged relation ${relation} in ${database} (${sizeText(bytes)}) will be emptied.`);

@@ -93,7 +93,7 @@ Deno.test("of two databases none is adopted or touched", () =>
     const listData = (): Promise<string[][]> => Promise.all(cluster.nodes.map(({ dataDir }) => listing(dataDir)));
     const before = await listData();
     await until(async () => {
-      const { findings } = await cluster.explain();
+      const { explanations: findings } = await cluster.explain();
       return findings.some(({ text }) => ADOPT.severalDatabases.test(text)) || null;
     }, { what: "explain says why nothing is bootstrapped" });
     assertEquals(await listData(), before);

@@ -105,7 +105,7 @@ async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Pr
 async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<void> {
   await runCtl(cluster, "config set work_mem=7MB");
   await runBackupCtl(cluster, "create");
-  const { key } = await untilRestorable(cluster);
+  const { backup_key: key } = await untilRestorable(cluster);
   const content = await onPrimary(cluster, CONTENT_QUERY);
   const rows = await losesTheSite(cluster, target.setBlocked);
   const line = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
@@ -132,7 +132,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
   await assertHasRows(cluster, rows);
   assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
-  assertEquals((await untilRestorable(cluster)).key, key);
+  assertEquals((await untilRestorable(cluster)).backup_key, key);
   const flags = flagsOfNode(cluster.node(1));
   assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), ARCHIVE.several);
   assertMatch(await runWithNodeFlags(flags, "pgraft ctl backup restore --time latest --dry-run"), RESTORE.possible);

@@ -138,7 +138,7 @@ async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Pro
 }
 
 async function keepsItsKey(cluster: PgCluster): Promise<void> {
-  const { key } = await untilRestorable(cluster);
+  const { backup_key: key } = await untilRestorable(cluster);
   await runCtl(cluster, "token secret rotate");
   const survivor = cluster.node(1);
   const { epoch } = await cluster.settled();
@@ -151,7 +151,7 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
   const { code, text } = await (await localCommandOf(survivor.agent))("recover --lost 2,3 --skip-archive");
   assertEquals(code, 0, text);
   await cluster.opened(epoch);
-  assertEquals((await untilRestorable(cluster)).key, key);
+  assertEquals((await untilRestorable(cluster)).backup_key, key);
   assertEquals((await tryCtl(cluster, "backup verify")).code, 0);
 }
 

@@ -107,7 +107,7 @@ Deno.test("a restored cluster encrypts if only the command knew that it must", a
   });
   const line = `pgraft restore --to latest --backup-key-file ${target.keyFile} --backup-encrypt`;
   await withRestoredCluster({ size: 1, flags }, line, async (cluster) => {
-    const { key } = await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
+    const { backup_key: key } = await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
     assertEquals(key?.encrypts, true);
   });
 });

@@ -57,7 +57,7 @@ Deno.test("in mode off, a lost machine needs a forced failover, which maximum_la
       return heard >= Number(rows[0]?.[0]) - TAIL_BYTES / 2 || null;
     }, { what: "the others have heard how far the primary is" });
     await primary.kill();
-    await untilFinding(cluster, /^(watch|uncovered)$/);
+    await untilFinding(cluster, /^(failover_deferred|commits_may_be_missing)$/);
     assertMatch((await tryCtl(cluster, "status")).out, FAILOVER.powerOffHint);
     assertMatch((await tryCtl(cluster, "failover --yes")).err, /--allow-data-loss/);
     assertMatch((await tryCtl(cluster, "failover --allow-data-loss --yes")).err, FAILOVER.lagTooHigh);

@@ -61,7 +61,7 @@ for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[
     primary.killPostmaster();
     let held = await untilHeld(cluster, epoch);
     assert(held.epoch <= epoch + size, `epoch ${held.epoch}`);
-    const { findings } = await cluster.explain();
+    const { explanations: findings } = await cluster.explain();
     assertMatch(findings[0]?.text ?? "", HEALTH.cannotAcceptConnections);
     await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: held.winner.port, user: "app" } }));
     await untilBlockShows(

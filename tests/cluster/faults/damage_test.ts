@@ -31,7 +31,7 @@ async function positionBeforeRows({ ledger, before: { primary } }: FaultUnderLoa
 
 async function untilFlushedBeyond(cluster: PgCluster, lsn: number): Promise<void> {
   await until(async () => {
-    const { flushed } = await cluster.explain();
+    const { min_promotion_position: flushed } = await cluster.explain();
     return (parseLsn(flushed?.lsn ?? "") ?? 0) > lsn || null;
   }, { what: "the flushed position is committed" });
 }
@@ -53,7 +53,7 @@ testUnderLoad(
     await until(async () => await valueOn(primary, "select 1") === "1" || null, {
       what: "the old primary has recovered",
     });
-    await untilFinding(cluster, /^(recovery|fine)$/);
+    await untilFinding(cluster, /^(recovery|primary_healthy)$/);
     for (const pid of pids) sendSignal(pid, "SIGCONT");
     assertNotEquals((await cluster.opened(epoch)).primary, primary);
     await cluster.settled();

@@ -141,7 +141,7 @@ Deno.test("R9: a system error on all nodes causes no failover, even when a stand
     const [standby] = await bothStandbys(cluster);
     using session = await before.primary.connect();
     for (const node of cluster.nodes) await limitProcesses(node, "1");
-    assertMatch(await untilFinding(cluster, /^watch$/), HEALTH.forkFailsWithoutCandidate);
+    assertMatch(await untilFinding(cluster, /^failover_deferred$/), HEALTH.forkFailsWithoutCandidate);
     const { out } = await tryCtl(cluster, "status");
     assertMatch(out, HEALTH.systemError);
     assertNotMatch(out, /hba/);

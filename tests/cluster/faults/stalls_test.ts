@@ -52,7 +52,7 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
       if (size > 1) await runCtl(cluster, "failover pause");
       using session = await before.primary.connect();
       before.primary.freezePostgres();
-      await untilFinding(cluster, size > 1 ? /^paused$/ : /^watch$/);
+      await untilFinding(cluster, size > 1 ? /^paused$/ : /^failover_deferred$/);
       await stall(3000);
       before.primary.thaw();
       await session.query("select 1");

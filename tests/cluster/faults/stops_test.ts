@@ -70,7 +70,7 @@ Deno.test("R30: in mode off, a primary that has lost its disk is replaced by a f
     const { primary, epoch } = await untilStreaming(cluster);
     await Deno.remove(join(primary.dataDir, "global/pg_control"));
     primary.killPostmaster();
-    await untilFinding(cluster, /^uncovered$/);
+    await untilFinding(cluster, /^commits_may_be_missing$/);
     await runCtl(cluster, "failover --allow-data-loss --yes");
     await cluster.opened(epoch);
   }));

@@ -30,7 +30,7 @@ interface ConfigView {
     readonly id: number;
     readonly version: number;
     readonly pending_restart: readonly string[];
-    readonly pending_primary: readonly string[];
+    readonly pending_on_primary: readonly string[];
     readonly error: string | null;
   }[];
 }
@@ -279,13 +279,15 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await whenPending(
         primary,
         ({ id, ...one }) =>
-          id === primary.id ? one.pending_restart.join() === names.join() : one.pending_primary.join() === names.join(),
+          id === primary.id
+            ? one.pending_restart.join() === names.join()
+            : one.pending_on_primary.join() === names.join(),
       );
       await completeMemberTask(cluster, primary, "restart");
       const { primary: next } = await cluster.settled();
       assert(next.id !== primary.id);
       assertEquals(await settingOf(next, "max_connections"), "100");
-      await whenPending(next, (one) => one.pending_primary.length === 0);
+      await whenPending(next, (one) => one.pending_on_primary.length === 0);
       for (const { id, pending_restart } of (await config(next)).members) {
         if (pending_restart.length > 0) {
           await completeMemberTask(cluster, cluster.node(id), "restart");

@@ -48,7 +48,7 @@ export async function freezeTitled(node: PgNode, title: RegExp): Promise<number>
 
 /** Waits until the leader gives one of these findings, and returns its text. */
 export function untilFinding(cluster: PgCluster, code: RegExp): Promise<string> {
-  return until(async () => (await cluster.explain()).findings.find((one) => code.test(one.code))?.text ?? null, {
+  return until(async () => (await cluster.explain()).explanations.find((one) => code.test(one.code))?.text ?? null, {
     what: `the leader finds ${code}`,
   });
 }

@@ -113,7 +113,7 @@ function* checkSessionMoves({ doctor }: Facts): Drafts {
 }
 
 function* checkSessionObstacles(risks: MoveRisks): Drafts {
-  for (const { database, reason, text } of risks.blockers) {
+  for (const { database, reason, text } of risks.migration_blockers) {
     yield {
       severity: "warning",
       code: "sessions_not_movable",
@@ -145,7 +145,7 @@ function* checkUnloggedRelations(risks: MoveRisks): Drafts {
 /** Reports the databases that the scan skipped or did not reach. */
 function* checkAllExamined(risks: MoveRisks): Drafts {
   const skipped = risks.unchecked.map(({ database }) => database);
-  if (risks.next) skipped.push(`${risks.next} and all later databases`);
+  if (risks.next_database) skipped.push(`${risks.next_database} and all later databases`);
   if (skipped.length === 0) return;
 
   yield {

@@ -230,7 +230,7 @@ async function recordBackups(): Promise<ApiExample[]> {
     const confirmed = await recordCall(
       node,
       "/v1/backup-key/copy",
-      { key_ids: [JSON.parse(listed.response).key.id] },
+      { key_ids: [JSON.parse(listed.response).backup_key.id] },
       "PUT",
     );
     const rotated = await recordCall(node, "/v1/backup-key", undefined, "POST");
