@@ -24,6 +24,11 @@ export type ParameterChanges = Readonly<Record<string, string | null>>;
 
 type ParameterValues = ConfigVersion["parameters"];
 
+/** A shorter timeout is almost always meant as seconds, and would abort a driver's first statements. */
+const MIN_TIMEOUT_MS = 100;
+/** The minimum length of a router's queue. New sessions wait there briefly even in a healthy cluster. */
+const MIN_WAITING = 10;
+
 /**
  * Returns the parameters after a change, sorted by name. With `replaces`, those that it does not name are dropped.
  *
@@ -83,8 +88,6 @@ export function whyInvalid(name: string, value: string | null): string | null {
   return /[\x00-\x1f]/.test(value) ? `${name}: the value must not contain line breaks or control characters` : null;
 }
 
-/** A shorter timeout is almost always meant as seconds, and would abort a driver's first statements. */
-const MIN_TIMEOUT_MS = 100;
 /** The timeouts that end a statement or a session. */
 const TIMEOUTS = new Set([
   "statement_timeout",
@@ -100,8 +103,6 @@ const USUAL_TLS: Readonly<Record<string, RegExp>> = {
   ssl_ecdh_curve: /X25519|prime256v1|secp(?:256|384|521)r1/i,
   ssl_max_protocol_version: /^$|1\.[23]/,
 };
-/** The minimum length of a router's queue. New sessions wait there briefly even in a healthy cluster. */
-const MIN_WAITING = 10;
 
 /** Says why a new value of a parameter or setting is refused; null if it is not. */
 export function whyUnsafeValue(name: string, value: string): string | null {

@@ -33,6 +33,9 @@ import { CLUSTER } from "./state.ts";
 
 const CHECK_TIMEOUT_MS = 30_000;
 
+const APPLY_TIMEOUT_MS = 20_000;
+const POLL_MS = 20;
+
 /**
  * Both ends of the remote calls. The constructor registers this node's handlers, so create one instance per node.
  * `local` is null on a witness, a node that votes but runs no PostgreSQL.
@@ -113,8 +116,6 @@ export class MemberSettings {
   }
 }
 
-const APPLY_TIMEOUT_MS = 20_000;
-const POLL_MS = 20;
 const QUERY = { timeoutMs: 5000, connection: "auxiliary" } as const;
 
 const MANAGED_NAMES = [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"];

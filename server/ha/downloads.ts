@@ -20,6 +20,9 @@ const MAX_BACKUPS = 4;
 /** The bytes of a base backup that is sent to a peer. */
 type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
 
+/** Matches only segments and timeline history files, so that a peer cannot request any other path. */
+const DOWNLOAD = /^wal-([0-9A-F]{8}(?:[0-9A-F]{16}|\.history))$/;
+
 /** Returns a function that opens a base backup of the instance, or returns null at the concurrency limit. */
 export function createBackupSource(instance: Instance): () => BackupStream | null {
   let running = 0;
@@ -60,9 +63,6 @@ function withEndCallback(source: BackupStream, onEnd: () => void): BackupStream 
     },
   }, { highWaterMark: 0 });
 }
-
-/** Matches only segments and timeline history files, so that a peer cannot request any other path. */
-const DOWNLOAD = /^wal-([0-9A-F]{8}(?:[0-9A-F]{16}|\.history))$/;
 
 /** Opens a segment or a history file for a member. Returns null for another download, or a file that is not there. */
 export async function serveWalFile(

@@ -34,6 +34,9 @@ type Limit =
   /** Only the leader of this term may propose. A former leader must not repeat a step that its successor has taken. */
   | { readonly kind: "term"; readonly term: Term };
 
+/** How long a request waits for its effect, such as a new primary that accepts connections. */
+export const CHANGE_TIMEOUT_MS = 60_000;
+
 /** This node's view of the PostgreSQL cluster. */
 export class Ha {
   private constructor(
@@ -163,9 +166,6 @@ export class Ha {
 export function serverLogOf({ node }: NodeConfig): string {
   return join(node.dataDir, "run", "server.log");
 }
-
-/** How long a request waits for its effect, such as a new primary that accepts connections. */
-export const CHANGE_TIMEOUT_MS = 60_000;
 
 /** Returns a database node. Throws `not_found` for a witness or an unknown ID. */
 export function memberOf(ha: Ha, id: MemberId): DatabaseNode {

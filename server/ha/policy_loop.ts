@@ -43,6 +43,13 @@ const PROPOSE_TIMEOUT_MS = 2000;
 
 const LOG = logger("ha");
 
+/** The leader's poll interval in a healthy cluster. A report with a significant change wakes it earlier. */
+export const POLICY_IDLE_POLL_MS = 500;
+/** The poll interval while the primary changes or a report is overdue. Any report then wakes the leader earlier. */
+export const POLICY_FAST_POLL_MS = 100;
+/** Agents report more often than this. */
+const REPORT_OVERDUE_MS = 600;
+
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
   readonly #waker: Waker;
@@ -231,13 +238,6 @@ function logDecision(
     });
   }
 }
-
-/** The leader's poll interval in a healthy cluster. A report with a significant change wakes it earlier. */
-export const POLICY_IDLE_POLL_MS = 500;
-/** The poll interval while the primary changes or a report is overdue. Any report then wakes the leader earlier. */
-export const POLICY_FAST_POLL_MS = 100;
-/** Agents report more often than this. */
-const REPORT_OVERDUE_MS = 600;
 
 /** The part of the replicated state that determines the poll interval. */
 interface PolicyPollState {

@@ -31,10 +31,36 @@ import { checkSwitchover, switchOver, waitForNewPrimary } from "./switchover.ts"
 
 /** The poll interval while all jobs wait for their start time. */
 const IDLE_POLL_MS = 500;
+/** Every wait needs a bound. After this one, the wait for a job just starts again. */
+const MAX_IDLE_WAIT_MS = 600_000;
 /** The pause between two steps of a job. */
 const BUSY_POLL_MS = 50;
 
 const LOG = logger("postgresql");
+
+/**
+ * A job fails if it can't start or finish a step within this time. This keeps a delayed job from running long
+ * after its maintenance window.
+ */
+const MAX_JOB_DELAY_MS = 600_000;
+/** How far ahead a job may be scheduled. */
+const MAX_AHEAD_MS = 366 * 86_400_000;
+
+/** What the leader knows when it chooses a job's next step. */
+export interface JobView {
+  readonly state: ClusterState;
+  readonly observations: Observations;
+  readonly nodes: readonly PlacedNode[];
+  readonly nowMs: number;
+}
+
+/** What the leader does next for a job. */
+export type JobStep =
+  | { readonly kind: "wait"; readonly why: string }
+  | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
+  | Extract<JobAction, { kind: "switchover" }>
+  | { readonly kind: "switch_site"; readonly target: number }
+  | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
 
 /** The input for a job's next step. */
 function jobViewOf(ha: Ha): JobView {
@@ -47,7 +73,7 @@ export async function runScheduledJobs(ha: Ha): Promise<void> {
   const { raft, clock, signal } = node;
   const hasWork = (): boolean => raft.leadership().role === "leader" && node.state(SCHEDULE).some(isActiveJob);
   while (!signal.aborted) {
-    if (!await node.waitFor(hasWork, MAX_JOB_DELAY_MS)) continue;
+    if (!await node.waitFor(hasWork, MAX_IDLE_WAIT_MS)) continue;
 
     const isBusy = dueJob(node.state(SCHEDULE), Date.now()) !== null;
     if (isBusy) {
@@ -116,28 +142,6 @@ async function saveProgress(
   if (progress.state === "failed") LOG.warning("job_failed", "Job failed", { job: id, reason: progress.text });
 }
 
-/**
- * A job fails if it can't start or finish a step within this time. This keeps a delayed job from running long
- * after its maintenance window.
- */
-const MAX_JOB_DELAY_MS = 600_000;
-
-/** What the leader knows when it chooses a job's next step. */
-export interface JobView {
-  readonly state: ClusterState;
-  readonly observations: Observations;
-  readonly nodes: readonly PlacedNode[];
-  readonly nowMs: number;
-}
-
-/** What the leader does next for a job. */
-export type JobStep =
-  | { readonly kind: "wait"; readonly why: string }
-  | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
-  | Extract<JobAction, { kind: "switchover" }>
-  | { readonly kind: "switch_site"; readonly target: number }
-  | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
-
 /** Returns the next step of a job that is due. A job that is overdue fails, unless this step ends it anyway. */
 export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
   const step = job.state === "waiting" ? startJob(job, view) : continueJob(job, view);
@@ -145,7 +149,7 @@ export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
   if (isFinal || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
 
   const reason = step.kind === "wait" ? step.why : "the cluster was down or busy";
-  return finish("failed", `Timed out after waiting 10 minutes: ${reason}`);
+  return finish("failed", `Timed out after waiting ${MAX_JOB_DELAY_MS / 60_000} minutes: ${reason}`);
 }
 
 function continueJob(job: ScheduledJob, view: JobView): JobStep {
@@ -302,9 +306,9 @@ function listNames(state: ClusterState, ids: readonly number[]): string {
 /** Ends a rolling restart whose queue is empty, or starts its second pass. */
 function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   if (!job.hasSecondPass) {
-    const nodes = [...new Set(job.restarted)];
-    if (nodes.length === 0) return finish("done", "No node needed a restart");
-    return finish("done", `Restarted ${listNames(view.state, nodes)}`);
+    const restarted = [...new Set(job.restarted)];
+    if (restarted.length === 0) return finish("done", "No node needed a restart");
+    return finish("done", `Restarted ${listNames(view.state, restarted)}`);
   }
 
   // The second pass selects nodes by their reports, which must first reflect the restart of the primary.
@@ -313,9 +317,6 @@ function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobSt
     ? { kind: "wait", why: "The primary has not applied reduced limits, such as max_connections, yet" }
     : advance({ queue: membersToRestart(action, view), hasSecondPass: false }, view);
 }
-
-/** How far ahead a job may be scheduled. */
-const MAX_AHEAD_MS = 366 * 86_400_000;
 
 /**
  * Throws if a job could not run in the current state. Returns the nodes whose sessions it would terminate.

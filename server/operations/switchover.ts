@@ -29,6 +29,9 @@ import { whyUnreachable } from "../status/fault_tolerance.ts";
 
 const RECONNECT_POLL_MS = 50;
 
+/** The maximum lag of a switchover target. The target receives the remaining WAL before its promotion. */
+const MAX_TARGET_LAG_BYTES = 16 * 1024 * 1024;
+
 /**
  * Switches over to the given member, or to the best standby.
  *
@@ -96,9 +99,6 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   const why = objections.join("; ");
   throw new Problem("conflict", target === null ? `No standby is ready for a switchover: ${why}` : why);
 }
-
-/** The maximum lag of a switchover target. The target receives the remaining WAL before its promotion. */
-const MAX_TARGET_LAG_BYTES = 16 * 1024 * 1024;
 
 /** Why the operator's own settings keep a member from becoming primary; null if they do not. */
 function whyExcludedByOperator(state: ClusterState, id: MemberId): string | null {

@@ -36,6 +36,11 @@ export interface LocalPostgres {
   readonly binaries: Binaries;
 }
 
+/** The minimum free space for a new data directory. */
+const MIN_FREE_BYTES = 200 * 1024 * 1024;
+/** The size limit of the bootstrap SQL. Larger content belongs in a restore. */
+const MAX_SQL_BYTES = 16 * 1024 * 1024;
+
 /**
  * Finds this node's PostgreSQL and runs the startup checks, before anything is changed.
  *
@@ -104,9 +109,6 @@ async function warnOfLinkedWal({ data }: Instance): Promise<void> {
 }
 
 const EXECUTE_BITS = 0o111;
-
-/** The minimum free space for a new data directory. */
-const MIN_FREE_BYTES = 200 * 1024 * 1024;
 
 /** Throws if the configuration sets a PostgreSQL parameter that pgraft manages. */
 function refuseOwnedParameters(names: Iterable<string>): void {
@@ -187,9 +189,6 @@ async function requireDiskSpace(instance: Instance, dataDir: string): Promise<vo
       "free disk space or choose another directory",
   );
 }
-
-/** The size limit of the bootstrap SQL. Larger content belongs in a restore. */
-const MAX_SQL_BYTES = 16 * 1024 * 1024;
 
 /**
  * Reads the initial content of a new database, including passwords. It is read only at bootstrap, so the files may be

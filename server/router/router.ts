@@ -81,9 +81,6 @@ export interface RouterOptions {
 
 /** Manages the threads that relay sessions: sends them the routes, and answers their questions. */
 export class Router {
-  /** What the loops last received, so that only changes are sent. */
-  #sentSettings: RouterSettings | null = null;
-  #sentTable = "";
   readonly #resolver: HostResolver;
   /** Lists the primary's backends that wait for synchronous standbys, as comma-separated process IDs. */
   readonly #findWaiters: () => Promise<string | null>;
@@ -92,18 +89,24 @@ export class Router {
   readonly #lease: LeaseKeeper;
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
+
   /** Null while the threads restart. */
   #pool: ThreadPool | null = null;
-  /** The ports on which the threads last listened. Only this class writes the field. */
-  ports: ListeningPorts = { read_write: null, read_only: null };
+  /** The routes, with resolved addresses. */
   #table = EMPTY_ROUTING_TABLE;
   #isDrained = false;
+  /** What the loops last received, so that only changes are sent. */
+  #sentSettings: RouterSettings | null = null;
+  #sentTableJson = "";
   /** When the loaded certificates expire; null if none are loaded. */
   #certificateExpiryMs: number | null = null;
+
+  /** The ports on which the threads last listened. Only this class writes the field. */
+  ports: ListeningPorts = { read_write: null, read_only: null };
   /** The last collected statistics. Only this class writes the field. */
   lastStats: RouterJson | null = null;
 
-  private constructor(private readonly options: RouterOptions, private readonly settings: LoopSettings) {
+  private constructor(private readonly options: RouterOptions, private readonly startSettings: LoopSettings) {
     const { clock, source, electionTimeoutMs } = options;
     this.#requests = new LoopRequests(clock, this.#scope.signal);
     this.#lease = new LeaseKeeper({
@@ -172,9 +175,10 @@ export class Router {
     this.#sentSettings = settings;
     const { table, hba } = this.options.source.routes();
     this.#table = this.#resolver.resolveTable(table);
+    // The table names the pg_hba rules by their versions, so it changes whenever they do.
     const text = JSON.stringify(this.#table);
-    if (text === this.#sentTable) return;
-    this.#sentTable = text;
+    if (text === this.#sentTableJson) return;
+    this.#sentTableJson = text;
     // A node that has come back, as a new container, may have another address.
     this.#resolver.expireAll();
     this.#pool.send({ kind: "table", table: this.#table, hba });
@@ -197,7 +201,7 @@ export class Router {
     const { quietTimeoutMs, holdTimeoutMs } = this.options.settings();
     if (this.#scope.signal.aborted) return null;
     const parts = [...this.#progress.values()];
-    // If no loop has reported, the router knows of no stop.
+    // If no loop has reported, the router knows of no stop. The final stage says that nobody need wait for it.
     const progress: StopProgress = parts.length > 0 ? mergeProgress(parts) : { stop: null, stage: "held" };
     const inspectionMs = progress.stop === null ? 0 : inspectionBudgetMs(this.#pool?.clients ?? 0);
     // `patienceMs` tells the cluster how long to wait for this router: the sum of the time limits of all stages.
@@ -264,11 +268,15 @@ export class Router {
   }
 
   async #startThreads(): Promise<void> {
-    const pool: ThreadPool = new ThreadPool(this.settings, (event, loop) => this.#onThreadEvent(pool, event, loop));
+    // `refreshRoutes()` below sends the settings that have changed since the router's start.
+    const pool: ThreadPool = new ThreadPool(
+      this.startSettings,
+      (event, loop) => this.#onThreadEvent(pool, event, loop),
+    );
     const ports = await pool.start();
     this.ports = ports;
     this.#pool = pool;
-    this.#sentTable = "";
+    this.#sentTableJson = "";
     this.#sentSettings = null;
     LOG.info("router_listening", "Router is listening", {
       read_write_port: ports.read_write,
@@ -285,9 +293,9 @@ export class Router {
   async #keepRunning(signal: AbortSignal): Promise<void> {
     for (;;) {
       // There is no pool after a failed restart, which is then retried after the delay.
-      const why = await this.#pool?.ended;
-      if (this.#pool && !signal.aborted) {
-        LOG.error("router_crashed", "Router stopped unexpectedly, restarting", { reason: why });
+      if (this.#pool) {
+        const reason = await this.#pool.ended;
+        if (!signal.aborted) LOG.error("router_crashed", "Router stopped unexpectedly, restarting", { reason });
       }
       this.#pool = null;
       this.#progress.clear();

@@ -13,9 +13,20 @@ import { hasLoadedFiles, runTrial, type TrialSetup } from "./trial_start.ts";
 
 /** A name in pg_ident.conf that is neither a list nor a file. */
 const IDENT_NAME = String.raw`\s+(?!@)(?:"[^"]+"|[^\s"#,])+`;
+/**
+ * A rule such as `map admins alice postgres`. It must exclude every error in pg_ident.conf other than an invalid regular
+ * expression, because a trial looks for no other.
+ */
 const MAP_RULE = new RegExp(`^map(?:${IDENT_NAME}){3}\\s*$`);
-/** Captures the message and the line number of an error in pg_hba.conf or pg_ident.conf. */
+/**
+ * Captures the message and the line number of an error in pg_hba.conf or pg_ident.conf, as in:
+ *
+ *     … LOG:  invalid authentication method "scram"
+ *     … CONTEXT:  line 2 of configuration file "pg_hba.conf"
+ */
 const RULE_ERROR = / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
+/** PostgreSQL could not load pg_hba.conf, a certificate or its key, or the key is unsafe or does not match. */
+const AUTH_FILE_REJECTED = / FATAL: +(?:could not load|check of private|private key)/;
 
 /** A rule that PostgreSQL rejects. */
 interface RuleProblem {
@@ -102,10 +113,10 @@ async function tryAuthFiles(
   const result = await runTrial(setup, files, { max_connections: "5", ...settings });
   const log = result.stderr;
   if (hasLoadedFiles(result)) {
-    // An invalid pg_ident.conf is only logged, and does not prevent the start.
+    // An invalid pg_ident.conf is only logged, and does not prevent the start. `MAP_RULE` excludes other errors.
     const hasInvalidMap = / LOG: +invalid regular expression/.test(log);
     return hasInvalidMap ? { kind: "rejected", log } : { kind: "accepted" };
   }
-  if (/ FATAL: +(?:could not load|check of private|private key)/.test(log)) return { kind: "rejected", log };
+  if (AUTH_FILE_REJECTED.test(log)) return { kind: "rejected", log };
   throw commandFailed("Validating pg_hba rules or certificates", result, "Fix the cause; pgraft will retry");
 }

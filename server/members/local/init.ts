@@ -131,8 +131,9 @@ export async function initJoiningNode(
     Object.values(INIT_FILES).filter((name) => name !== INIT_FILES.password),
   );
   if (aside) await onNote(`The previous configuration was moved to ${aside}. Copy any custom settings from there`);
+  // This drops root privileges, so the rest runs as the node's user.
   const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
-  // Move the former data aside. `force` is safe, because the cluster has just accepted the replacement.
+  // Move the former data aside, or have it rewound. `force` is safe, because the cluster has just accepted the replacement.
   if (rejoin !== null) {
     const { lines } = await rejoin.resetLocalNode(node.config, { secret: null, force: true, rewind });
     for (const line of lines) await onNote(line);

@@ -1,7 +1,9 @@
 /**
- * Rewrites the errors that a move causes. A move can't keep a backend's `currval`, or a prepared statement that no
- * longer fits the schema. Most clients never notice. One that does gets an error that its driver recovers from, or is
- * disconnected with the reason.
+ * Rewrites the errors that a move causes: the transfer of a session to another server, as in a switchover.
+ *
+ * A move can't keep a backend's `currval`, or a prepared statement that no longer fits the schema. Such a stale
+ * statement is replaced by a placeholder that fails when it is executed; see ../scripts/statements.ts. Most clients
+ * never notice. One that does gets an error that its driver recovers from, or is disconnected with the reason.
  *
  * @module
  */
@@ -10,7 +12,7 @@ import { STALE_STATEMENT } from "../scripts/statements.ts";
 import type { ProtocolState } from "../state/protocol_state.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
 
-/** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
+/** The SQLSTATE (`C`) and routine (`R`) fields of the error that `currval` or `lastval` is not defined yet. */
 const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
 
 /** Ends a moved session that asks for a sequence's value. */
@@ -27,7 +29,10 @@ const LOST_STATEMENT: ClientRefusal = {
   hint: LOST_SEQUENCE_VALUE.hint,
 };
 
-/** A trailing ParameterDescription with only `bytea`, which statements.ts uses where it cannot know the real types. */
+/**
+ * A trailing ParameterDescription with only `bytea`, which statements.ts uses where it cannot know the real types. It
+ * consists of `t`, a length of four bytes, a count of two, and an OID for each parameter.
+ */
 // deno-lint-ignore no-control-regex -- This is the type's OID.
 const GUESSED_PARAMETERS = /t\0\0[^]{4}(?:\0\0\0\x11)+$/;
 
@@ -42,8 +47,9 @@ const STALE_PLAN = encodeRawMessage(
 );
 
 /**
- * Replaces the errors that a move has caused. If `isFatal`, the text ends with a FATAL error. `response` must be what
- * the backend parser has just parsed, because this consumes the error offsets that it has recorded.
+ * Replaces the errors that a move has caused, and the description of a placeholder. If `isFatal`, the text ends with a
+ * FATAL error. `response` must be what the backend parser has just parsed, because this consumes the offsets that it
+ * has recorded.
  */
 export function amendResponse(
   { staleErrors, backend }: ProtocolState,
@@ -58,11 +64,13 @@ export function amendResponse(
     if (!stale && !NO_SEQUENCE_VALUE.test(message)) continue;
     text += response.slice(copied, start);
 
-    // Each statement gets one recoverable error. A driver that does not prepare it again would fail forever.
+    // Each statement gets one recoverable error. A driver that does not prepare it again would fail forever. Only a
+    // placeholder's error has an ID, so its RowDescription and a lost sequence value are never recoverable.
     const statementId = stale?.[1];
     const isRecoverable = !!statementId && !staleErrors.includes(statementId) && staleErrors.length < MAX_STALE_ERRORS;
     if (!isRecoverable) {
       const isDescription = message.startsWith("T");
+      // The ParameterDescription precedes it, and the client must not take guessed types for the real ones.
       if (isDescription) text = text.replace(GUESSED_PARAMETERS, "");
       const error = encodeClientRefusal(stale ? LOST_STATEMENT : LOST_SEQUENCE_VALUE);
       return { text: text + rawTextOf(error), isFatal: true };
