@@ -39,6 +39,13 @@ function fieldLine(name: string, schema: SchemaNode, isRequired: boolean): strin
 const MIN_SHARED_FIELDS = 4;
 
 function fieldLines(schema: SchemaNode, place: string, seen: Described): string[] {
+  const variants = schema.anyOf?.filter(({ properties }) => properties) ?? [];
+  if (variants.length > 1) {
+    return variants.flatMap((variant, index) => [
+      index === 0 ? "- either" : "- or",
+      ...fieldLines(variant, place, seen).map((line) => `  ${line}`),
+    ]);
+  }
   const inner = schema.items ?? schema.anyOf?.[0];
   if (inner) return fieldLines(inner, place, seen);
   const fields = Object.entries(schema.properties ?? {});
