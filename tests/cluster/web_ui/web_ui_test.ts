@@ -169,7 +169,7 @@ async function photographHealthy({ cluster, tab }: Scene): Promise<void> {
     return (await response.json()).samples.length >= WARM_SAMPLES || null;
   }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
   await tab.untilText("h1", WEB_UI.healthyHeadline);
-  assertMatch(await tab.textOf("[data-chart=writes]"), WEB_UI.chartPeak);
+  assertMatch(await tab.textOf("[data-chart=writes_per_second]"), WEB_UI.chartPeak);
   await photograph(tab, "healthy", "screen");
   await planAction(tab, WEB_UI.switchoverButton);
   await photograph(tab, "switchover", "screen");

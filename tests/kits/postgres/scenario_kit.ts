@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { type NodeClientResult, okValue, until } from "../nodes/mod.ts";
@@ -107,7 +108,8 @@ export function runScenarios(
 
 /** Requests a member task and waits until it is done. */
 export async function completeMemberTask(cluster: PgCluster, node: PgNode, kind: string): Promise<void> {
-  const { order: number } = okValue(await post(node, `/v1/nodes/${node.id}/${kind}`, {})) as { order: number };
+  const response = okValue(await post(node, `/v1/nodes/${node.id}/${kind}`, {}));
+  const { task_number: number } = response as ResponseFrom<"POST /v1/nodes/:id/reload">;
   await until(async () => {
     const { members } = await node.agent.client.read<ClusterJson>("/v1/cluster");
     const asked = members.find(({ id }) => id === node.id)?.task;
