@@ -107,7 +107,7 @@ export function firstFailure(details: readonly string[], log: string): string {
   const start = log.search(FAILURE_START);
   const fromLog = start < 0 ? log.trimEnd().split("\n").at(-1) ?? "" : log.slice(start);
   const text = details.find((detail) => !detail.startsWith("Skipped: ")) ?? fromLog;
-  const [beforeStack = ""] = text.split(/\n\s*(?:at |deno task )/, 1);
+  const [beforeStack = ""] = text.split(/\n\s*(?:at |return new |throw new |deno task )/, 1);
   return beforeStack
     .replaceAll(`${REPOSITORY_ROOT}/`, "")
     .replaceAll(/\/\S*\/pgraft-[\da-f]{8,}/g, "TMPDIR")

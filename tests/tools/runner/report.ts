@@ -79,7 +79,8 @@ export function formatProblems(cases: readonly TestCase[]): string[] {
 
 /** The error of a cluster test consists of the nodes' logs, and the failed assertion is its cause. */
 function summarize(error: string): string {
-  const start = error.startsWith("AssertionError") ? 0 : Math.max(0, error.indexOf("Caused by:"));
+  const [firstLine = ""] = error.split("\n", 1);
+  const start = firstLine.endsWith(" wrote") ? Math.max(0, error.indexOf("Caused by:")) : 0;
   return error.slice(start, start + MAX_ERROR_CHARACTERS);
 }
 
