@@ -29,7 +29,12 @@ const STAGE = v.picklist([
 ]);
 const UPGRADE = v.object({
   number: UINT,
-  stage: described(STAGE, "Current stage; the final stages are rehearsed, failed, finished and rolled_back"),
+  stage: described(
+    STAGE,
+    "Current stage: the nodes check the new version (preparing), the routers pause their sessions (holding), " +
+      "PostgreSQL is stopped for pg_upgrade (paused), and the new version starts (committed) and accepts connections " +
+      "(open). The final stages are rehearsed, failed, finished and rolled_back",
+  ),
   from: described(UINT, "The old major version"),
   to: described(v.nullable(UINT), "The new major version; null until a node has inspected the binaries"),
   dry_run: v.boolean(),

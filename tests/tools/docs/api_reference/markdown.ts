@@ -19,6 +19,7 @@ type Described = Map<string, string>;
 
 function typeOf(schema: SchemaNode): string {
   if (schema.anyOf) return schema.anyOf.map(typeOf).join(" or ");
+  if (schema.const !== undefined) return `\`${JSON.stringify(schema.const)}\``;
   if (schema.enum) {
     return schema.enum.map((one) => `\`${JSON.stringify(one)}\``).join(", ");
   }
@@ -43,7 +44,7 @@ function fieldLines(schema: SchemaNode, place: string, seen: Described): string[
   if (variants.length > 1) {
     return variants.flatMap((variant, index) => [
       index === 0 ? "- either" : "- or",
-      ...fieldLines(variant, place, seen).map((line) => `  ${line}`),
+      ...fieldLines(variant, place, new Map(seen)).map((line) => `  ${line}`),
     ]);
   }
   const inner = schema.items ?? schema.anyOf?.[0];
