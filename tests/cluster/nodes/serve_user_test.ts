@@ -186,7 +186,7 @@ Deno.test({
     inPlace(async ({ root, config }) => {
       const target = join(root, "target");
       await Deno.mkdir(target, { mode: 0o700 });
-      await Deno.writeTextFile(config, `[backup]\ntarget = ${target}\n`, { append: true });
+      await Deno.writeTextFile(config, `[backup]\nrepository = ${target}\n`, { append: true });
       const list = (): ReturnType<typeof run> =>
         run([Deno.execPath(), ...RUN_PGRAFT, "archive", "list", "--unverified", "--config", config]);
       // The node's directory is missing, and only root may read the target.
