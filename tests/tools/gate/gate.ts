@@ -62,7 +62,9 @@ export class Gate {
   }
 
   async runPending(options: PassOptions): Promise<void> {
-    const signal = AbortSignal.any([options.signal, this.#productChanged.signal]);
+    // An error of the gate itself, such as a full disk, stops the other jobs before it is thrown.
+    const broken = new AbortController();
+    const signal = AbortSignal.any([options.signal, this.#productChanged.signal, broken.signal]);
     const queue = new Set(this.#queue());
     const freeLanes = Array.from({ length: LANES }, (_, lane) => `${lane}/${LANES}`);
     const running = new Map<QueuedJob, Promise<void>>();
@@ -70,7 +72,7 @@ export class Gate {
       const busy = await sampleBusyShare(SCHEDULE_INTERVAL_MS);
       const seconds = (options.deadlineMs - performance.now()) / 1000;
       const next = nextJob([...queue], [...running.keys()], { cpus: CPUS, busy, seconds });
-      if (!next && running.size === 0) return;
+      if (signal.aborted || (!next && running.size === 0)) break;
       const lane = next && freeLanes.shift();
       if (!next || !lane) continue;
 
@@ -78,10 +80,11 @@ export class Gate {
       const finished = this.#run(next.job, lane, { ...options, signal }).then(() => {
         running.delete(next);
         freeLanes.push(lane);
-      });
+      }, (error) => broken.abort(error));
       running.set(next, finished);
     }
     await Promise.all(running.values());
+    broken.signal.throwIfAborted();
   }
 
   /** The slowest jobs, the failures and the totals. */
