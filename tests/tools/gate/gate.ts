@@ -11,7 +11,7 @@ import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { execute, firstFailure } from "./execute.ts";
 import { type GateJob, lockOf } from "./jobs.ts";
-import { decidingRun, type Inputs, type JobStatus, type Run, withRun, writeRecord } from "./record.ts";
+import { decidingRun, elapsedMs, type Inputs, type JobStatus, type Run, withRun, writeRecord } from "./record.ts";
 import { type Demand, estimateSeconds, nextJob } from "./schedule.ts";
 import { readWorkingTree, Sources } from "./sources.ts";
 
@@ -92,9 +92,10 @@ export class Gate {
     const runs = this.jobs.flatMap((job) => this.#decidingRun(job) ?? []);
     const slowest = runs.toSorted((a, b) => b.seconds - a.seconds).slice(0, SLOWEST_JOBS);
     const totalSeconds = runs.reduce((sum, run) => sum + run.seconds, 0);
+    const elapsed = formatTimeLeft(elapsedMs(runs));
     return [
       ...slowest.map((run) => `${String(run.seconds).padStart(6)} s  ${run.job}`),
-      `${String(totalSeconds).padStart(6)} s  total of all completed jobs`,
+      `${String(totalSeconds).padStart(6)} s  total of all completed jobs, in ${elapsed} of elapsed time`,
       ...runs.filter(({ result }) => result === "failed").map(({ job, failure }) => `Failed: ${job}\n  ${failure}`),
       `Product ${this.product}: ${this.progress()}`,
     ].join("\n");

@@ -7,7 +7,7 @@ import type { TestCase } from "../runner/report.ts";
 import { firstFailure, judge, type Outcome } from "./execute.ts";
 import { seedOf } from "./gate.ts";
 import { discoverJobs, type GateJob } from "./jobs.ts";
-import { decidingRun, type Inputs, parseRecord, type Run, withRun } from "./record.ts";
+import { decidingRun, elapsedMs, type Inputs, parseRecord, type Run, withRun } from "./record.ts";
 import { type Demand, nextJob } from "./schedule.ts";
 import { readWorkingTree, Sources } from "./sources.ts";
 
@@ -53,6 +53,18 @@ Deno.test("the record keeps each job's latest run, and the failures of the newes
 
   const next = run("passed", { product: "next" });
   assertEquals(withRun([other, failure, fixed], next), [other, next]);
+});
+
+Deno.test("the elapsed time counts concurrent jobs once, and omits the pauses between passes", () => {
+  const between = (startSeconds: number, endSeconds: number): Run =>
+    run("passed", { started: new Date(startSeconds * 1000).toISOString(), seconds: endSeconds - startSeconds });
+  const cases: [name: string, runs: Run[], seconds: number][] = [
+    ["no job", [], 0],
+    ["overlapping jobs, in any order", [between(5, 20), between(0, 10)], 20],
+    ["short jobs beside a long one", [between(0, 30), between(5, 10), between(20, 25)], 30],
+    ["two passes", [between(0, 10), between(100, 110)], 20],
+  ];
+  for (const [name, runs, seconds] of cases) assertEquals(elapsedMs(runs), seconds * 1000, name);
 });
 
 Deno.test("lines of the old format are ignored with one warning, and a damaged line is an error", () => {

@@ -83,3 +83,17 @@ export function decidingRun(record: readonly Run[], job: string, inputs: Inputs)
   const failure = runs.find((run) => run.result === "failed" && run.harness === inputs.harness);
   return failure ?? runs.findLast((run) => run.result === "passed");
 }
+
+/** The time during which at least one of the runs was in progress. Pauses between the gate's passes do not count. */
+export function elapsedMs(runs: readonly Run[]): number {
+  let totalMs = 0;
+  let countedUntilMs = -Infinity;
+  for (const { started, seconds } of runs.toSorted((a, b) => a.started.localeCompare(b.started))) {
+    const startMs = Date.parse(started);
+    const endMs = startMs + seconds * 1000;
+    if (endMs <= countedUntilMs) continue;
+    totalMs += endMs - Math.max(startMs, countedUntilMs);
+    countedUntilMs = endMs;
+  }
+  return totalMs;
+}
