@@ -10,7 +10,7 @@ import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { type TestCommand, testCommand } from "../runner/command.ts";
 import { formatProblems, lacksProgram, type TestCase } from "../runner/report.ts";
-import { type GateJob, lockOf, POSTGRES } from "./jobs.ts";
+import { type GateJob, mayUseContainerEngine, POSTGRES } from "./jobs.ts";
 import { type Usage, UsageMeter } from "./usage.ts";
 
 export interface Execution {
@@ -62,7 +62,7 @@ function environmentOf(job: GateJob, directory: string, { bundle, lane }: Execut
     [BUNDLE_VARIABLE]: bundle,
     [LANE_VARIABLE]: lane,
     GATE_POSTGRES: job.postgres === null ? "" : installationOf(job.postgres),
-    GATE_CONTAINERS: String(lockOf(job) === "containers"),
+    GATE_CONTAINERS: String(mayUseContainerEngine(job)),
     TEST_OLDEST_BIN_DIR: `${installationOf(POSTGRES.oldest)}/bin`,
     TEST_NEW_BIN_DIR: `${installationOf(POSTGRES.newest)}/bin`,
     TEST_EARLIER_MINOR_BIN_DIR: `${installationOf("earlier-minor")}/bin`,

@@ -6,7 +6,7 @@ import { listFiles } from "../runner/jobs.ts";
 import type { TestCase } from "../runner/report.ts";
 import { firstFailure, judge, type Outcome } from "./execute.ts";
 import { seedOf } from "./gate.ts";
-import { discoverJobs, type GateJob } from "./jobs.ts";
+import { discoverJobs, type GateJob, placementOf } from "./jobs.ts";
 import { decidingRun, elapsedMs, type Inputs, parseRecord, type Run, withRun } from "./record.ts";
 import { type Demand, nextJob } from "./schedule.ts";
 import { readWorkingTree, Sources } from "./sources.ts";
@@ -103,14 +103,19 @@ Deno.test("the record has the first failure in one line, without a stack or this
 });
 
 Deno.test("a job starts only if the CPUs, the locks and the time allow it", () => {
-  const job = (cpus: number, lock: Demand["lock"] = null, seconds = 60): Demand => ({ cpus, lock, seconds });
+  const job = (cpus: number, lock: Demand["lock"] = null, seconds = 60): Demand => ({
+    cpus,
+    lock,
+    seconds,
+    placement: null,
+  });
   const cases: [name: string, next: Demand, running: Demand[], busy: number, starts: boolean][] = [
     ["three light jobs", job(0.5), [job(0.5), job(0.5)], 0.5, true],
     ["two single-threaded jobs", job(1), [job(1)], 0.5, true],
     ["too much recorded CPU use", job(0.7), [job(0.6), job(0.6)], 0.5, false],
     ["a busy machine", job(0.1), [job(0.1)], 0.9, false],
     ["a heavy job on its own", job(2), [], 0, true],
-    ["an installation beside a cluster", job(0.5, "containers"), [job(0.5)], 0.3, true],
+    ["an installation beside another kind of job", job(0.5, "containers"), [job(0.5)], 0.3, true],
     ["two installations", job(0.1, "containers"), [job(0.1, "containers")], 0, false],
     ["an exclusive job beside another", job(0.1, "machine"), [job(0.1)], 0, false],
     ["a job beside an exclusive one", job(0.1), [job(0.1, "machine")], 0, false],
@@ -118,6 +123,25 @@ Deno.test("a job starts only if the CPUs, the locks and the time allow it", () =
   ];
   for (const [name, next, running, busy, starts] of cases) {
     assertEquals(nextJob([next], running, { cpus: 2, busy, seconds: 600 }) !== undefined, starts, name);
+  }
+});
+
+Deno.test("nodes in a cgroup never run beside nodes on the host, which would starve them", () => {
+  const demandOf = (name: string): Demand => {
+    const job = present(JOBS.find((one) => one.name === name), name);
+    return { cpus: 0.1, lock: null, seconds: 1, placement: placementOf(job) };
+  };
+  const cases: [next: string, running: string, starts: boolean][] = [
+    ["install/compose", "cluster/faults/stalls", false],
+    ["cluster/faults/stalls", "incidents/network/packet-loss", false],
+    ["incidents/network/packet-loss", "install/s3", false],
+    ["install/compose", "incidents/network/packet-loss", true],
+    ["install/compose", "sim/search", true],
+    ["install/s3", "cluster/faults/stalls", true],
+  ];
+  for (const [next, running, starts] of cases) {
+    const started = nextJob([demandOf(next)], [demandOf(running)], { cpus: 2, busy: 0, seconds: 600 });
+    assertEquals(started !== undefined, starts, `${next} beside ${running}`);
   }
 });
 

@@ -65,7 +65,7 @@ const SOAK = [
   "fuzz/protocols",
 ];
 
-/** These run alone, because they saturate the CPUs on purpose. */
+/** These run alone, because they saturate the CPUs on purpose, or need most of them. */
 const EXCLUSIVE = [
   "cluster/chaos",
   "cluster/failover/quota",
@@ -73,6 +73,8 @@ const EXCLUSIVE = [
   "cluster/router/load",
   "cluster/router/sessions",
   "fuzz/floods",
+  // Three workers and all their pods share the weight of one cgroup.
+  "install/kubernetes",
 ];
 
 const DEFAULT_SECONDS = 120;
@@ -87,9 +89,25 @@ export function suiteOf(job: GateJob): "gate" | "soak" {
   return job.name.includes("@") || SOAK.some((name) => matches(job, name)) ? "soak" : "gate";
 }
 
+export function mayUseContainerEngine(job: GateJob): boolean {
+  return matches(job, "install");
+}
+
 export function lockOf(job: GateJob): Demand["lock"] {
   if (EXCLUSIVE.some((name) => matches(job, name))) return "machine";
-  return matches(job, "install") ? "containers" : null;
+  return mayUseContainerEngine(job) ? "containers" : null;
+}
+
+export function placementOf(job: GateJob): Demand["placement"] {
+  const { work } = job;
+  if (matches(job, "incidents")) return "cgroup";
+  if (work.kind === "program") return job.postgres === null ? null : "host";
+  if (work.tests.kind !== "cluster") return null;
+  return work.tests.files.some(definesContainerTest) ? "cgroup" : "host";
+}
+
+function definesContainerTest(file: string): boolean {
+  return Deno.readTextFileSync(join(REPOSITORY_ROOT, file)).includes("containerTest(");
 }
 
 function testJobs(tests: TestJob): GateJob[] {

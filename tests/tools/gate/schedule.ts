@@ -12,6 +12,11 @@ export interface Demand {
   readonly cpus: number;
   /** `machine`: it runs alone. `containers`: only one job at a time may use the container engine. */
   readonly lock: "machine" | "containers" | null;
+  /**
+   * Where its nodes run; null if it starts none. A node on the `host` raises its priority to 70 times the weight of a
+   * whole `cgroup`, so it starves the nodes in one, whose own priority counts only within that group.
+   */
+  readonly placement: "host" | "cgroup" | null;
 }
 
 export interface Capacity {
@@ -42,7 +47,9 @@ export function nextJob<J extends Demand>(
   return inTime.find((job) => {
     const isLocked = job.lock === "machine" || (job.lock !== null && running.some(({ lock }) => lock === job.lock));
     const cpus = [job, ...running].reduce((sum, { cpus }) => sum + plannedCpus(cpus), 0);
-    return !isLocked && cpus <= MAX_PLANNED_SHARE * capacity.cpus;
+    const placements = new Set([job, ...running].map(({ placement }) => placement));
+    const wouldStarve = placements.has("host") && placements.has("cgroup");
+    return !isLocked && !wouldStarve && cpus <= MAX_PLANNED_SHARE * capacity.cpus;
   });
 }
 
