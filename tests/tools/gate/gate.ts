@@ -27,8 +27,8 @@ type QueuedJob = Demand & { readonly job: GateJob };
 const CPUS = navigator.hardwareConcurrency;
 /** How many jobs run at once, however little CPU time they use. */
 const LANES = Number(Deno.env.get("TEST_LANES")) || 2 * CPUS;
-/** The estimate until the record has a measurement. */
-const DEFAULT_CPUS = 0.6;
+/** The estimate until the record has a measurement. It is the median of the jobs that start nodes. */
+const DEFAULT_CPUS = 0.7;
 /** The interval between two starts. It lets the previous job's start show in the machine's CPU use. */
 const SCHEDULE_INTERVAL_MS = 2000;
 const LOG_DIRECTORY = "dist/gate";
