@@ -10,7 +10,7 @@ import { sampleBusyShare } from "../../bench/measure/quiet.ts";
 import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { execute, firstFailure } from "./execute.ts";
-import { type GateJob, lockOf, placementOf } from "./jobs.ts";
+import { type GateJob, lockOf, priorityOf } from "./jobs.ts";
 import { decidingRun, elapsedMs, type Inputs, type JobStatus, type Run, withRun, writeRecord } from "./record.ts";
 import { type Demand, estimateSeconds, nextJob } from "./schedule.ts";
 import { readWorkingTree, Sources } from "./sources.ts";
@@ -125,7 +125,7 @@ export class Gate {
       const last = lastRuns.get(job.name);
       // A failure may have ended early.
       const seconds = last?.result === "passed" ? last.seconds : Math.max(last?.seconds ?? 0, job.expectedSeconds);
-      return { job, seconds, cpus: last?.cpus ?? DEFAULT_CPUS, lock: lockOf(job), placement: placementOf(job) };
+      return { job, seconds, cpus: last?.cpus ?? DEFAULT_CPUS, lock: lockOf(job), priority: priorityOf(job) };
     }).sort((a, b) => rankOf(a) - rankOf(b) || b.seconds - a.seconds);
   }
 

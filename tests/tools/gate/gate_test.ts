@@ -6,7 +6,7 @@ import { listFiles } from "../runner/jobs.ts";
 import type { TestCase } from "../runner/report.ts";
 import { firstFailure, judge, type Outcome } from "./execute.ts";
 import { seedOf } from "./gate.ts";
-import { discoverJobs, type GateJob, placementOf } from "./jobs.ts";
+import { discoverJobs, type GateJob, priorityOf } from "./jobs.ts";
 import { decidingRun, elapsedMs, type Inputs, parseRecord, type Run, withRun } from "./record.ts";
 import { type Demand, nextJob } from "./schedule.ts";
 import { readWorkingTree, Sources } from "./sources.ts";
@@ -107,7 +107,7 @@ Deno.test("a job starts only if the CPUs, the locks and the time allow it", () =
     cpus,
     lock,
     seconds,
-    placement: null,
+    priority: null,
   });
   const cases: [name: string, next: Demand, running: Demand[], busy: number, starts: boolean][] = [
     ["three light jobs", job(0.5), [job(0.5), job(0.5)], 0.5, true],
@@ -126,13 +126,14 @@ Deno.test("a job starts only if the CPUs, the locks and the time allow it", () =
   }
 });
 
-Deno.test("nodes in a cgroup never run beside nodes on the host, which would starve them", () => {
+Deno.test("nodes of normal priority never run beside nodes of raised priority, which would starve them", () => {
   const demandOf = (name: string): Demand => {
     const job = present(JOBS.find((one) => one.name === name), name);
-    return { cpus: 0.1, lock: null, seconds: 1, placement: placementOf(job) };
+    return { cpus: 0.1, lock: null, seconds: 1, priority: priorityOf(job) };
   };
   const cases: [next: string, running: string, starts: boolean][] = [
     ["install/compose", "cluster/faults/stalls", false],
+    ["install/docs/guides", "cluster/faults/stalls", false],
     ["cluster/faults/stalls", "incidents/network/packet-loss", false],
     ["incidents/network/packet-loss", "install/s3", false],
     ["install/compose", "incidents/network/packet-loss", true],

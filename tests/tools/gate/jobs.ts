@@ -98,16 +98,17 @@ export function lockOf(job: GateJob): Demand["lock"] {
   return mayUseContainerEngine(job) ? "containers" : null;
 }
 
-export function placementOf(job: GateJob): Demand["placement"] {
+export function priorityOf(job: GateJob): Demand["priority"] {
   const { work } = job;
-  if (matches(job, "incidents")) return "cgroup";
-  if (work.kind === "program") return job.postgres === null ? null : "host";
+  if (matches(job, "incidents")) return "normal";
+  if (work.kind === "program") return job.postgres === null ? null : "raised";
   if (work.tests.kind !== "cluster") return null;
-  return work.tests.files.some(definesContainerTest) ? "cgroup" : "host";
+  return work.tests.files.some(startsNormalPriorityNodes) ? "normal" : "raised";
 }
 
-function definesContainerTest(file: string): boolean {
-  return Deno.readTextFileSync(join(REPOSITORY_ROOT, file)).includes("containerTest(");
+/** Whether a test file starts nodes in containers, or on machines where they do not raise their priority. */
+function startsNormalPriorityNodes(file: string): boolean {
+  return /\b(containerTest|withMachines)\(/.test(Deno.readTextFileSync(join(REPOSITORY_ROOT, file)));
 }
 
 function testJobs(tests: TestJob): GateJob[] {

@@ -13,10 +13,10 @@ export interface Demand {
   /** `machine`: it runs alone. `containers`: only one job at a time may use the container engine. */
   readonly lock: "machine" | "containers" | null;
   /**
-   * Where its nodes run; null if it starts none. A node on the `host` raises its priority to 70 times the weight of a
-   * whole `cgroup`, so it starves the nodes in one, whose own priority counts only within that group.
+   * The CPU priority of its nodes; null if it starts none. A `raised` node has 70 times the `normal` weight, and starves
+   * other nodes. A node in a cgroup is `normal`, because its own priority counts only within that group.
    */
-  readonly placement: "host" | "cgroup" | null;
+  readonly priority: "raised" | "normal" | null;
 }
 
 export interface Capacity {
@@ -47,8 +47,8 @@ export function nextJob<J extends Demand>(
   return inTime.find((job) => {
     const isLocked = job.lock === "machine" || (job.lock !== null && running.some(({ lock }) => lock === job.lock));
     const cpus = [job, ...running].reduce((sum, { cpus }) => sum + plannedCpus(cpus), 0);
-    const placements = new Set([job, ...running].map(({ placement }) => placement));
-    const wouldStarve = placements.has("host") && placements.has("cgroup");
+    const priorities = new Set([job, ...running].map(({ priority }) => priority));
+    const wouldStarve = priorities.has("raised") && priorities.has("normal");
     return !isLocked && !wouldStarve && cpus <= MAX_PLANNED_SHARE * capacity.cpus;
   });
 }
