@@ -113,6 +113,23 @@ Deno.test({
     }),
 });
 
+Deno.test({
+  name: "a checksum warning fails a clone, and is not mistaken for the warning about a skipped link",
+  ignore: !PROGRAMS.hasBaseBackup,
+  fn: () =>
+    withKit(async (kit) => {
+      const source = await kit.primary("a");
+      await writeRow(source, 1);
+      const table = join(source.dataDir, await tableFile(source));
+      await Deno.writeFile(table, (await Deno.readFile(table)).fill(0xff, 4000, 4100));
+
+      const { instance } = await kit.make("b");
+      const options = { ...cloneOptions(source), openBackup: () => backupSentBy(source) };
+      await assertRejects(() => instance.rejoin.clone(options), InstanceError, "checksum");
+      assertEquals(await instance.data.inspect(), { kind: "empty" });
+    }),
+});
+
 Deno.test("what cannot be copied is found in advance, and fails a listing and a clone by name", () =>
   withKit(async (kit) => {
     const secret = join(kit.root, "secret");

@@ -30,8 +30,11 @@ const PROGRESS = /(\d+)\/(\d+) kB \(.*?\), \d+\/(\d+) tablespace/g;
 const DIRECTORY_IN_USE = /directory ".*" exists but is not empty/;
 /** A message of the server, in any language: libpq puts two spaces after the severity. */
 const SERVER_MESSAGE = /^[^:\n]+: {2}.*\n/m;
-/** The first progress report or error, which ends the output of the size estimate. */
-const END_OF_ESTIMATE = /\d+\/\d+ kB|^pg_basebackup: error/m;
+/**
+ * With `--verbose`, this is printed after the size estimate and before the first file is received. The first progress
+ * report does not mark that point: it comes up to a second into the copy.
+ */
+const END_OF_ESTIMATE = /^pg_basebackup: (starting background WAL receiver|error)/m;
 /** Only this much of the output is searched for a warning. */
 const MAX_EARLY_CHARS = 8192;
 
@@ -142,7 +145,8 @@ async function runBaseBackup(
   // This application name is never a synchronous standby's, so the clone cannot confirm commits.
   const server = conninfo(libpqParameters(data, source, { user: replicationUser, applicationName: "pgraft_clone" }));
 
-  const args = ["-D", data.staging, "-X", "stream", "--checkpoint=fast", "--no-password", "--progress", "-d", server];
+  const args = ["-D", data.staging, "-X", "stream", "--checkpoint=fast", "--no-password", "-d", server];
+  args.push("--progress", "--verbose");
   if (walDir) args.push("--waldir", walDir);
   if (slotName) args.push("--slot", slotName);
 
