@@ -153,7 +153,9 @@ export class Observer {
       const data = await pg.data.inspect();
       this.#symptoms.isShutDownExternally = data.kind === "present" && data.controlState === "shut down";
     }
-    const end = await this.#endOfIdleServer(NO_POSTMASTER);
+    // The node must keep reporting if its files have become unreadable. It then has no position, and the inspection of
+    // its data directory or the next start reports the cause.
+    const end = await this.#endOfIdleServer(NO_POSTMASTER).catch(() => null);
     return end ? { kind: "stopped", end } : { kind: "stopped" };
   }
 

@@ -184,6 +184,8 @@ export class Standby {
     // The search starts over whenever `run` changes: after a restart, a clone, or a rewind of the stopped server.
     const rewound = postmaster === NO_POSTMASTER ? saved.rewound : 0;
     const run = `${postmaster} ${saved.incarnation} ${rewound}`;
+    // A search that throws must not keep the loop running without a pause.
+    this.#isScanningWal = false;
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
     this.#isScanningWal = end === "reading";
     return end === "reading" ? null : end;

@@ -291,6 +291,20 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
     }
   }));
 
+Deno.test("R29: a standby that stops and becomes unreadable between two observations keeps reporting", () =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const [standby] = await bothStandbys(cluster);
+    standby.freeze();
+    for (const pid of standby.processes()) sendSignal(pid, "SIGKILL");
+    await standby.stopped();
+    await Deno.chmod(standby.dataDir, 0);
+    standby.thaw();
+
+    await untilTrouble(cluster, standby, HEALTH.unreadable);
+    await Deno.chmod(standby.dataDir, 0o700);
+    await cluster.settled();
+  }));
+
 Deno.test("R21: reinit replaces a standby that fails to start while the promoted primary waits for it", () =>
   withPgCluster(
     { size: 2, witness: true, flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
