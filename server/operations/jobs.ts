@@ -105,6 +105,9 @@ async function takeStep(ha: Ha): Promise<void> {
   } catch (error) {
     // Only a definite refusal fails the job. After an unknown outcome, the next step sees what has happened.
     if (!(error instanceof Problem) || error.code === "outcome_unknown") throw error;
+    // Another switchover has begun since the step was chosen. The next step waits for it.
+    const { phase } = ha.state();
+    if (error.code === "conflict" && phase.kind === "open" && phase.switchover) return;
     await saveProgress(node, job, { state: "failed", text: error.message, sinceMs: Date.now() });
   }
 }
