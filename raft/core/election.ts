@@ -242,7 +242,7 @@ export function onVoteResponse(core: Core, response: VoteResponse): void {
 }
 
 /** Whether a response says that this node was removed, and no configuration in the local log supersedes that. */
-function isCredibleRemovalNotice(core: Core, response: VoteResponse): boolean {
+export function isCredibleRemovalNotice(core: Core, response: VoteResponse): boolean {
   const reportsRemoval = response.removedAt > 0;
   const coversLocalConfiguration = response.removedAt >= latestConfiguration(core.configurations).index;
   // A local configuration with a higher index, but of an earlier term, was never committed.

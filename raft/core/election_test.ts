@@ -211,6 +211,20 @@ Deno.test("a removed member that missed its removal is told so and stops asking"
   assertEquals(cluster.sent.slice(before).filter(({ from }) => from === 3), []);
 });
 
+Deno.test("a removed member is told so, although its term is higher than the cluster's", () => {
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
+  isolate(cluster, 3);
+  stepCore(cluster, 3, { kind: "message", message: testMessage(1, 3, 2, { kind: "timeout_now" }) });
+  const change = { kind: "remove", id: 3 } as const;
+  stepCore(cluster, 1, { kind: "change", requestId: 1, change, expectedIndex: null, force: false });
+  elapse(cluster, 4000);
+  healCluster(cluster);
+  elapse(cluster, 4000);
+  assertEquals([coreAt(cluster, 1).term, coreAt(cluster, 3).term], [2, 3]);
+  assertEquals(coreAt(cluster, 3).removedAt, 3);
+});
+
 Deno.test("a removed member is told so, although it has a later configuration that was never committed", () => {
   const cluster = startCores("1 2 3 4");
   const remove = (leader: number, id: number): void => {

@@ -13,6 +13,7 @@ import { memberOf, votersOf } from "./configuration.ts";
 import type { CoreInput } from "./effects.ts";
 import {
   grantHeldVotes,
+  isCredibleRemovalNotice,
   onOwnVoteDurable,
   onVoteRequest,
   onVoteResponse,
@@ -100,8 +101,8 @@ export function step(core: Core, nowMs: number, input: CoreInput): void {
  * makes this node a follower in a newer one.
  *
  * So a handler may assume that the message is of the current term. The exceptions are listed in {@linkcode enterTerm}:
- * requests for votes, granted pre-votes, forwarded proposals and reads. Only the leader of a term sends appends,
- * heartbeats and snapshot chunks, so each of those also counts as contact with it.
+ * requests for votes, granted pre-votes, removal notices, forwarded proposals and reads. Only the leader of a term
+ * sends appends, heartbeats and snapshot chunks, so each of those also counts as contact with it.
  */
 function onMessage(core: Core, message: Message): void {
   if (!hasExpectedIncarnations(core, message) || !enterTerm(core, message)) return;
@@ -184,6 +185,8 @@ function enterTerm(core: Core, message: Message): boolean {
     case "pre_vote_response":
       // A granted pre-vote carries the term that this node has only proposed, so it is no reason to step down.
       if (message.granted) return true;
+      // The cluster ignores the term of a removed node, so it may never reach it.
+      if (message.term < core.term && isCredibleRemovalNotice(core, message)) return true;
       break;
   }
 
