@@ -23,13 +23,15 @@ interface Features {
   readonly sql: SqlServices;
   /** Returns what happens to PostgreSQL when the node stops. That is decided only at the stop. */
   onStop(): OnStop;
+  /** Collects work that must precede a graceful stop, while all services still run. */
+  readonly beforeStop: (() => Promise<void>)[];
 }
 
 /**
  * Starts what runs on a node once it has joined its cluster, and resolves when the agent runs. Close `scope` while Raft
  * still runs: the agent must report what becomes of PostgreSQL, and may need the policy for a switchover.
  */
-export async function startMember({ ha, routing, sql, onStop }: Features, scope: Scope): Promise<void> {
+export async function startMember({ ha, routing, sql, onStop, beforeStop }: Features, scope: Scope): Promise<void> {
   const { node, local } = ha;
   node.raft.onChange(() => {
     if (!node.signal.aborted) sql.onClusterChange();
@@ -50,6 +52,7 @@ export async function startMember({ ha, routing, sql, onStop }: Features, scope:
 
   // A witness only votes in Raft. It has no PostgreSQL, and so neither backups nor an agent.
   if (backups === null) return;
+  beforeStop.push(() => backups.prepareStop());
   scope.defer(() => ha.agent.stop(onStop()));
   const started = ha.agent.start({
     ...backups.ports,

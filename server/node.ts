@@ -91,6 +91,7 @@ export class Node {
   readonly #routing: Routing;
   readonly #health: Health;
   readonly #forkNotice: ForkNotice;
+  readonly #beforeStop: (() => Promise<void>)[] = [];
   /** The first reason to end: an error, or null for a stop. */
   readonly #endReason = Promise.withResolvers<Error | null>();
   /** Resolves with that reason when the node has ended. Rejects if the stop fails or hangs: the process must exit. */
@@ -172,6 +173,7 @@ export class Node {
   /** The router drains while the rest of the node still runs, because its sessions depend on current routes. */
   async #drainAndEnd(): Promise<void> {
     await this.#ha.agent.announceStop(this.#onStop);
+    for (const prepare of this.#beforeStop) await prepare();
     await this.#routing.router?.drain(DRAIN_TIMEOUT_MS, this.local.signal);
     this.#end(null);
   }
@@ -227,7 +229,8 @@ export class Node {
     // Joining retries until it succeeds, or the node stops.
     if (!hasJoined) return;
     node.background.spawn(() => node.confirmOnce());
-    await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, memberScope);
+    const features = { ha: this.#ha, routing: this.#routing, sql: this.sql, beforeStop: this.#beforeStop };
+    await startMember({ ...features, onStop: () => this.#onStop }, memberScope);
     await registerMember(this.#members);
     await forgetRestoreOnceBootstrapped(node);
   }

@@ -84,6 +84,11 @@ export class Ownership {
     this.#ports = ports;
   }
 
+  /** Whether this process has claimed the archive in its present tenure. Uploads then need no quorum. */
+  isAcquired(archive: WalArchive): boolean {
+    return this.#renewed.tenure === tenureOf(archive);
+  }
+
   /** Appends a new claim to the chain if one is due. Concurrent callers share one renewal. */
   async renewIfDue(archive: WalArchive): Promise<void> {
     const { tenure, atMs } = this.#renewed;
@@ -96,10 +101,10 @@ export class Ownership {
 
   /** Throws unless objects may be created, and returns the current state. Only the first call needs a quorum. */
   async requireForUpload(archive: WalArchive): Promise<WalArchive> {
-    if (this.#renewed.tenure === tenureOf(archive)) await this.#verify(archive);
+    if (this.isAcquired(archive)) await this.#verify(archive);
     else await this.renewIfDue(archive);
     // The renewal that this call has shared may have been started for another tenure.
-    if (this.#renewed.tenure !== tenureOf(archive)) {
+    if (!this.isAcquired(archive)) {
       throw new NotOwner("This node has not yet acquired ownership of the archive");
     }
     return this.#current(archive);

@@ -71,6 +71,12 @@ export class Archiver {
     }
   }
 
+  /** Whether {@linkcode flush} can upload the WAL of an epoch, without another change of the replicated state. */
+  canFlush(epoch: number): boolean {
+    const archive = this.#session?.currentArchive();
+    return archive?.epoch === epoch && this.context.ownership.isAcquired(archive);
+  }
+
   /** Uploads all WAL of a primary that is running or has just stopped. It needs no quorum. */
   async flush(): Promise<void> {
     const { member, reader } = this.context;

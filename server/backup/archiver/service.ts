@@ -4,9 +4,10 @@
  *
  * @module
  */
-import { type Clock, delayToNextTick, messageOf, Scope, Waker, withTimeout } from "../../../base/mod.ts";
+import { type Clock, delayToNextTick, messageOf, pollUntil, Scope, Waker, withTimeout } from "../../../base/mod.ts";
 import type { AgentPorts } from "../../../pg/agent/mod.ts";
 import type { ArchiveState, WalArchive } from "../../../pg/backup/archive/mod.ts";
+import { primaryId } from "../../../pg/cluster/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { openEpochOf } from "../../ha/state.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
@@ -26,6 +27,8 @@ const WARN_AFTER_FAILURES = 30;
 const STOP_WAIT_MS = 5000;
 /** How long a stop or a major upgrade waits for the last WAL to be archived. */
 const FLUSH_WAIT_MS = 5000;
+/** How long a stop waits for a new primary to acquire the archive. That normally takes one interval. */
+const OWNERSHIP_WAIT = { timeoutMs: 5000, everyMs: 50 };
 const LOG = logger("backup");
 /** The steps that are woken when a job changes, so that it does not wait for their next tick. */
 const JOB_STEPS: readonly string[] = ["tend", "schedule", "job", "upload"] satisfies RepositoryStepName[];
@@ -109,6 +112,20 @@ export class BackupService {
         })
       ),
   };
+
+  /**
+   * Lets a primary that has just been promoted or started acquire the archive. Call it while the node still runs: the
+   * final upload cannot do that, and a cluster that is being shut down has no successor to upload the WAL instead.
+   */
+  async prepareStop(): Promise<void> {
+    const member = this.#member;
+    const { id, clock, machine, signal } = member.node;
+    const isPrepared = async (): Promise<boolean> => {
+      if (primaryId(member.ha.state()) !== id || member.state().archive === null) return true;
+      return (await this.#archiving)?.archiver.canFlush(openEpochOf(machine)) ?? false;
+    };
+    await pollUntil(async () => await isPrepared() || null, { ...OWNERSHIP_WAIT, clock, signal });
+  }
 
   async [Symbol.asyncDispose](): Promise<void> {
     // The agent has stopped, so a primary that was shut down has written its last WAL.

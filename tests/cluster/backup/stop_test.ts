@@ -9,6 +9,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { post } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { bucketFlags, startS3Server } from "../../kits/s3/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
@@ -41,6 +42,26 @@ for (const order of ["at once", "primary first", "primary last"] as const) {
     });
   });
 }
+
+Deno.test("a primary that is stopped right after a switchover archives its commits", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...target.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
+  await withPgCluster({ flags }, async (cluster) => {
+    await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);
+    const before = await cluster.settled();
+    const switchover = post(before.primary, "/v1/switchover", {});
+    const { primary } = await cluster.opened(before.epoch);
+    const nodeFlags = flagsOfNode(primary);
+    await primary.query("insert into ledger values (1, 1)");
+    await primary.agent.terminate();
+    await switchover;
+    for (const node of cluster.nodes) await node.kill();
+
+    const command = "pgraft restore --preview --to latest";
+    const { rows } = await withPreview(nodeFlags, command, (one) => one.query(ROWS));
+    assertEquals(rows, [["1.1"]]);
+  });
+});
 
 Deno.test(
   needing("a cluster backs up to SeaweedFS, and switches over and stops while that hangs", "weed"),
