@@ -75,7 +75,10 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
     case "gathering":
       return aboutCluster("Waiting for the nodes to report their status", "bootstrap");
     case "awaits_adoption":
-      return aboutCluster("Waiting for the node whose existing database will be adopted", "bootstrap");
+      return aboutCluster(
+        "Waiting for the node whose existing database will be adopted. Its PostgreSQL must be stopped",
+        "bootstrap",
+      );
     case "initializing":
       return aboutCluster(`${name} is initializing the database`, "bootstrap");
     case "adopting":

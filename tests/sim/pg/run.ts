@@ -33,6 +33,7 @@ import {
 import { createNet, healNet } from "./net.ts";
 import { committedState, countSimEvent, createSimPgNode, type PgSim, type SimPgNode } from "./node.ts";
 import { losePrimary } from "./primary_loss.ts";
+import { killServer } from "./server.ts";
 import { endSimUpgrade, isOnOneVersion, startUpgrades } from "./upgrade_operator.ts";
 import { present } from "../../../base/mod.ts";
 import { initializeSimData } from "./copies.ts";
@@ -200,6 +201,8 @@ export function healPgSim(sim: PgSim): void {
       if (trouble === "holds_lost_wal" && state.members.get(node.id)?.task?.outcome !== null) {
         proposeAsOperator(sim, reinitOf(sim, node));
       }
+      // pgraft never stops a database that it has not adopted yet.
+      if (sim.adopts && state.phase.kind === "unformed") killServer(sim, node);
       // A leaving member finishes leaving, then rejoins as a new member.
       if (!state.members.get(node.id)?.leaving) consensus.members.add(node.id);
       else if (!isInAnySyncRule(sim, node.id)) {
