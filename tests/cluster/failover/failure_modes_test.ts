@@ -1,7 +1,14 @@
 import { assert } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  type PgTestScenario,
+  runScenarios,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 const SCENARIOS: readonly PgTestScenario[] = [
@@ -18,8 +25,13 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const { primary } = scenario.before;
     primary.agent.freeze();
     try {
-      const next = await untilFailedOver(scenario);
+      const next = await scenario.cluster.opened(scenario.before.epoch);
       assert(next.primary !== primary);
+      // The ledger connects directly, and may choose the old primary until that fences itself. A router never does.
+      using client = await connectPostgres({
+        place: present(scenario.cluster.routers()[next.primary.id - 1], "its router"),
+      });
+      await client.query("create table written_during_freeze ()", CHANGE_TIMEOUT_MS);
     } finally {
       primary.thaw();
     }
