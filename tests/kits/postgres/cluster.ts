@@ -300,8 +300,11 @@ function createPgCluster(
 
   async function opened(since = 0, timeoutMs = SETTLE_TIMEOUT_MS): Promise<PrimaryEpoch> {
     return await until(async () => {
-      const { primary } = await view();
+      const { primary, members } = await view();
       if (!primary || primary.epoch <= since) return null;
+      // A new primary reloads pg_hba only after its opening is committed (R1).
+      const isAccepting = members.some(({ id, open }) => id === primary.id && open);
+      if (since > 0 && !isAccepting) return null;
       return { primary: node(primary.id), epoch: primary.epoch };
     }, { what: `a primary opens in an epoch after ${since}`, timeoutMs });
   }
