@@ -42,7 +42,7 @@ const JOB_TIMEOUT_MS = 90 * 60_000;
 const OVERTIME_MS = 30 * 60_000;
 const MAX_FAILURE_CHARACTERS = 400;
 /** How the programs of the gate begin the description of a failure. */
-const FAILURE_START = /^.{0,12}\b(?:error:|\w*Error:|FAILED|Failed\b)/m;
+const FAILURE_START = /^(?:seed \d+: \w+:|.{0,12}\b(?:error:|\w*Error:|FAILED|Failed\b))/m;
 /** `setsid` keeps Ctrl-C from the job, so that only the sandbox stops it. */
 const SANDBOX = [
   ...["setsid", "unshare", "--pid", "--mount", "--ipc", "--fork", "--mount-proc", "--kill-child"],

@@ -97,6 +97,7 @@ Deno.test("the record has the first failure in one line, without a stack or this
   const cases: [details: string[], log: string, expected: string][] = [
     [["Skipped: b", assertion, "Failed: c"], "", "Failed: a test AssertionError: 1 is not 2 in a.ts"],
     [[], "ready\n  12.5 Error: no /tmp/pgraft-0123abcd/x\n    at y\nlog", "12.5 Error: no TMPDIR/x"],
+    [[], "seed 61586233: Violation: no leader\n    at y\n90 seeds", "seed 61586233: Violation: no leader"],
     [[], "seed 1\nseed 2 lost a commit\n", "seed 2 lost a commit"],
   ];
   for (const [details, log, expected] of cases) assertEquals(firstFailure(details, log), expected);
