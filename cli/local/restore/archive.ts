@@ -2,7 +2,7 @@
  * `pgraft archive`: read-only access to a backup repository, without a cluster. It produces stock PostgreSQL files,
  * so that a backup stays usable without pgraft.
  *
- * A repository (the "target" in flags) holds one or more archives, each with the base backups and WAL of one cluster.
+ * A repository holds one or more archives, each with the base backups and WAL of one cluster.
  *
  * Each command imports the server before `loadArchiveSource` drops root: when run from source, the npm packages are in
  * a cache that only root can read.
