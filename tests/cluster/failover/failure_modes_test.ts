@@ -31,7 +31,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       using client = await connectPostgres({
         place: present(scenario.cluster.routers()[next.primary.id - 1], "its router"),
       });
-      await client.query("create table written_during_freeze ()", CHANGE_TIMEOUT_MS);
+      await client.query("select pg_logical_emit_message(true, 'test', 'a write')", CHANGE_TIMEOUT_MS);
     } finally {
       primary.thaw();
     }
