@@ -20,6 +20,7 @@ import type { SyncStandbys } from "./sync_standbys.ts";
 const BARRIER_TIMEOUT_MS = 2000;
 /** The timeout for observing that a commit blocks under the placeholder. */
 const SEE_WAITING_TIMEOUT_MS = 5000;
+const SEE_WAITING_RETRY_MS = 100;
 /** The poll interval for the standbys' flush positions. */
 const BARRIER_POLL_MS = 2;
 
@@ -93,15 +94,19 @@ export class Barrier {
 
   /** Verifies that commits wait for standbys, by watching one block under the placeholder. Then applies `rule` (T8). */
   async #verifyStandbyList(rule: SyncRule): Promise<void> {
-    const { pg, log } = this.#ctx;
+    const { pg, log, clock, scope } = this.#ctx;
     const limit = { timeoutMs: SEE_WAITING_TIMEOUT_MS };
-    try {
-      await this.syncStandbys.applyRule(null);
-      const isEnforced = await pg.isCommitWaiting(limit).catch((error) => {
+    const isListEnforced = (): Promise<boolean> =>
+      pg.isCommitWaiting(limit).catch((error) => {
         if (!lacksTransactionIds(error)) throw error;
         // No commit is possible near wraparound, so make sure that the checkpointer has published the list instead.
         return pg.isListPublished(limit);
       });
+    try {
+      await this.syncStandbys.applyRule(null);
+      // The checkpointer does not reload during an immediate checkpoint, such as that of another node's clone.
+      const retry = { ...limit, clock, signal: scope.signal, everyMs: SEE_WAITING_RETRY_MS };
+      const isEnforced = await pollUntil(async () => await isListEnforced() || null, retry);
       if (!isEnforced) throw new Error("Could not check that commits wait for standbys");
     } catch (error) {
       // Under the placeholder every commit blocks, including one that would fix this failure.

@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import { okValue } from "../../kits/nodes/mod.ts";
+import { okValue, until } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 
 Deno.test("a healthy start, switchover and stop log no warning", () =>
@@ -14,4 +15,27 @@ Deno.test("a healthy start, switchover and stop log no warning", () =>
     const levels = Map.groupBy(lines, (line) => line.split(" ")[1]);
     assert(levels.has("INFO"));
     assertEquals([...levels.get("WARNING") ?? [], ...levels.get("ERROR") ?? []], []);
+  }));
+
+Deno.test("T8: a checkpointer that publishes the first standby list late causes no warning", () =>
+  withPgCluster({ size: 2 }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const valueOf = async (sql: string): Promise<unknown> => (await primary.queryLocally(sql)).rows[0]?.[0];
+    await runCtl(cluster, "config set synchronous_mode=off --yes");
+    await until(async () => await valueOf("show synchronous_standby_names") === "" || null, {
+      what: "the list is empty",
+    });
+    await valueOf("checkpoint; checkpoint");
+
+    const checkpointer = Number(await valueOf("select pid from pg_stat_activity where backend_type = 'checkpointer'"));
+    const countTestCommits = (): number => primary.serverLog().split("FATAL:  terminating connection").length;
+    const before = countTestCommits();
+    Deno.kill(checkpointer, "SIGSTOP");
+    await Promise.all([
+      runCtl(cluster, "config set synchronous_mode=quorum"),
+      until(() => countTestCommits() > before || null, { what: "a test commit has not waited" })
+        .finally(() => Deno.kill(checkpointer, "SIGCONT")),
+    ]);
+    await cluster.settled();
+    assertEquals(primary.agent.output().match(/.*code=operation_failed.*/g), null);
   }));
