@@ -38,7 +38,7 @@ class FakeAws implements AsyncDisposable {
     await giveToNodes(this.folder);
     switch (source) {
       case "instance role":
-        return { AWS_EC2_METADATA_SERVICE_ENDPOINT: origin };
+        return { AWS_EC2_METADATA_SERVICE_ENDPOINT: origin, AWS_EC2_METADATA_DISABLED: "false" };
       case "container role":
         return { AWS_CONTAINER_CREDENTIALS_FULL_URI: `${origin}/pod`, AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE: file };
       case "web identity":
@@ -82,8 +82,9 @@ for (const source of SOURCES) {
     await using aws = new FakeAws();
     using stack = new DisposableStack();
     for (const [name, value] of Object.entries(await aws.variablesFor(source))) {
+      const inherited = Deno.env.get(name);
       Deno.env.set(name, value);
-      stack.defer(() => Deno.env.delete(name));
+      stack.defer(() => inherited === undefined ? Deno.env.delete(name) : Deno.env.set(name, inherited));
     }
     const { now } = Date;
     stack.defer(() => Date.now = now);
