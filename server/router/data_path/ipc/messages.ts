@@ -15,10 +15,15 @@ import type { StopProgress } from "../stop_progress.ts";
 import type { PortKind, SharedMemory } from "./shared_state.ts";
 
 /** `[router]`, without the settings that only decide the routing table. */
-export type RouterSettings = Omit<
-  NodeConfig["router"],
-  "maxLagBytes" | "maxLogins" | "readOnlyFallback" | "readOnlyWithoutLeader"
->;
+export type RouterSettings =
+  & Omit<
+    NodeConfig["router"],
+    "maxLagBytes" | "maxLogins" | "readOnlyFallback" | "readOnlyWithoutLeader" | "publicHost"
+  >
+  & {
+    /** Whether a plaintext session of a client on loopback uses TLS to the server. Only a standalone router offers it. */
+    readonly encryptsLoopback?: boolean;
+  };
 
 /** The settings of one loop. */
 export interface LoopSettings extends Omit<RouterSettings, "readWrite" | "readOnly"> {

@@ -102,17 +102,17 @@ function onServerWithoutRelay(session: Session, events: number): void {
  * Continues after the TCP connect. If the client uses TLS with the router's consent, the server must agree to it too.
  */
 function onConnected(session: Session, server: Socket): void {
-  const { loop, portKind, hasTls } = session;
+  const { loop, portKind, hasServerTls } = session;
   const { member, name } = present(session.target, "a target");
   if (!loop.poller.tcp.isConnected(server.fd)) return failConnect(session);
   session.log("debug", "router_session_started", "Session started", { listener: portKind, target_node: member });
-  if (session.clientTls === "none") return beginLogin(session, server);
+  if (session.clientTls === "none" && !hasServerTls) return beginLogin(session, server);
 
   function* beginTls(): RouterScript<void> {
     try {
       yield* server.requestTls();
       // With passthrough, the client's own handshake follows instead.
-      if (hasTls) yield* server.connectTls(name);
+      if (hasServerTls) yield* server.connectTls(name);
     } catch (error) {
       return failConnect(session, messageOf(error));
     }

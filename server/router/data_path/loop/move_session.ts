@@ -85,7 +85,7 @@ function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socke
   if (!server || !loop.poller.tcp.isConnected(server.fd)) throw new Error(`node ${target.member} is unreachable`);
   // There is no other primary to try, and a busy one would only have to begin its handshakes again.
   if (isPrimaryTarget(target)) session.setDeadline(deadlineMs);
-  if (session.hasTls) {
+  if (session.hasServerTls) {
     yield* server.requestTls();
     yield* server.connectTls(target.name);
   }

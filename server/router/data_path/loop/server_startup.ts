@@ -49,8 +49,8 @@ export function startupPacketFor({ portKind, target }: Session, { startup, login
  * unless `encryption` says otherwise.
  */
 export function checkClientHba(
-  { loop, from, target, server, protocol, hasTls }: Session,
-  encryption: RelayedConnection["encryption"] = protocol && !hasTls ? "none" : "tls",
+  { loop, from, target, server, protocol, hasServerTls }: Session,
+  encryption: RelayedConnection["encryption"] = protocol && !hasServerTls ? "none" : "tls",
 ): HbaVerdict {
   const { host, member } = present(target, "a target");
   const routerAddress = loop.poller.tcp.localAddress(present(server, "a server").fd);
@@ -85,7 +85,7 @@ export function forwardStartup(session: Session, server: Socket): void {
   }
 
   if (!trySendBuffered(session, server)) return session.close();
-  if (session.hasTls || needsPassword) session.run("negotiating", logIn(session, server, verdict.allowsMethod));
+  if (session.hasServerTls || needsPassword) session.run("negotiating", logIn(session, server, verdict.allowsMethod));
   else startRelay(session, server);
 }
 
@@ -141,7 +141,7 @@ export function onEncryptionResponse(session: Session, server: Socket): void {
 
 /** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
 function* logIn(session: Session, socket: Socket, allowsMethod: (request: number) => boolean): RouterScript<void> {
-  const { protocol, from, hasTls } = session;
+  const { protocol, from, hasServerTls } = session;
   const client = clientConnectionOf(session);
   const server = serverConnectionOf(socket);
   try {
@@ -162,7 +162,7 @@ function* logIn(session: Session, socket: Socket, allowsMethod: (request: number
 
     // SCRAM can be bound to a TLS connection, so it cannot be relayed between two of them. Other methods can.
     let forClient = "";
-    if (!hasTls || !isScramRequest(first)) {
+    if (!hasServerTls || !isScramRequest(first)) {
       forClient = encodeRawMessage(type, body);
     } else if (protocol) {
       protocol.credential = yield* relayScram(client, server, body, (proof) => fetchVerifier(session, proof));

@@ -12,6 +12,7 @@
 import {
   formatHostPort,
   type HostPort,
+  isLoopback,
   type LogCode,
   type LogFields,
   messageOf,
@@ -177,6 +178,14 @@ export class Session {
   /** Whether the router terminates the session's TLS. */
   get hasTls(): boolean {
     return this.clientTls === "terminated";
+  }
+
+  /** Whether the router has a TLS connection of its own to the server. */
+  get hasServerTls(): boolean {
+    if (this.hasTls) return true;
+    const { settings, poller } = this.loop;
+    const canEncrypt = settings.tls === "terminate" && poller.openssl.hasCertificates && this.protocol !== null;
+    return settings.encryptsLoopback === true && canEncrypt && isLoopback(this.from.host);
   }
 
   /** Whether it has a server that has not authenticated it yet. */

@@ -7,7 +7,8 @@
  * `set_config('a.b',`. A setter with a computed name prevents a move. Disguised spellings are not detected.
  *
  * A match may name a setting to carry over, or prevent a move. It never affects a running session. The list is frozen:
- * each pattern also matches harmless SQL, so document a new gap in docs/operate/router.md instead of adding one.
+ * each pattern also matches harmless SQL, so document a new gap in docs/reference/session-migration.md instead of
+ * adding one.
  *
  * A pattern is for text in lower case, and must mean the same to JavaScript and to PostgreSQL. A space in it stands for
  * any white space and double quotes, or none.
