@@ -64,7 +64,7 @@ import { RECOVER_COMMAND } from "./local/recover.ts";
 import { ARCHIVE_COMMANDS } from "./local/restore/archive.ts";
 import { BACKUP_RESTORE_COMMAND } from "./local/restore/rescue.ts";
 import { RESTORE_COMMAND } from "./local/restore/restore.ts";
-import { ROUTER_COMMAND } from "./local/router.ts";
+import { ROUTER_COMMAND, ROUTER_INIT_COMMAND } from "./local/router.ts";
 import { SERVE_COMMAND } from "./local/serve.ts";
 import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./local/setup/adopt.ts";
 import { IMPORT_COMMAND } from "./local/setup/import.ts";
@@ -92,6 +92,7 @@ const COMMANDS: readonly CliCommand[] = [
   ADOPT_COMMAND,
   SERVE_COMMAND,
   ROUTER_COMMAND,
+  ROUTER_INIT_COMMAND,
   ...LIFECYCLE_COMMANDS,
   RECOVER_COMMAND,
   EJECT_COMMAND,

@@ -1,17 +1,26 @@
 /**
- * `pgraft router`: runs a standalone router until it receives a signal.
+ * `pgraft router`: runs a standalone router until it receives a signal. `pgraft router init` sets one up as a service.
  *
  * @module
  */
+import { resolve } from "node:path";
+import { quoteShellWord } from "../../base/mod.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { requiredOption, valueOption } from "../framework/options.ts";
+import { escapeLine } from "../framework/text.ts";
+import { DIRECTORY_TYPE, textType } from "../framework/value_types.ts";
 import { parseRouterOptions, ROUTER_OPTIONS } from "./router_options.ts";
+
+/** Where `pgraft-router.service` expects its files. */
+const SERVICE_DIRECTORY = "/etc/pgraft-router";
 
 export const ROUTER_COMMAND: CliCommand = defineCommand({
   path: "router",
   summary: "Run a standalone connection router",
   about: [
-    "A standalone router is stateless and is not a cluster node, so its sessions survive the restart or replacement " +
-    "of any node. Create its token with pgraft ctl token create NAME --permission route. " +
+    "A standalone router is not a cluster node, so its sessions survive the restart or replacement of any node. " +
+    "To run it as a service, use pgraft router init. " +
+    "Otherwise, create its token with pgraft ctl token create NAME --permission route. " +
     "The pg_hba rules must allow connections from this host.",
   ],
   examples: {
@@ -38,5 +47,51 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
       release();
       await logging.dispose();
     }
+  },
+});
+
+function formatStartLines(directory: string): string[] {
+  if (directory === SERVICE_DIRECTORY) {
+    return [
+      "Start the router:",
+      "  sudo systemctl enable --now pgraft-router",
+      "If it is already running, use sudo systemctl restart pgraft-router instead.",
+    ];
+  }
+  return [
+    "Start the router:",
+    `  (cd ${quoteShellWord(directory)} && set -a && . ./cluster.env &&`,
+    "    exec pgraft router --token-file token --state-file state.json --encrypt-loopback)",
+  ];
+}
+
+export const ROUTER_INIT_COMMAND: CliCommand = defineCommand({
+  path: "router init",
+  summary: "Set up the router service on an application's host",
+  about: [
+    "The command verifies the cluster with the token, and writes the files of pgraft-router.service, replacing " +
+    "earlier ones. It warns if no pg_hba rule allows this host, but changes nothing in the cluster.",
+  ],
+  examples: { "pgraft router init --token TOKEN": "Set up the service (requires root)" },
+  options: {
+    token: requiredOption(textType("TOKEN"), "The token that pgraft ctl token router has printed", {
+      env: "PGRAFT_ROUTER_TOKEN",
+    }),
+    dir: valueOption(DIRECTORY_TYPE, `Directory for the router's files, instead of ${SERVICE_DIRECTORY}`),
+  },
+  run: async ({ options }, { io }) => {
+    const { initRouter } = await import("../../server/router/standalone/init.ts");
+    const directory = resolve(options.dir ?? SERVICE_DIRECTORY);
+    const warnings = await initRouter(options.token, directory);
+    const lines = [
+      `The router's files are in ${directory}.`,
+      "",
+      ...formatStartLines(directory),
+      "",
+      "Applications on this host then connect to:",
+      "  postgresql://USER@127.0.0.1:7432/DATABASE",
+    ];
+    await io.out(`${lines.join("\n")}\n`);
+    for (const warning of warnings) await io.err(`Warning: ${escapeLine(warning)}\n`);
   },
 });

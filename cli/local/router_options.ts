@@ -5,9 +5,11 @@
  * @module
  */
 import { ROUTER_SETTINGS } from "../../server/platform/config/sections/router.ts";
+import { HOST_ROUTER_PORTS } from "../../server/router/dsn.ts";
 import type { StandaloneRouterOptions } from "../../server/router/standalone/run.ts";
 import { usageFailure } from "../framework/failure.ts";
 import {
+  flagOption,
   longOptionName,
   optionKeyOf,
   parseValue,
@@ -25,12 +27,13 @@ const {
   maxLogins: _maxLogins,
   readOnlyFallback: _readOnlyFallback,
   readOnlyWithoutLeader: _readOnlyWithoutLeader,
+  publicHost: _publicHost,
   ...LOCAL_SETTINGS
 } = ROUTER_SETTINGS;
 
 const DEFAULT_ADDRESSES: Readonly<Record<string, string>> = {
-  read_write: "127.0.0.1:7432",
-  read_only: "127.0.0.1:7433",
+  read_write: `127.0.0.1:${HOST_ROUTER_PORTS.read_write}`,
+  read_only: `127.0.0.1:${HOST_ROUTER_PORTS.read_only}`,
 };
 
 /** Shorter than the 10 s after which `docker stop` sends SIGKILL. */
@@ -50,6 +53,10 @@ const OPTIONS = {
   caFile: valueOption(FILE, "CA certificate for verifying the nodes' API certificates", {
     env: "PGRAFT_ROUTER_CA_FILE",
   }),
+  stateFile: valueOption(FILE, "File in which the router remembers the current nodes and their CA across restarts", {
+    env: "PGRAFT_ROUTER_STATE_FILE",
+  }),
+  encryptLoopback: flagOption("Use TLS to PostgreSQL for clients on loopback, even if they do not request it"),
   tlsCert: valueOption(FILE, "TLS certificate presented to clients; generated if omitted", {
     env: "PGRAFT_ROUTER_TLS_CERT",
   }),
@@ -101,16 +108,18 @@ export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
  * {@linkcode ROUTER_OPTIONS}; its type omits the generated ones, whose keys are known only at run time.
  */
 export function parseRouterOptions(options: Values<typeof OPTIONS>): Omit<StandaloneRouterOptions, "signal" | "force"> {
-  const { api, tokenFile, caFile, tlsCert, tlsKey, health } = options;
+  const { encryptLoopback, ...texts } = options;
+  const { api, tokenFile, caFile, stateFile, tlsCert, tlsKey, health } = texts;
   const hasOnlyOneTlsFile = (tlsCert === null) !== (tlsKey === null);
   if (hasOnlyOneTlsFile) throw usageFailure("--tls-cert and --tls-key must be used together");
 
   // --health and --drain-timeout have no setting, and borrow the syntax of an address and a duration.
   return {
-    settings: parseSettings(options),
+    settings: { ...parseSettings(texts), encryptsLoopback: encryptLoopback },
     apis: api.split(",").map(parseApiUrl),
     tokenFile,
     caFile,
+    stateFile,
     tls: tlsCert === null || tlsKey === null ? null : { cert: tlsCert, key: tlsKey },
     health: parseValue(ROUTER_SETTINGS.readWrite.type, health ?? "", "--health"),
     drainTimeoutMs: parseValue(

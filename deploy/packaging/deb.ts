@@ -27,6 +27,7 @@ const DOC_FOLDER = "usr/share/doc/pgraft";
 
 const COPIES = {
   "deploy/systemd/pgraft.service": "usr/lib/systemd/system/pgraft.service",
+  "deploy/systemd/pgraft-router.service": "usr/lib/systemd/system/pgraft-router.service",
   "LICENSE": `${DOC_FOLDER}/copyright`,
 };
 

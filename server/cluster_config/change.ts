@@ -10,6 +10,7 @@ import { didYouMean, findNearestWord } from "../../base/mod.ts";
 import { addConfig, type ConfigVersion, newestConfig, type SyncMode, zonesOf } from "../../pg/cluster/mod.ts";
 import { librariesOf } from "../../pg/instance/mod.ts";
 import { type Ha, proposeRequest } from "../ha/ha.ts";
+import { whyHostIsUncertifiable } from "../members/credentials/node_certificate.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { MemberResponses } from "../platform/member_call.ts";
@@ -96,6 +97,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
     // The cheap local checks run before the round trip to every node.
     refuseUnsafeValues(changes);
     refuseZoneSettings(ha, current, next);
+    await refusePublicHost(ha, changes);
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
         "conflict",
@@ -166,6 +168,13 @@ function refuseUnsafeValues(changes: readonly ParameterDifference[]): void {
     if (reason !== null) reasons.push(reason);
   }
   if (reasons.length > 0) throw new Problem("bad_request", reasons.join("; "));
+}
+
+/** Throws if the nodes could not add a new `router.public_host` to their certificates. */
+async function refusePublicHost(ha: Ha, changes: readonly ParameterDifference[]): Promise<void> {
+  const host = changes.find(({ name }) => name === "router.public_host")?.to;
+  const why = host && await whyHostIsUncertifiable(ha.node.config, host);
+  if (why) throw new Problem("bad_request", why);
 }
 
 /** Throws if the nodes' zones cannot satisfy `survive`, or no database node is in a new `preferred_zone`. */

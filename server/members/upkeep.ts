@@ -4,7 +4,6 @@
  *
  * @module
  */
-import { pause } from "../../base/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { checkClockSkew } from "./admission_checks.ts";
 import { tryToRenewCertificate } from "./credentials/node_certificate.ts";
@@ -19,13 +18,16 @@ const LOG = logger("node");
 
 /** Runs the checks until the node stops. A problem is logged when it appears, and not again while it lasts. */
 export async function runUpkeep(members: Members): Promise<void> {
-  const { config, clock, signal } = members.node;
+  const { node } = members;
+  let { config } = node;
   let previousProblems: (string | null)[] = [];
   let intervalMs = FIRST_INTERVAL_MS;
   while (true) {
-    await pause(clock, intervalMs, signal);
-    if (signal.aborted) return;
+    // The certificate must cover a new public host at once.
+    await node.waitFor(() => node.config.router.publicHost !== config.router.publicHost, intervalMs);
+    if (node.signal.aborted) return;
 
+    config = node.config;
     const renewalFailure = await tryToRenewCertificate(config);
     if (renewalFailure !== null && !previousProblems.includes(renewalFailure)) {
       LOG.warning("certificate_renewal_failed", "Could not renew the node certificate", { reason: renewalFailure });

@@ -1,6 +1,7 @@
 /**
- * Formats connection strings for applications. Each lists all routers, with timeouts that make a driver give up on an
- * unreachable one, but not during an outage that the cluster rides out.
+ * Formats connection strings for applications. Their timeouts make a driver give up on an unreachable router, but not
+ * during an outage that the cluster rides out. A URL has few parameters, because many drivers send those that they do
+ * not know to the server, which rejects the login.
  *
  * @module
  */
@@ -8,6 +9,8 @@ import { formatHostPort, type HostPort, quoteShellWord } from "../../base/mod.ts
 import type { Locality } from "../../pg/cluster/mod.ts";
 
 export const DSN_FORMATS = ["libpq", "url", "jdbc", "env"] as const;
+/** The default ports of a standalone router. */
+export const HOST_ROUTER_PORTS = { read_write: 7432, read_only: 7433 } as const;
 /** How long a client waits for one router before it tries the next. */
 const CONNECT_TIMEOUT_S = 5;
 const KEEP_ALIVE_S = 1;
@@ -27,6 +30,19 @@ export interface ConnectionFacts {
   /** Null without TLS. */
   readonly caFile: string | null;
   readonly failoverTimeoutMs: number;
+}
+
+/** The routers, as `GET /v1/routers` lists them. */
+interface RouterList {
+  readonly public_host: string | null;
+  readonly routers: readonly { host: string; read_write: number | null; read_only: number | null }[];
+}
+
+/** The addresses that clients should use for a port: the public host if there is one, and otherwise every router. */
+export function clientAddresses({ public_host, routers }: RouterList, kind: "read_write" | "read_only"): HostPort[] {
+  const addresses = routers.flatMap(({ host, [kind]: port }) => port === null ? [] : [{ host, port }]);
+  const [first] = addresses;
+  return first && public_host !== null ? [{ host: public_host, port: first.port }] : addresses;
 }
 
 type Pairs = Readonly<Record<string, string | number | null>>;
@@ -64,6 +80,35 @@ function interleave<T>(lists: readonly (readonly T[])[]): T[] {
     .sort((a, b) => a.turn - b.turn).map(({ item }) => item);
 }
 
+/**
+ * Returns a pgbouncer.ini for an application's host. It uses that host's router, so it depends on no single node.
+ * docs/operate/pooling.md creates the role and the function that it names.
+ */
+export function formatPgBouncerConfig(database: string, kind: keyof typeof HOST_ROUTER_PORTS): string {
+  const name = /^\w+$/.test(database) ? database : `"${database.replaceAll('"', '""')}"`;
+  return `[databases]
+${name} = host=127.0.0.1 port=${HOST_ROUTER_PORTS[kind]}
+
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = 6432
+pool_mode = transaction
+max_client_conn = 1100
+default_pool_size = 20
+
+auth_type = scram-sha-256
+auth_file = /etc/pgbouncer/userlist.txt
+auth_user = pgbouncer
+auth_query = SELECT * FROM pgbouncer.lookup($1)
+
+; The router encrypts the connection, and holds a login during a failover.
+server_tls_sslmode = disable
+server_connect_timeout = 60
+server_login_retry = 1
+; JDBC and lib/pq send this.
+ignore_startup_parameters = extra_float_digits`;
+}
+
 /** Returns a connection string, or for `env` the lines of an environment file. */
 export function formatConnection(
   format: typeof DSN_FORMATS[number],
@@ -85,20 +130,22 @@ export function formatConnection(
   const hostsAndPath = `${routers.map(formatHostPort).join(",")}/${encodeURIComponent(database ?? "")}`;
   const userInfo = user ? `${encodeURIComponent(user)}@` : "";
   const query = (pairs: Pairs): string => joinPairs(pairs, "&", quoteForUrl);
-  const url = (pairs: Pairs): string => `postgresql://${userInfo}${hostsAndPath}?${query(pairs)}`;
+  const url = (pairs: Pairs): string => `postgresql://${userInfo}${hostsAndPath}?${query(pairs)}`.replace(/\?$/, "");
+  // Without a timeout, a client would wait for minutes before it tries the next host.
+  const listTimeout = { connect_timeout: routers.length > 1 ? CONNECT_TIMEOUT_S : null };
 
   switch (format) {
     case "libpq":
       return joinPairs({ host, port, user, dbname: database, ...tls, ...libpqTimeouts }, " ", quoteForLibpq);
     case "url":
-      return url({ ...tls, ...libpqTimeouts });
+      return url({ ...tls, ...listTimeout });
     case "jdbc":
       return `jdbc:postgresql://${hostsAndPath}?${query({ user, ...tls, ...JDBC_TIMEOUTS })}`;
     case "env":
       return joinPairs(
         {
-          // Without libpq's own options, which other drivers would send to the server as parameters.
-          DATABASE_URL: url({ sslmode: tls.sslmode, connect_timeout: CONNECT_TIMEOUT_S }),
+          // Without the CA, which postgres.js would send to the server as a parameter.
+          DATABASE_URL: url({ sslmode: tls.sslmode, ...listTimeout }),
           PGHOST: host,
           PGPORT: port,
           PGUSER: user,

@@ -15,6 +15,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { whyUnfit } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { certificationPath } from "../platform/tls/chain.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import { PROOF_REJECTED } from "./data_path/questions.ts";
 import { alternateFailureDomains } from "./dsn.ts";
@@ -33,6 +34,7 @@ export function routerRoutes(routing: Routing): Route[] {
   return [
     ...bindRoutes(ROUTER_API, {
       "GET /v1/router": () => queryRouter(routing, (router) => router.stats()),
+      "GET /v1/ca": () => describeApiCa(routing.ha.node),
       "GET /v1/routers": () => routersToJson(routing.ha.node),
       "POST /v1/router/preflight": async () => {
         const { survey, missing } = await routing.askRouters({ kind: "survey" });
@@ -119,6 +121,12 @@ async function queryRouter(
   }
 }
 
+function describeApiCa({ schemes, credentials }: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/ca"]> {
+  const material = credentials.certificates.api?.current();
+  const root = material && certificationPath(material).at(-1)?.certificate;
+  return { scheme: schemes.api, certificate: root?.checkIssued(root) ? root.toString() : null };
+}
+
 /** Lists the routers of all members, in the order in which a client should try them. */
 export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {
   const { postgresql, raft } = node.config;
@@ -127,6 +135,7 @@ export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GE
   const ordered = alternateFailureDomains(registered.filter(({ router }) => router));
   return {
     routers: ordered.map(({ router }) => router).filter((router) => router !== undefined),
+    public_host: node.config.router.publicHost,
     // A witness has no PostgreSQL, and the same CA signs its own certificate.
     ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
     failover_timeout_ms: failoverTimeoutMs(node.state(CLUSTER)),

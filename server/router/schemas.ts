@@ -104,6 +104,15 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
 /** A router's state and statistics. */
 export type RouterJson = JsonOf<typeof ROUTER_RESPONSE>;
 
+/** Public, because a new router must verify a node before it sends its token. */
+export const CA_RESPONSE = responseSchema("How clients verify this node's API", {
+  scheme: v.picklist(["http", "https"]),
+  certificate: described(
+    v.nullable(v.string()),
+    "The root CA as PEM; null without TLS, or if the node does not have it",
+  ),
+});
+
 /** What the contracts for draining and resuming share. */
 const DRAIN = {
   access: "operate",
@@ -120,11 +129,16 @@ export const ROUTER_API = {
     summary: "Get the status and statistics of this node's router",
     response: ROUTER_RESPONSE,
   },
+  "GET /v1/ca": { access: "open", summary: "Get the CA certificate of the API", response: CA_RESPONSE },
   "GET /v1/routers": {
     access: "read",
     summary: "List router addresses for applications",
     response: responseSchema("The routers of all nodes, including nodes that are down", {
       routers: v.array(v.object({ host: v.string(), read_write: v.nullable(UINT), read_only: v.nullable(UINT) })),
+      public_host: described(
+        v.nullable(v.string()),
+        "The setting `router.public_host`, which leads to any of the routers",
+      ),
       ca_file: described(
         v.nullable(v.string()),
         "Path on this node of the CA file for the routers' certificates; null without TLS",

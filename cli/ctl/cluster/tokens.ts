@@ -3,11 +3,13 @@
  *
  * @module
  */
-import { isoTime } from "../../../base/mod.ts";
+import { isoTime, quoteShellWord } from "../../../base/mod.ts";
 import { PERMISSIONS } from "../../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../../server/platform/http/schemas.ts";
+import { caPinOf, formatRouterToken } from "../../../server/router/standalone/token.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { requiredArgument, requiredOption, valueOption } from "../../framework/options.ts";
+import { escapeLine } from "../../framework/text.ts";
 import { choiceType, DAY_MS, secondsType, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
 import type { DraftBody } from "../request.ts";
@@ -19,6 +21,11 @@ const MAX_TOKEN_LIFE_MS = 100 * 365 * DAY_MS;
 const TOKEN_COLUMNS = ["NAME", "PERMISSION", "CREATED", "EXPIRES"];
 
 const TOKEN_NAME = requiredArgument(textType("NAME"), "The token's name: letters, digits, dots and hyphens");
+
+const EXPIRES_OPTION = valueOption(
+  secondsType("TIME", MIN_TOKEN_LIFE_MS, MAX_TOKEN_LIFE_MS),
+  "How long the token is valid, such as 90d; by default until it is revoked",
+);
 
 /** Formats when a token expires, in red if it is no longer valid. */
 function expiryCell(token: TokenJson): TableCell {
@@ -41,6 +48,23 @@ async function listTokens(session: CtlSession): Outcome {
     expiryCell(token),
   ]);
   await session.printTable(body, TOKEN_COLUMNS, rows);
+}
+
+async function createRouterToken(session: CtlSession, name: string, lifetimeMs: number | null): Outcome {
+  const { client } = session;
+  const [{ members }, { scheme, certificate }] = await Promise.all([client.cluster(), client.call("GET /v1/ca")]);
+  const apis = members.filter(({ kind, api }) => kind === "database" && api !== "").map(({ api }) =>
+    `${scheme}://${api}`
+  );
+
+  const body: DraftBody<"POST /v1/tokens"> = { name, permission: "route" };
+  if (lifetimeMs !== null) body.expires_in_ms = lifetimeMs;
+  const response = await client.call("POST /v1/tokens", { body }, "pgraft ctl token list");
+  const token = formatRouterToken({ apiToken: response.token, caPin: certificate && caPinOf(certificate), apis });
+
+  await session.note("Run these commands on the application's host. The token will not be shown again");
+  const init = escapeLine(`sudo pgraft router init --token ${quoteShellWord(token)}`);
+  await session.print({ ...response, token }, `${init}\nsudo systemctl enable --now pgraft-router`);
 }
 
 export const TOKEN_COMMANDS: readonly CliCommand[] = [
@@ -70,10 +94,7 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
         "The token's permission: read, operate, administer, keys or route",
       ),
       prefix: valueOption(textType("TEXT"), "With --permission keys: allow only keys with this prefix"),
-      expires: valueOption(
-        secondsType("TIME", MIN_TOKEN_LIFE_MS, MAX_TOKEN_LIFE_MS),
-        "How long the token is valid, such as 90d; by default until it is revoked",
-      ),
+      expires: EXPIRES_OPTION,
     },
     args: { name: TOKEN_NAME },
     run: async ({ options, args }, session) => {
@@ -90,6 +111,18 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
       const until = expiry === null ? "until it is revoked" : `until ${expiry}`;
       await session.note(`Token ${name} has the ${permission} permission ${until}. The token will not be shown again`);
     },
+  }),
+  ctlCommand({
+    path: "ctl token router",
+    summary: "Create a token that sets up a router on an application's host",
+    about: [
+      "The token contains the nodes' addresses and the fingerprint of their CA. It has only the route permission, " +
+      "and any number of hosts can use it. Revoking it terminates the sessions of their routers.",
+    ],
+    examples: { "pgraft ctl token router web": "Print the commands for the web servers" },
+    options: { expires: EXPIRES_OPTION },
+    args: { name: TOKEN_NAME },
+    run: ({ options, args }, session) => createRouterToken(session, args.name, options.expires),
   }),
   ctlCommand({
     path: "ctl token list",

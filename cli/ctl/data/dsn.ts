@@ -1,12 +1,12 @@
 /**
- * `ctl dsn`: prints a connection string that lists all routers, and therefore stays valid after a failover.
+ * `ctl dsn`: prints a connection string that leads to the routers, and therefore stays valid after a failover.
  *
  * A router is pgraft's connection proxy, which forwards each session to the current primary or to a standby.
  *
  * @module
  */
-import { didYouMean, findNearestWord, type HostPort, nullIf } from "../../../base/mod.ts";
-import { DSN_FORMATS, formatConnection } from "../../../server/router/dsn.ts";
+import { didYouMean, findNearestWord, nullIf } from "../../../base/mod.ts";
+import { clientAddresses, DSN_FORMATS, formatConnection, formatPgBouncerConfig } from "../../../server/router/dsn.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { CommandFailure, commandFailure, usageFailure } from "../../framework/failure.ts";
 import { flagOption, valueOption, type Values } from "../../framework/options.ts";
@@ -18,7 +18,10 @@ import { chooseMember, MEMBER_OPTIONS } from "../members.ts";
 import type { CtlSession } from "../session.ts";
 
 const OPTIONS = {
-  format: valueOption(choiceType("FORM", DSN_FORMATS), "libpq (the default), url, jdbc, or env for a .env file"),
+  format: valueOption(
+    choiceType("FORM", [...DSN_FORMATS, "pgbouncer"]),
+    "libpq (the default), url, jdbc, env for a .env file, or pgbouncer for a pgbouncer.ini",
+  ),
   user: valueOption(textType("USER"), "The user; by default the only non-superuser", { short: "U" }),
   database: valueOption(textType("NAME"), "The database; by default the only one besides postgres", { short: "d" }),
   readOnly: flagOption("Use the read-only ports, which route to standbys"),
@@ -72,21 +75,27 @@ async function printMemberAddress(session: CtlSession, options: Values<typeof OP
   return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
 }
 
+async function printPgBouncerConfig(session: CtlSession, options: Values<typeof OPTIONS>): Outcome {
+  const databases = await fetchDatabases(session.client).catch(nullIf(CommandFailure));
+  const database = chooseName("database", options.database, databases);
+  if (database === null) throw usageFailure("--format pgbouncer requires --database");
+  const config = formatPgBouncerConfig(database, options.readOnly ? "read_only" : "read_write");
+  await session.print({ config, database }, escapeLines(config));
+  await session.note("PgBouncer also needs a router on its host, and a role; see docs/operate/pooling.md");
+}
+
 /** Prints the connection string that leads through the routers. */
 async function printConnectionString(session: CtlSession, options: Values<typeof OPTIONS>): Outcome {
   const { client } = session;
   const { format, readOnly, sslrootcert } = options;
+  if (format === "pgbouncer") return await printPgBouncerConfig(session, options);
   const [routing, users, databases] = await Promise.all([
     client.call("GET /v1/routers"),
     // The names are a convenience, so the command also works without a primary or the permission to list them.
     fetchUsers(client).catch(nullIf(CommandFailure)),
     fetchDatabases(client).catch(nullIf(CommandFailure)),
   ]);
-  const routers: HostPort[] = [];
-  for (const router of routing.routers) {
-    const port = readOnly ? router.read_only : router.read_write;
-    if (port !== null) routers.push({ host: router.host, port });
-  }
+  const routers = clientAddresses(routing, readOnly ? "read_only" : "read_write");
   if (routers.length === 0) {
     throw commandFailure(
       "No node has the requested port enabled in [router]",
@@ -108,6 +117,12 @@ async function printConnectionString(session: CtlSession, options: Values<typeof
   if (user === null || database === null) {
     await session.note("Use --user and --database to include both in the connection string");
   }
+  if (routers.length > 1 && (format === "url" || format === "env")) {
+    await session.note(
+      "This list of hosts works with libpq, psycopg, JDBC and pgx, but not with node-postgres or lib/pq. " +
+        "For a URL that every driver accepts, run pgraft ctl token router NAME, or set router.public_host",
+    );
+  }
   if (caFile === null) await session.note("TLS is disabled, so sessions are not encrypted");
 }
 
@@ -115,9 +130,10 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   path: "ctl dsn",
   summary: "Print the connection string for applications",
   about: [
-    "The connection string lists the routers of all nodes, so it remains valid after a failover. It contains no " +
+    "The connection string names router.public_host if that is set, and otherwise the routers of all nodes, so it " +
+    "remains valid after a failover. It contains no " +
     "password. With --role or --node, the direct address of one PostgreSQL server is printed instead.",
-    "With the libpq and url formats, connections to an unreachable host time out shortly after failover_timeout. " +
+    "With the libpq format, connections to an unreachable host time out shortly after failover_timeout. " +
     "See docs/operate/connect.md for the options to add to other formats, and the option to omit for large " +
     "uploads.",
   ],

@@ -12,7 +12,7 @@ Deno.test("each form of a connection string quotes odd names, and brackets IPv6 
   assertEquals((["libpq", "url", "jdbc"] as const).map((format) => formatConnection(format, facts)), [
     String
       .raw`host=fd00::1,b port=1,2 user='o\'n@' dbname='a b' sslmode=verify-full sslrootcert='/c a&.crt' ${LIBPQ}`,
-    `postgresql://o'n%40@[fd00::1]:1,b:2/a%20b?${tls}&${LIBPQ.replaceAll(" ", "&")}`,
+    `postgresql://o'n%40@[fd00::1]:1,b:2/a%20b?${tls}&connect_timeout=5`,
     `jdbc:postgresql://[fd00::1]:1,b:2/a%20b?user=o'n%40&${tls}&connectTimeout=5&tcpKeepAlive=true`,
   ]);
   assertEquals(
@@ -23,7 +23,7 @@ Deno.test("each form of a connection string quotes odd names, and brackets IPv6 
       caFile: null,
       failoverTimeoutMs: 10_000,
     }),
-    "DATABASE_URL='postgresql://b:2/?connect_timeout=5'\nPGHOST=b\nPGPORT=2\nPGCONNECT_TIMEOUT=5\nPGKEEP_ALIVE=1",
+    "DATABASE_URL=postgresql://b:2/\nPGHOST=b\nPGPORT=2\nPGCONNECT_TIMEOUT=5\nPGKEEP_ALIVE=1",
   );
 });
 

@@ -28,6 +28,7 @@ function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): 
     "",
     "Connect to the database:",
     `  PGPASSWORD=$(${sudo}cat ${quoteShellWord(firstUserPasswordFile)}) psql ${quoteShellWord(url)}`,
+    `That URL depends on this node. For an application, run ${sudo}pgraft ctl token router NAME once all nodes have joined.`,
   ];
 }
 

@@ -8,7 +8,7 @@ import { bindRoutes, jsonResponse, type Route } from "../../platform/http/route.
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
-import { formatConnection } from "../../router/dsn.ts";
+import { clientAddresses, formatConnection } from "../../router/dsn.ts";
 import { routersToJson } from "../../router/routes.ts";
 import { historyRecordToJson } from "../../status/failover.ts";
 import { isNodeUnreachable } from "../../status/schemas.ts";
@@ -68,13 +68,10 @@ function routerSessionsToJson({ sessions, waiting }: NonNullable<Vitals["router"
   };
 }
 
-/** Returns the connection string for applications, which lists all routers; null without a router. */
+/** Returns the connection string for applications; null without a router. */
 function dsnOf(node: LocalNode): string | null {
   const routing = routersToJson(node);
-  const routers = [];
-  for (const router of routing.routers) {
-    if (router.read_write !== null) routers.push({ host: router.host, port: router.read_write });
-  }
+  const routers = clientAddresses(routing, "read_write");
   if (routers.length === 0) return null;
 
   return formatConnection("url", {

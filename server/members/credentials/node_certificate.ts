@@ -63,16 +63,25 @@ export async function dueCertificate(config: NodeConfig): Promise<string | null>
 }
 
 /** Lists the host names and addresses that the node's certificate must cover. */
-function certificateHosts({ raft, api, postgresql }: NodeConfig, ca: LocalCa): string[] {
+function certificateHosts({ raft, api, postgresql, router }: NodeConfig, ca: LocalCa): string[] {
   const hosts = [raft.advertise.host, postgresql.advertise.host];
   // The API may have the operator's certificate, for a name that the CA may not sign for.
   if (api.tlsCert === null || api.tlsCert === raft.tlsCert) hosts.push(api.advertise.host);
   hosts.push(...raft.tlsNames);
 
-  // Clients may use the machine's own name, but a name that the CA may not sign for must not stop the node.
+  // Clients may also use these names, but one that the CA may not sign for must not stop the node.
   const hostname = Deno.hostname().toLowerCase();
-  if (DNS_NAME.test(hostname) && checkNameConstraints(ca, [hostname]) === null) hosts.push(hostname);
+  const optional = [DNS_NAME.test(hostname) ? hostname : null, router.publicHost].filter((host) => host !== null);
+  hosts.push(...optional.filter((host) => checkNameConstraints(ca, [host]) === null));
   return [...new Set([...hosts, "localhost", "127.0.0.1"])];
+}
+
+/** Says why the routers' certificates could not cover a host; null if they could, or if the operator issues them. */
+export async function whyHostIsUncertifiable(config: NodeConfig, host: string): Promise<string | null> {
+  const { postgresql, raft } = config;
+  if (postgresql.managed && postgresql.tlsCert !== raft.tlsCert) return null;
+  const ca = await readLocalCa(config);
+  return ca && checkNameConstraints(ca, [host]);
 }
 
 /** Issues the node's certificate if one is due. */

@@ -138,6 +138,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/extensions", { status: 409 }],
   ["POST /v1/extensions", { body: { name: "a" }, status: 409 }],
   ["POST /v1/drop", { body: { kind: "user", name: "a" }, status: 409 }],
+  ["GET /v1/ca", { status: 200 }],
   ["GET /v1/routers", { status: 200 }],
   ["GET /v1/local-login", { status: 200 }],
   ["GET /v1/schedule", { status: 200 }],

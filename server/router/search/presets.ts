@@ -23,7 +23,7 @@ union select
   where setdatabase in (0, $1) and entry ~ '^[^=]*[.]|^seed='
 order by rank limit ${MAX_SETTINGS}`;
 
-/** The operator's declarations, which docs/operate/router.md describes. */
+/** The operator's declarations, which docs/reference/session-migration.md describes. */
 type Declaration = "stateless" | "unlogged_caches" | "session_settings_complete";
 
 /** A default of a custom setting. Read `value` and `role` only for a `pgraft.*` name: for others they may be NULL. */

@@ -7,19 +7,23 @@
 import { messageOf, nullIfSystemError } from "../../../base/mod.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { logger } from "../../platform/observe/logger.ts";
+import { parseCertificates } from "../../platform/tls/files.ts";
+import type { TrustedCa } from "./state_file.ts";
+import { caPinOf } from "./token.ts";
 
 const LOG = logger("router");
 
 /** The last contents that could be read from the two files. */
 export class ApiCredentials {
   #token = "";
-  #caCerts: string[] = [];
+  #ca: TrustedCa | null = null;
 
   private constructor(private readonly tokenFile: string, private readonly caFile: string | null) {}
 
   /** Reads both files, and throws if either is unreadable. */
-  static async read(tokenFile: string, caFile: string | null): Promise<ApiCredentials> {
+  static async read(tokenFile: string, caFile: string | null, remembered?: TrustedCa | null): Promise<ApiCredentials> {
     const credentials = new ApiCredentials(tokenFile, caFile);
+    if (caFile && remembered) credentials.#ca = remembered;
     await credentials.readToken();
     await credentials.#readCa();
     return credentials;
@@ -31,7 +35,21 @@ export class ApiCredentials {
 
   /** As PEM. Empty if only the system's CAs are trusted. */
   get caCerts(): string[] {
-    return this.#caCerts;
+    return this.#ca ? [this.#ca.current] : [];
+  }
+
+  get ca(): TrustedCa | null {
+    return this.#ca;
+  }
+
+  /**
+   * Follows a rotation of the cluster's CA, each step of which keeps a CA of the step before. Without such an overlap,
+   * the API and PostgreSQL have different CAs, and nothing changes.
+   */
+  followClusterCa(clusterCa: string): void {
+    if (this.#ca === null || this.#ca.current === clusterCa) return;
+    const pinsOf = (pem: string): Set<string> => new Set(parseCertificates(pem).map(String).map(caPinOf));
+    if (!pinsOf(clusterCa).isDisjointFrom(pinsOf(this.#ca.current))) this.#ca = { ...this.#ca, current: clusterCa };
   }
 
   /** Reads both files again. After a failure the previous value stays in use. */
@@ -51,6 +69,8 @@ export class ApiCredentials {
   }
 
   async #readCa(): Promise<void> {
-    if (this.caFile) this.#caCerts = [await Deno.readTextFile(this.caFile)];
+    if (!this.caFile) return;
+    const configured = await Deno.readTextFile(this.caFile);
+    if (configured !== this.#ca?.configured) this.#ca = { configured, current: configured };
   }
 }

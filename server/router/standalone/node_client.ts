@@ -3,9 +3,10 @@
  *
  * @module
  */
-import { type Clock, withDeadline } from "../../../base/mod.ts";
+import { type Clock, messageOf, withDeadline } from "../../../base/mod.ts";
 import { createDirectClient, fallbackProxyFor } from "../../../raft/transport/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
+import { NEW_ROUTER_TOKEN_HINT } from "./token.ts";
 
 /** The statuses for a wrong token, and for a version that does not fit the cluster's feature level. */
 const REFUSAL_STATUSES = [401, 403, 412];
@@ -26,6 +27,12 @@ interface Connection {
   /** Whether it uses the fallback proxy, because DNS failed. */
   readonly isProxied: boolean;
   readonly trustedCas: string;
+}
+
+/** Describes a failed request. Deno's message begins with a local port, which would make each failure look new. */
+export function describeFailure(error: unknown): string {
+  const cause = error instanceof TypeError && error.cause ? error.cause : error;
+  return messageOf(cause).replace(/^error sending request.*?\): /, "");
 }
 
 /** Sends requests to a node until the signal aborts. */
@@ -63,6 +70,9 @@ export class NodeClient {
       this.#isRefusing = REFUSAL_STATUSES.includes(response.status) && await this.#isCurrent(token);
       const json = await response.json();
       if (response.ok) return json;
+      if (response.status === 401) {
+        throw new Error(`The router's token has expired, was revoked or is unknown. ${NEW_ROUTER_TOKEN_HINT}`);
+      }
       throw new Error(json.detail ?? `HTTP status ${response.status}`);
     });
   }

@@ -11,15 +11,26 @@ import type { RouterMembership } from "../router_update.ts";
 /** Stands for the node at a URL that has never responded. */
 const UNKNOWN_INCARNATION = 0;
 
+/** The state of a {@linkcode NodeDirectory}. */
+export interface KnownNodes {
+  readonly seeds: readonly string[];
+  readonly membership?: RouterMembership;
+}
+
 /** The newest member list that any node has sent, and the URLs that follow from it. */
 export class NodeDirectory {
-  #membership: RouterMembership = { index: 0, incarnations: [], apis: [] };
+  #membership: RouterMembership;
   /** The URLs of `--api` that are still in use. */
   #seeds: readonly string[];
 
   /** `incarnationAt` identifies the node that has responded at a URL, if any has. */
-  constructor(seeds: readonly string[], private readonly incarnationAt: (url: string) => number | undefined) {
+  constructor({ seeds, membership }: KnownNodes, private readonly incarnationAt: (url: string) => number | undefined) {
     this.#seeds = seeds;
+    this.#membership = membership ?? { index: 0, incarnations: [], apis: [] };
+  }
+
+  get known(): KnownNodes {
+    return { seeds: this.#seeds, membership: this.#membership };
   }
 
   /** The URLs to poll. Members advertise only host and port, so they get this protocol, such as `https:`. */

@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { messageOf, pause, present, Scope } from "../../../base/mod.ts";
+import { pause, present, Scope } from "../../../base/mod.ts";
 import type { RouterReport } from "../../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { LEVELS } from "../../platform/state/level.ts";
@@ -21,12 +21,14 @@ import {
   type SentRoutes,
 } from "../router_update.ts";
 import type { RouterPoll } from "../schemas.ts";
-import { NodeClient, type NodeClientOptions } from "./node_client.ts";
-import { NodeDirectory } from "./node_directory.ts";
+import { describeFailure, NodeClient, type NodeClientOptions } from "./node_client.ts";
+import { type KnownNodes, NodeDirectory } from "./node_directory.ts";
 
 interface RemoteRoutesOptions extends NodeClientOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
   readonly apis: readonly string[];
+  /** What an earlier run has learnt. It replaces `apis`. */
+  readonly known?: KnownNodes | undefined;
   /** The router's state, sent with each poll; null until it has started. */
   report(): RouterReport | null;
   /** Answers a node's query about the router's sessions. */
@@ -69,12 +71,6 @@ function isBetterSource(a: NodeLink, b: NodeLink): boolean {
   return a.update.routes.hasLeader && !b.update.routes.hasLeader;
 }
 
-/** Describes a failed request. Deno's message begins with a local port, which would make each failure look new. */
-function describeFailure(error: unknown): string {
-  const cause = error instanceof TypeError && error.cause ? error.cause : error;
-  return messageOf(cause).replace(/^error sending request.*?\): /, "");
-}
-
 /** Polls the nodes from its construction until it is disposed of. */
 export class RemoteRoutes implements RouteSource {
   /** Reported to the nodes, whose health checks warn of it. */
@@ -92,8 +88,16 @@ export class RemoteRoutes implements RouteSource {
   readonly #directory: NodeDirectory;
 
   constructor(private readonly options: RemoteRoutesOptions) {
-    this.#directory = new NodeDirectory(options.apis, (url) => this.#links.get(url)?.sender);
-    for (const url of options.apis) this.#addLink(url);
+    this.#directory = new NodeDirectory(
+      options.known ?? { seeds: options.apis },
+      (url) => this.#links.get(url)?.sender,
+    );
+    const { protocol } = new URL(present(options.apis[0], "a node's URL"));
+    for (const url of this.#directory.urls(protocol)) this.#addLink(url);
+  }
+
+  get knownNodes(): KnownNodes {
+    return this.#directory.known;
   }
 
   /** The last routes and what came with them; null before the first, and while the router is refused. */
@@ -103,7 +107,7 @@ export class RemoteRoutes implements RouteSource {
 
   routes(): Routes {
     if (this.#routes) return { table: this.#routes.table, hba: new Map(this.#routes.hba) };
-    const why = "The cluster rejected this router's token or version";
+    const why = "The cluster rejected this router's token or version. The router's log says what to do";
     return { table: { ...EMPTY_ROUTING_TABLE, isRejected: true, why }, hba: new Map() };
   }
 

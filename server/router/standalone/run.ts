@@ -25,7 +25,9 @@ import type { SentRoutes } from "../router_update.ts";
 import { ApiCredentials } from "./api_credentials.ts";
 import { writeRouterCertificate } from "./certificate.ts";
 import { serveHealthChecks } from "./health.ts";
+import type { KnownNodes } from "./node_directory.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
+import { RouterStateFile } from "./state_file.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {
@@ -35,6 +37,8 @@ export interface StandaloneRouterOptions {
   readonly tokenFile: string;
   /** The CA of the API's certificates; null for the system's. */
   readonly caFile: string | null;
+  /** Where it remembers the nodes and their CA; null for nowhere. */
+  readonly stateFile: string | null;
   /** The certificate that the router presents to clients; null for a self-signed one. */
   readonly tls: { readonly cert: string; readonly key: string } | null;
   /** Where it answers health checks; null for nowhere. */
@@ -59,14 +63,24 @@ const MAX_ENDING_MS = 30_000;
 export async function runStandaloneRouter(options: StandaloneRouterOptions): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
-  const credentials = await ApiCredentials.read(options.tokenFile, options.caFile);
+  const stateFile = options.stateFile === null ? null : new RouterStateFile(options.stateFile, options.apis);
+  const remembered = await stateFile?.read();
+  const credentials = await ApiCredentials.read(options.tokenFile, options.caFile, remembered?.ca);
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   const certificates = await prepareCertificates(directory, options.tls);
 
-  const standalone = stack.use(new StandaloneRouter(options, clock, credentials, certificates));
+  const standalone = stack.use(
+    new StandaloneRouter(options, clock, { credentials, certificates, stateFile }, remembered?.nodes),
+  );
   if (options.health) stack.use(await serveHealthChecks(options.health, clock, () => standalone.router));
   await standalone.run();
+}
+
+interface RouterFiles {
+  readonly credentials: ApiCredentials;
+  readonly certificates: RouterCertificates;
+  readonly stateFile: RouterStateFile | null;
 }
 
 /** Connects a router to the nodes' API. It polls the nodes from its construction until it is disposed of. */
@@ -81,12 +95,14 @@ class StandaloneRouter {
   constructor(
     private readonly options: StandaloneRouterOptions,
     private readonly clock: Clock,
-    private readonly credentials: ApiCredentials,
-    private readonly certificates: RouterCertificates,
+    private readonly files: RouterFiles,
+    known: KnownNodes | undefined,
   ) {
+    const { credentials } = files;
     this.#waker = new Waker(clock);
     this.#source = new RemoteRoutes({
       apis: options.apis,
+      known,
       clock,
       authorities: () => credentials.caCerts,
       token: () => credentials.token,
@@ -137,7 +153,7 @@ class StandaloneRouter {
     await this.#writeClusterCa(routes);
     this.#router = await Router.start({
       settings: () => this.options.settings,
-      certificates: this.#writtenCa === null ? null : this.certificates,
+      certificates: this.#writtenCa === null ? null : this.files.certificates,
       access: routes.access,
       electionTimeoutMs: () => (source.latest ?? routes).electionTimeoutMs,
       clock: this.clock,
@@ -159,20 +175,30 @@ class StandaloneRouter {
     while (!signal.aborted) {
       await this.#reloadFiles();
       await this.#writeClusterCa(this.#source.latest);
+      await this.#rememberCluster();
       await pause(this.clock, REREAD_MS, signal);
     }
+    await this.#rememberCluster();
+  }
+
+  /** A router without a state file trusts only its CA file, because it would forget a new CA at its next start. */
+  async #rememberCluster(): Promise<void> {
+    const { credentials, stateFile } = this.files;
+    if (stateFile === null) return;
+    if (this.#writtenCa !== null) credentials.followClusterCa(this.#writtenCa);
+    await stateFile.save({ nodes: this.#source.knownNodes, ca: credentials.ca });
   }
 
   async #reloadFiles(): Promise<void> {
-    await this.credentials.reload();
-    await updateCertificateExpiry(this.#source, this.certificates.cert);
+    await this.files.credentials.reload();
+    await updateCertificateExpiry(this.#source, this.files.certificates.cert);
   }
 
   /** OpenSSL reads the cluster's CA from a file, which must exist before the router starts. */
   async #writeClusterCa(routes: SentRoutes | null): Promise<void> {
     const clusterCa = routes?.authority ?? null;
     if (clusterCa === null || clusterCa === this.#writtenCa) return;
-    await Deno.writeTextFile(this.certificates.ca, clusterCa);
+    await Deno.writeTextFile(this.files.certificates.ca, clusterCa);
     this.#writtenCa = clusterCa;
   }
 }

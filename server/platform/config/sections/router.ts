@@ -11,6 +11,7 @@ import {
   defineSetting,
   durationType,
   enumSettingType,
+  HOST_TYPE,
   integerType,
   NAME_TYPE,
   optionalType,
@@ -34,6 +35,13 @@ export const ROUTER_SETTINGS = {
     type: optionalType(ADDRESS_TYPE, "off"),
     derived: "port 7433 on the host of postgresql.listen",
     help: "Listen address for connections routed to standbys, round-robin",
+  }),
+  publicHost: defineSetting({
+    key: "public_host",
+    isShared: true,
+    type: optionalType(HOST_TYPE, "none"),
+    default: "",
+    help: "The virtual IP address, load balancer or DNS name of the routers, for certificates and connection strings",
   }),
   threads: defineSetting({
     key: "threads",

@@ -153,6 +153,13 @@ function textSettingType(
   return { placeholder, allowed, parse: (text) => parsedValue(normalize(text) || null), format: String };
 }
 
+/** One host, without a port. */
+export const HOST_TYPE: SettingType<string> = textSettingType(
+  "HOST",
+  "an IP address or host name, without a port",
+  parseHost,
+);
+
 /** A name that fits into file names, slot names and log lines. */
 export const NAME_TYPE: SettingType<string> = textSettingType(
   "NAME",

@@ -77,6 +77,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/extensions"],
   ["POST", "/v1/drop", { kind: "database", name: "shop" }],
   ["GET", "/v1/routers"],
+  ["GET", "/v1/ca"],
   ["GET", "/v1/local-login"],
   ["POST", "/v1/functions", {}],
   ["POST", "/v1/tokens", { name: "grafana", permission: "read" }],
