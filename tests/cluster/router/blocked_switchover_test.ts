@@ -6,7 +6,7 @@ import { type ClusterStep, post, runSteps } from "../../kits/postgres/scenario_k
 import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { protocolMessage } from "../../kits/server/router/router_kit.ts";
 
-/** The waits that docs/operate/router.md lists, and time for the former primary to rejoin. */
+/** The waits that docs/reference/session-migration.md lists, and time for the former primary to rejoin. */
 const MAX_SWITCHOVER_MS = 40_000;
 const ENDLESS_RESULT = "select repeat('x', 1000), generate_series(1, 1000000000)";
 

@@ -1,7 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import { docBlock } from "../../kits/docs/mod.ts";
 import { type ManagedProcess, startProcess, until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { authorityFileOf, type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
@@ -12,7 +11,7 @@ import { findProgram, needing } from "../../kits/programs.ts";
 const SWITCHOVERS = 8;
 const CLIENTS = 6;
 
-/** Starts it as the guide says, before the router of a standby. */
+/** Starts it before the router of a standby. tests/install/drivers_test.ts follows the guide's setup. */
 async function startPgBouncer(cluster: PgCluster, port: number, mode: string): Promise<ManagedProcess> {
   const [node = cluster.node(1)] = await cluster.standbys();
   const [file, users, ca] = ["pgbouncer.ini", "userlist.txt", "pgbouncer.crt"].map((name) => join(cluster.root, name));
@@ -20,13 +19,18 @@ async function startPgBouncer(cluster: PgCluster, port: number, mode: string): P
   await Deno.writeTextFile(`${ca}`, await Deno.readTextFile(authorityFileOf(node.agent)));
   await Deno.writeTextFile(
     `${file}`,
-    docBlock("docs/operate/router.md#pgbouncer", {
-      "host=10.0.0.1 port=7432": `host=127.0.0.1 port=${node.router.readWrite}`,
-      "6432": `${port}\nunix_socket_dir =`,
-      "transaction": mode,
-      "/etc/pgbouncer/userlist.txt": `${users}`,
-      "/etc/pgraft/ca.crt": `${ca}`,
-    }),
+    `[databases]
+* = host=127.0.0.1 port=${node.router.readWrite}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = ${port}
+unix_socket_dir =
+pool_mode = ${mode}
+auth_type = scram-sha-256
+auth_file = ${users}
+server_tls_sslmode = verify-ca
+server_tls_ca_file = ${ca}
+`,
   );
   const pooler = startProcess({
     name: "PgBouncer",

@@ -1,5 +1,5 @@
 /**
- * Runs each row of the table in docs/operate/router.md through two switchovers.
+ * Runs each row of the table in docs/reference/session-migration.md through two switchovers.
  *
  * @module
  */
@@ -301,7 +301,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
 };
 
 async function documentedRows(): Promise<string[][]> {
-  const text = await Deno.readTextFile(new URL("../../../docs/operate/router.md", import.meta.url));
+  const text = await Deno.readTextFile(new URL("../../../docs/reference/session-migration.md", import.meta.url));
   return [...text.matchAll(/^\| (.+?) +\| (moves|ends) +\|/gm)].map((row) => row.slice(1));
 }
 

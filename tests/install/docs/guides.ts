@@ -35,7 +35,7 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
     follow(
       "docs/operate/router.md#drain",
       "docs/operate/router.md#setting",
-      "docs/operate/router.md#declare",
+      "docs/reference/session-migration.md#declare",
       "docs/operate/maintenance.md#pause",
       "docs/operate/maintenance.md#tags",
     ));

@@ -32,7 +32,7 @@ const SEARCHES: Readonly<Record<string, string>> = {
   "disaster recovery": "runbooks/lost-quorum.md",
   "replication lag": "operate/monitoring.md",
   "read replica": "operate/connect.md",
-  "connection pooling": "operate/router.md",
+  "connection pooling": "operate/pooling.md",
   "rolling upgrade": "operate/upgrades.md",
   "dropped table": "runbooks/point-in-time-recovery.md",
   "certificate expired": "runbooks/rotate-credentials.md",
