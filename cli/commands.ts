@@ -16,7 +16,7 @@ import { FAILOVER_COMMAND } from "./ctl/cluster/failover.ts";
 import { JOB_COMMANDS } from "./ctl/cluster/jobs.ts";
 import { MAINTENANCE_COMMANDS } from "./ctl/cluster/maintenance.ts";
 import { MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
-import { NODES_COMMANDS, PROMOTE_LEARNER_COMMAND } from "./ctl/cluster/nodes.ts";
+import { DEMOTE_VOTER_COMMAND, NODES_COMMANDS, PROMOTE_LEARNER_COMMAND } from "./ctl/cluster/nodes.ts";
 import { LEADERSHIP_COMMANDS } from "./ctl/cluster/raft.ts";
 import { RESTART_COMMAND } from "./ctl/cluster/restart.ts";
 import { JOIN_TOKEN_COMMAND, SECRET_COMMANDS } from "./ctl/cluster/secret.ts";
@@ -185,6 +185,7 @@ const COMMANDS: readonly CliCommand[] = [
   WATCH_COMMAND,
   ...LEADERSHIP_COMMANDS,
   PROMOTE_LEARNER_COMMAND,
+  DEMOTE_VOTER_COMMAND,
   ...LOG_COMMANDS,
   CHANGE_COMMAND,
   CTL_VERSION_COMMAND,

@@ -297,6 +297,10 @@ type MemberChange =
   | { readonly type: "exclude" }
   /** A member's agent is being stopped and leaves PostgreSQL running, or is back (R8). */
   | { readonly type: "away"; readonly away: boolean }
+  /** A voter becomes a read replica (R52). The proposer has checked that the `remaining` voters are enough. */
+  | { readonly type: "demote"; readonly remaining: readonly MemberId[] }
+  /** A read replica becomes an ordinary member. */
+  | { readonly type: "promote" }
   /** The member's agent has finished the task, or reports why it cannot. */
   | { readonly type: "fulfil"; readonly number: number; readonly outcome: TaskOutcome };
 

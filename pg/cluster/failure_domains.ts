@@ -29,13 +29,13 @@ export function activeSite(state: ClusterState): string | null {
   return primary ? siteOf(primary) : null;
 }
 
-/** Marks exactly the members outside `site` as remote. Returns the same object if nothing changes. */
+/** Marks the members outside `site` as remote, except read replicas. Returns the same object if nothing changes. */
 export function withActiveSite(state: ClusterState, site: string | null): ClusterState {
   if (site === null) return state;
   let next = state;
   for (const member of state.members.values()) {
     const wasRemote = member.isRemote === true;
-    const isRemote = siteOf(member) !== site;
+    const isRemote = siteOf(member) !== site && !member.isReplica;
     if (isRemote && !wasRemote) {
       next = patchMember(next, member.id, { ...member, isRemote });
     } else if (!isRemote && wasRemote) {

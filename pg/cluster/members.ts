@@ -34,11 +34,13 @@ export const NO_TAGS: Tags = {
 /** The site of a node that names none. */
 export const DEFAULT_SITE = "main";
 
-/** Where a node runs. Zones are near each other and fail separately. Sites are far apart. */
+/** A node's place in the cluster. Zones are near each other and fail separately. Sites are far apart. */
 export interface Locality {
   readonly zone?: string | undefined;
   /** Absent for the default site. */
   readonly site?: string | undefined;
+  /** A read replica never votes, confirms commits or becomes the primary, whichever site is active (R52). */
+  readonly isReplica?: true | undefined;
 }
 
 /** A database node: a Raft member that runs PostgreSQL, unlike a witness. */
@@ -80,6 +82,11 @@ export interface DatabaseNode extends Locality {
   readonly stopped?: true;
   /** The latest task that an operator requested; null for none. */
   readonly task: MemberTask | null;
+}
+
+/** Whether the cluster's availability may depend on a member: it is in the primary's site, and is no read replica. */
+export function isCoreMember({ isRemote, isReplica }: Pick<DatabaseNode, "isRemote" | "isReplica">): boolean {
+  return !isRemote && !isReplica;
 }
 
 /** A task that an operator requests on one member. The member's agent runs it when idle. */

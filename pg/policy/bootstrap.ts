@@ -80,8 +80,11 @@ function isAdopting({ settings, observations }: PolicyInput): boolean {
 }
 
 /** The possible bootstrap nodes: registered, alive, and with no foreign database in the way. */
-function bootstrapCandidates({ members }: ClusterState, { observations }: PolicyInput): MemberId[] {
-  return [...members.keys()].sort((a, b) => a - b).filter((id) => currentReport(observations, id)?.state === "stopped");
+function bootstrapCandidates({ members }: ClusterState, { observations, raftMembers }: PolicyInput): MemberId[] {
+  const ids = [...members.values()].filter(({ isReplica }) => !isReplica || raftMembers.length === 1).map(({ id }) =>
+    id
+  );
+  return ids.sort((a, b) => a - b).filter((id) => currentReport(observations, id)?.state === "stopped");
 }
 
 /** The first appointment. `after` is the number of the appointment that it replaces, so here it is 0. */

@@ -174,8 +174,8 @@ export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMem
 }
 
 /** Whether the operator lets a member become primary. */
-export function isEligible({ tags, maintenance, leaving, isRemote }: DatabaseNode): boolean {
-  return !tags.nofailover && !maintenance && !leaving && !isRemote;
+export function isEligible({ tags, maintenance, leaving, isRemote, isReplica }: DatabaseNode): boolean {
+  return !tags.nofailover && !maintenance && !leaving && !isRemote && !isReplica;
 }
 
 /**

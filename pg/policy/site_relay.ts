@@ -40,7 +40,9 @@ export function relayFor(
     return walEndOf(ownReport) - walEndOf(reportOf(candidate)) <= MAX_SITE_LAG_BYTES;
   };
 
-  const neighbors = [...members.values()].filter((member) => siteOf(member) === siteOf(self) && !member.leaving);
+  const neighbors = [...members.values()].filter((member) =>
+    siteOf(member) === siteOf(self) && !member.leaving && !member.isReplica
+  );
   const relays = neighbors.map((member) => member.id).filter((candidate) =>
     streamsFromPrimary(candidate) && isUsable(candidate)
   );

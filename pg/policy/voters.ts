@@ -6,7 +6,15 @@
  *
  * @module
  */
-import { activeSite, type ClusterState, type Locality, type MemberId, primaryId, siteOf } from "../cluster/mod.ts";
+import {
+  activeSite,
+  type ClusterState,
+  isReleasedReplica,
+  type Locality,
+  type MemberId,
+  primaryId,
+  siteOf,
+} from "../cluster/mod.ts";
 import { currentReport, type PolicyInput } from "./decision.ts";
 
 /** After this many election timeouts, the other nodes have reported whether they have lost the primary too. */
@@ -79,13 +87,24 @@ export interface VoteChange {
 }
 
 /**
- * The next change that moves the votes to the primary's site; null if none is due. It depends only on the current
- * state, so a new leader continues where the last one stopped.
+ * The next change that takes a read replica's vote (R52), or moves the votes to the primary's site; null if none is
+ * due. It depends only on the current state, so a new leader continues where the last one stopped.
  */
 export function nextVoteChange(state: ClusterState, nodes: readonly PlacedNode[], leader: MemberId): VoteChange | null {
   // Until the new primary accepts clients, the cluster may still fall back to the old site.
   if (state.phase.kind !== "open") return null;
-  const site = activeSite(state);
+  const others = nodes.filter(({ id }) => !state.members.get(id)?.isReplica);
+  const replica = nodes.find(({ id, isVoter }) => isVoter && isReleasedReplica(state, id));
+  const remaining = nodes.filter((node) => node.isVoter && node !== replica);
+  // A replica keeps its vote for as long as the quorum depends on it.
+  if (!replica || !hasVoterQuorum(remaining, [])) return nextSiteChange(activeSite(state), others, leader);
+
+  if (replica.id !== leader) return { kind: "demote", id: replica.id };
+  const successor = others.find(({ isVoter, isReached }) => isVoter && isReached);
+  return successor ? { kind: "transfer", id: successor.id } : null;
+}
+
+function nextSiteChange(site: string | null, nodes: readonly PlacedNode[], leader: MemberId): VoteChange | null {
   const local = nodes.filter((node) => siteOf(node) === site);
   const remote = nodes.filter((node) => siteOf(node) !== site);
   if (remote.length === 0) return null;

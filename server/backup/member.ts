@@ -113,7 +113,7 @@ export class BackupMember {
     const { members } = this.ha.state();
     const localSite = siteOf(members.get(this.node.id) ?? this.node.place);
     const isUnreachable = (id: number): boolean => !reports.report(id) || reports.isLost(id);
-    const sites = [...Map.groupBy(members.values(), siteOf)];
+    const sites = [...Map.groupBy(members.values().filter(({ isReplica }) => !isReplica), siteOf)];
     return sites.some(([site, nodes]) => site !== localSite && nodes.every(({ id }) => isUnreachable(id)));
   }
 

@@ -41,7 +41,7 @@ const SHORTCOMINGS: Readonly<Record<Shortcoming, string>> = {
   behind: "is behind",
   unheard: "is unreachable",
   remote: "is in another site",
-  ineligible: "has the nofailover tag, is in maintenance or is being removed",
+  ineligible: "is a read replica, has the nofailover tag, is in maintenance or is being removed",
   unregistered: "has a data directory that is not registered yet",
   needs_recovery: "requires crash recovery first",
   no_candidate: "was not a candidate",

@@ -100,10 +100,12 @@ export function clusterToJson(ha: Ha): ClusterView {
 function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJson {
   const { api, ...identity } = ha.node.describe(member);
   const isReachable = ha.node.isReachable(member);
+  const { isReplica, ...failureDomains } = placeOf(ha, member.id) ?? {};
   // `role`, `state` and `tags` are those of a witness. For a database node, the last line overrides them.
   return {
     ...identity,
-    ...placeOf(ha, member.id),
+    ...failureDomains,
+    ...isReplica && { read_replica: true },
     role: "none",
     state: isReachable ? "running" : "stopped",
     raft: raftRoleOf(ha.node, raft, member),

@@ -41,7 +41,7 @@ export function checkNodeLevel(levels: LevelRange | undefined, machine: NodeMach
  * explicitly.
  */
 export function namedPlace({ node }: NodeConfig): Locality {
-  return toPlace(node);
+  return toPlace({ ...node, isReplica: node.replica });
 }
 
 /**

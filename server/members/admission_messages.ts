@@ -12,7 +12,7 @@ import { MACHINE } from "../postgres/tuning.ts";
 /** A value that `pgraft init` writes to the configuration file as root. A line break would inject a setting. */
 const SINGLE_LINE = v.pipe(v.string(), v.regex(/^.+$/));
 const PLACE_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
-const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME });
+const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME, isReplica: v.optional(v.literal(true)) });
 
 /** What a new node sends, encrypted with its token. */
 export const ADMISSION_REQUEST = v.object({

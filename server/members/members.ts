@@ -168,7 +168,7 @@ export class Members {
     });
     refuseIf(checkNodeLevel(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
     // Only nodes in the primary's site vote, so a node elsewhere becomes a learner.
-    if (role === "voter") role = joiningRole(this.ha, place);
+    if (role === "voter") role = joiningRole(this.ha, id, place);
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
 
@@ -237,7 +237,7 @@ export class Members {
     const { node } = this;
     const { mayForward } = call;
     const request = call.request.kind === "join"
-      ? { ...call.request, role: joiningRole(this.ha, call.request.place) }
+      ? { ...call.request, role: joiningRole(this.ha, call.request.id, call.request.place) }
       : call.request;
     authorizeRequest(request, caller);
     if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined the cluster yet");

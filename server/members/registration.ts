@@ -65,7 +65,7 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
     api: apiAddress,
     kind,
     version,
-    ...toPlace({ zone: place.zone, site }),
+    ...toPlace({ ...place, site }),
     maxLevel: LEVELS.max,
     runs: runsAs(Deno.env.toObject()),
   };

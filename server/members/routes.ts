@@ -15,6 +15,7 @@ import { createJoinToken } from "./credentials/join_token.ts";
 import { readApiPin } from "./credentials/node_certificate.ts";
 import { isOperatorSupplied } from "./credentials/secret.ts";
 import type { Members } from "./members.ts";
+import { demoteToReplica, promoteToVoter } from "./replicas.ts";
 import { MEMBERS_API, type NEW_LEADER_RESPONSE } from "./schemas.ts";
 
 /** How long a requested election may take. */
@@ -51,8 +52,12 @@ export function membershipRoutes(members: Members): Route[] {
       return { secret: await members.secret.issue() };
     },
     "POST /v1/nodes/:id/promote": async ({ id }, { deadline }) => {
-      await members.change({ kind: "promote", id }, deadline);
+      await promoteToVoter(members, id, deadline);
       return { id, promoted: true };
+    },
+    "POST /v1/nodes/:id/demote": async ({ id }, { deadline }) => {
+      await demoteToReplica(members, id, deadline);
+      return { id, demoted: true };
     },
     "POST /v1/transfer": async ({ body }, { deadline }) => {
       const target = body.target ?? ANY_MEMBER;

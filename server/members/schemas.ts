@@ -72,9 +72,17 @@ export const MEMBERS_API = {
   },
   "POST /v1/nodes/:id/promote": {
     access: "administer",
-    summary: "Promote a Raft learner to voter",
+    summary: "Promote a read replica or Raft learner to voter",
     params: MEMBER_ID,
     response: responseSchema("The learner is now a voter", { id: UINT, promoted: v.boolean() }),
+  },
+  "POST /v1/nodes/:id/demote": {
+    access: "administer",
+    summary: "Turn a voter into a read replica",
+    params: MEMBER_ID,
+    response: responseSchema("The node is now a read replica", { id: UINT, demoted: v.boolean() }),
+    isIdempotent: true,
+    isLong: true,
   },
   "POST /v1/transfer": {
     access: "operate",

@@ -1,6 +1,7 @@
 /**
  * The leader's background loop for failure domains. It moves the Raft votes to the primary's site after a site switch,
- * and switches back to the preferred zone once a standby there has been healthy for a while.
+ * and switches back to the preferred zone once a standby there has been healthy for a while. It also takes the vote of
+ * a node that has become a read replica.
  *
  * A site is a location, such as a region, and zones divide it. Only the primary's site votes, so that its quorum does
  * not depend on another site. See R47 in docs/internals/rules.md.
@@ -12,6 +13,7 @@ import {
   type ClusterState,
   countedMembers,
   currentPrimary,
+  isCoreMember,
   isRuleChanging,
   type MemberId,
   newestConfig,
@@ -47,6 +49,7 @@ export class Placement {
     const hasWork = (): boolean => {
       if (node.raft.leadership().role !== "leader") return false;
       if (newestConfig(this.ha.state())?.cluster.preferredZone) return true;
+      if (hasVotingReplica(this.ha)) return true;
       return node.state(MEMBER_TABLE).values().some(({ site }) => site);
     };
 
@@ -80,7 +83,7 @@ export class Placement {
     if (kind === "promote") await raft.promoteMember(id, "voter", MEMBERSHIP_CHANGE);
     else if (kind === "demote") await raft.demoteMember(id, MEMBERSHIP_CHANGE);
     else await raft.transferLeadership(id, MEMBERSHIP_CHANGE);
-    LOG.info("raft_roles_adjusted", "Changed the voting nodes or the Raft leader to match the primary's site", {
+    LOG.info("raft_roles_adjusted", "Changed the voting nodes or the Raft leader", {
       step: kind,
       peer: id,
     });
@@ -116,12 +119,18 @@ export class Placement {
     const ha = this.ha;
     const state = ha.state();
     const observations = ha.reports.observations();
-    const members = new Map([...state.members].filter(([, member]) => !member.isRemote));
+    const members = new Map([...state.members].filter(([, member]) => isCoreMember(member)));
     // An operator's job takes precedence.
     if (dueJob(ha.node.state(SCHEDULE), Date.now()) !== null) return null;
     if (whyNotSettled({ ...state, members }, observations, null) !== null) return null;
     return preferredSuccessors(state, observations)[0] ?? null;
   }
+}
+
+function hasVotingReplica(ha: Ha): boolean {
+  // This runs at every change of Raft's state, so the cheap check comes first.
+  return ha.state().members.values().some(({ isReplica }) => isReplica) &&
+    placedNodes(ha).some(({ isReplica }) => isReplica);
 }
 
 /** Lists the promotable standbys in the preferred zone, highest priority first; empty if no switchover is due. */

@@ -105,6 +105,7 @@ function whyExcludedByOperator(state: ClusterState, id: MemberId): string | null
   const name = nameOf(state, id);
   const member = state.members.get(id);
   if (!member) return `${name} is not a database node`;
+  if (member.isReplica) return `${name} is a read replica`;
   if (member.tags.nofailover) return `${name} has the nofailover tag`;
   if (member.maintenance) return `${name} is in maintenance`;
   return member.leaving ? `${name} is being removed` : null;

@@ -287,8 +287,8 @@ export class LocalNode {
 
   /** This node's failure domains. The default site is left out. */
   get place(): Locality {
-    const { zone, site } = this.config.node;
-    return toPlace({ zone, site: site === DEFAULT_SITE ? null : site });
+    const { zone, site, replica } = this.config.node;
+    return toPlace({ zone, site: site === DEFAULT_SITE ? null : site, isReplica: replica });
   }
 
   readonly nameOf = (id: NodeId): string => namesIn(this.machine)(id);

@@ -127,12 +127,14 @@ function describeApiCa({ schemes, credentials }: LocalNode): ResponseOf<typeof R
   return { scheme: schemes.api, certificate: root?.checkIssued(root) ? root.toString() : null };
 }
 
-/** Lists the routers of all members, in the order in which a client should try them. */
+/** Lists the routers of all members but read replicas, in the order in which a client should try them. */
 export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {
   const { postgresql, raft } = node.config;
   const table = node.state(MEMBER_TABLE);
   const registered = node.members().map(({ id }) => table.get(id)).filter((info) => info !== undefined);
-  const ordered = alternateFailureDomains(registered.filter(({ router }) => router));
+  const ordered = alternateFailureDomains(
+    registered.filter(({ id, router }) => router && !node.state(CLUSTER).members.get(id)?.isReplica),
+  );
   return {
     routers: ordered.map(({ router }) => router).filter((router) => router !== undefined),
     public_host: node.config.router.publicHost,

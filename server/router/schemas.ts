@@ -133,7 +133,7 @@ export const ROUTER_API = {
   "GET /v1/routers": {
     access: "read",
     summary: "List router addresses for applications",
-    response: responseSchema("The routers of all nodes, including nodes that are down", {
+    response: responseSchema("The routers of all nodes but read replicas, including nodes that are down", {
       routers: v.array(v.object({ host: v.string(), read_write: v.nullable(UINT), read_only: v.nullable(UINT) })),
       public_host: described(
         v.nullable(v.string()),

@@ -115,7 +115,7 @@ function explainMember(state: ClusterState, member: DatabaseNode, input: PolicyI
  */
 function explainIneligible(
   state: ClusterState,
-  { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DatabaseNode,
+  { id, tags, leaving, maintenance, stopped, incarnation, isRemote, isReplica }: DatabaseNode,
   observation: Observation | null,
 ): Explanation | null {
   const name = nameOf(state, id);
@@ -142,6 +142,7 @@ function explainIneligible(
     );
   }
   if (maintenance) return explanation(id, "maintenance", `${name} cannot be promoted: in maintenance`);
+  if (isReplica) return explanation(id, "read_replica", `${name} cannot be promoted: it is a read replica`);
   if (isRemote) return explanation(id, "remote", `${name} cannot be promoted: not in the primary's site`);
   if (tags.nofailover) return explanation(id, "nofailover", `${name} cannot be promoted: tagged nofailover`);
 

@@ -28,20 +28,21 @@ import type { LayoutJson, ServiceJson } from "./schemas.ts";
 
 /**
  * Lists the Raft members with their failure domains. A voter that has not registered yet counts for the primary's site,
- * and such a learner is left out.
+ * and such a learner is left out. So is a read replica, unless it has yet to lose its vote.
  */
 export function placedNodes(ha: Ha): PlacedNode[] {
   const nodes: PlacedNode[] = [];
   for (const member of ha.node.status().members) {
     const isVoter = member.role !== "learner";
     let place = placeOf(ha, member.id);
+    if (place?.isReplica && !isVoter) continue;
     if (!place && isVoter) place = { site: activeSite(ha.state()) ?? undefined };
     if (place) nodes.push({ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter });
   }
   return nodes;
 }
 
-function votersOf(ha: Ha): PlacedNode[] {
+export function votersOf(ha: Ha): PlacedNode[] {
   return placedNodes(ha).filter(({ isVoter }) => isVoter);
 }
 
@@ -108,8 +109,10 @@ function siteLagSeconds(ha: Ha, siteNodes: readonly PlacedNode[]): number | null
   return lagsMs.length === 0 ? null : Math.ceil(Math.min(...lagsMs) / 1000);
 }
 
-/** Returns the Raft role of a new node: it votes only in the primary's site. */
-export function joiningRole(ha: Ha, place: Locality = {}): "voter" | "learner" {
+/** Returns the Raft role of a new node: it votes only in the primary's site, and never as a read replica. */
+export function joiningRole(ha: Ha, id: MemberId, place: Locality = {}): "voter" | "learner" {
+  // A replacement takes over its predecessor's record, whatever its own file says.
+  if ((ha.state().members.get(id) ?? place).isReplica) return "learner";
   const primarySite = activeSite(ha.state());
   return primarySite === null || primarySite === siteOf(place) ? "voter" : "learner";
 }
@@ -132,7 +135,7 @@ export function whyMisplaced(ha: Ha, id: MemberId, place: Locality = {}): string
   }
 
   // To show that a quorum survives the loss of any zone, the zone of every voter must be known.
-  const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
+  const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, id, place) === "voter" && !place.zone;
   return needsZone ? `The cluster has survive=zone, so this node requires a zone: ${howToSet("zone")}` : null;
 }
 

@@ -5,7 +5,14 @@
  * @module
  */
 import type { NameOf } from "../../base/mod.ts";
-import { type ClusterState, type Locality, type MemberId, mustSurviveZone, siteOf } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterState,
+  isCoreMember,
+  type Locality,
+  type MemberId,
+  mustSurviveZone,
+  siteOf,
+} from "../../pg/cluster/mod.ts";
 import {
   countLocalMembers,
   currentReport,
@@ -23,7 +30,7 @@ import {
 } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { MEMBER_TABLE } from "../platform/state/member_table.ts";
+import { MEMBER_TABLE, toPlace } from "../platform/state/member_table.ts";
 import { whyUnfitForZones } from "./preflight.ts";
 
 /** One node's view of its cluster at one moment. */
@@ -69,13 +76,7 @@ export function voterOf({ node, reports }: Ha, member: MemberStatus): Voter {
 export function placeOf(ha: Ha, id: MemberId): Locality | undefined {
   // A witness runs no PostgreSQL, and so appears only in the member table.
   const member = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
-  if (!member) return undefined;
-
-  // Callers merge the result with other objects, so an unset key must be absent.
-  const place: { zone?: string; site?: string } = {};
-  if (member.zone) place.zone = member.zone;
-  if (member.site) place.site = member.site;
-  return place;
+  return member && toPlace(member);
 }
 
 /**
@@ -119,8 +120,8 @@ export function describeSpareNodes(code: string, spareNodes: number): string {
 export function describeFailoverRisk({ state, observations, nameOf, expiredMember }: Evidence): string | null {
   if (expiredMember !== undefined) return `a certificate of ${nameOf(expiredMember)} has expired`;
 
-  const member = state.members.values().find(({ id, isRemote }) =>
-    !isRemote && currentReport(observations, id)?.hasFailedDatabase
+  const member = state.members.values().filter(isCoreMember).find(({ id }) =>
+    currentReport(observations, id)?.hasFailedDatabase
   );
   return member ? `a database cannot be opened on ${nameOf(member.id)}` : null;
 }

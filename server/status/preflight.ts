@@ -134,7 +134,7 @@ export function wouldStopWrites(
   state: ClusterState,
   observations: Observations,
   id: MemberId,
-  change: Partial<Pick<DatabaseNode, "stopped" | "leaving" | "tags">>,
+  change: Partial<Pick<DatabaseNode, "stopped" | "leaving" | "tags" | "isReplica">>,
 ): boolean {
   const member = state.members.get(id);
   if (!member || !canCommit(state, observations)) return false;
@@ -232,7 +232,9 @@ function whyNoSiteSwitch(
 
   const primary = primaryId(state);
   // Only the primary and the target site must be healthy: a failure in the active site may be the reason to leave it.
-  const members = new Map([...state.members].filter(([id, node]) => id === primary || siteOf(node) === site));
+  const members = new Map(
+    [...state.members].filter(([id, node]) => id === primary || (siteOf(node) === site && !node.isReplica)),
+  );
   const unsettled = whyNotSettled({ ...state, members }, observations, null);
   if (unsettled !== null) return unsettled;
 

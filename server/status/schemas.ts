@@ -93,6 +93,7 @@ export const MEMBER = v.object({
   last_contact_ms: v.nullable(UINT),
   zone: v.optional(v.string()),
   site: described(v.optional(v.string()), "The node's site; absent for the default site, main"),
+  read_replica: described(v.optional(v.boolean()), "True for a read replica, and otherwise absent"),
   tags: v.partial(TAGS),
   ...v.partial(MEMBER_POSTGRES).entries,
 });

@@ -176,11 +176,26 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
 
 export const PROMOTE_LEARNER_COMMAND: CliCommand = ctlCommand({
   path: "ctl raft promote",
-  summary: "Promote a learner to a voter",
+  summary: "Promote a read replica or a learner to a voter",
   examples: { "pgraft ctl raft promote 4": "Make node 4 a voter after it has caught up" },
   args: { id: NODE_ARGUMENT },
   run: async ({ args }, session) => {
     const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
     await session.printSuccess(body, `${session.nameOf(args.id)} is a voter`);
+  },
+});
+
+export const DEMOTE_VOTER_COMMAND: CliCommand = ctlCommand({
+  path: "ctl raft demote",
+  summary: "Turn a voter into a read replica",
+  about: [
+    "A read replica never votes, confirms commits or becomes the primary. At least three voters and enough " +
+    "synchronous standbys must remain. To undo this, run pgraft ctl raft promote.",
+  ],
+  examples: { "pgraft ctl raft demote 4": "Make node 4 a read replica" },
+  args: { id: NODE_ARGUMENT },
+  run: async ({ args }, session) => {
+    const body = await session.client.call("POST /v1/nodes/:id/demote", { id: args.id });
+    await session.printSuccess(body, `${session.nameOf(args.id)} is a read replica`);
   },
 });

@@ -47,7 +47,8 @@ const VERDICTS = {
   degraded: { prefix: "Needs attention. ", style: "yellow" },
 } as const;
 
-function roleCell({ kind, role }: MemberJson): string {
+function roleCell({ kind, role, read_replica }: MemberJson): string {
+  if (read_replica) return "replica";
   if (kind === "witness") return kind;
   return role === "none" ? "-" : role;
 }

@@ -33,6 +33,7 @@ const OPTIONS = {
     textType("NAME"),
     "With --join: replace this failed or removed node, reusing its name and failure domain",
   ),
+  replica: flagOption("With --join: create a read replica, which never votes or becomes the primary"),
   rewind: REWIND_OPTION,
   address: valueOption(MACHINE_TYPE, "Address of this host that other nodes and clients connect to"),
   dir: valueOption(
@@ -106,7 +107,11 @@ async function setUpNode(options: InitOptions, flags: SettingTexts, io: Io): Pro
   const prompt = createPrompt(io, options);
   const token = await readJoinToken(options, prompt);
   const host = options.address ?? await promptForAddress(prompt);
-  const node = { directory, host, settings: withDataDirectory(directory, flags) };
+  if (options.replica && (token === null || isReplacement)) {
+    throw usageFailure("--replica requires --join, and no --replace: a replacement keeps its predecessor's role");
+  }
+  const settings = options.replica ? { ...flags, "node.replica": "true" } : flags;
+  const node = { directory, host, settings: withDataDirectory(directory, settings) };
 
   if (token === null) return await setUpFirstNode(node, options, prompt);
   return await setUpJoiningNode(node, token, options, io);
@@ -126,6 +131,7 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   examples: {
     "pgraft init": "Set up a node interactively in /etc/pgraft (requires root)",
     "pgraft init --join TOKEN": "Set up an additional node",
+    "pgraft init --join TOKEN --replica": "Set up a read replica",
     "pgraft init --join TOKEN --replace node2": "Set up a replacement for node2",
     "pgraft init --dir node1 --address 127.0.0.1 --yes": "Set up a node in a directory, without root",
   },

@@ -88,12 +88,14 @@ export class Reachability {
     }
   }
 
-  /** The other database nodes of this node's site. */
+  /** The other database nodes of this node's site. A read replica's links must not influence a failover (R52). */
   #neighbors(): DatabaseNode[] {
     const { state, options } = this.ctx;
     const self = state.members.get(options.id);
-    if (!self) return [];
-    return [...state.members.values()].filter(({ id, site }) => id !== self.id && site === self.site);
+    if (!self || self.isReplica) return [];
+    return [...state.members.values()].filter(({ id, site, isReplica }) =>
+      id !== self.id && site === self.site && !isReplica
+    );
   }
 
   #standbysToCheck(): DatabaseNode[] {

@@ -11,6 +11,7 @@
 import { pause, pollUntil } from "../../../base/mod.ts";
 import {
   currentPrimary,
+  isCoreMember,
   newestEpoch,
   primaryId,
   requiredStandbyCount,
@@ -86,9 +87,9 @@ function hasSuccessor(ports: AgentPorts, { mayReconnect = false } = {}): boolean
   const state = ports.state();
   const isExpected = (report: AgentReport | null): boolean =>
     mayReconnect && report !== null && isAboutToStream(report);
-  const staying = [...state.members.values()].filter(({ id, isRemote }) => {
+  const staying = [...state.members.values()].filter(isCoreMember).filter(({ id }) => {
     const report = ports.reportOf(id);
-    return !isRemote && (report?.role === "standby" || isExpected(report)) && !report?.isStopping;
+    return (report?.role === "standby" || isExpected(report)) && !report?.isStopping;
   });
   // A standby without an upstream may have diverged. Waiting for it to take over would only delay the shutdown.
   const following = staying.filter(({ id }) => ports.reportOf(id)?.following || isExpected(ports.reportOf(id)));

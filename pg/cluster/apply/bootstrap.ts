@@ -39,7 +39,9 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   const winner: DataDirId = { id: bootstrapNode, incarnation };
   // All initial members count for the quorum before they have data, so that even the first commit waits for standbys.
   const members = new Map([...state.members].map(([id, other]) => [id, { ...other, counted: true }]));
-  members.set(bootstrapNode, { ...member, incarnation, counted: true });
+  // A backup may be restored on a former read replica, with its configuration file.
+  const { isReplica: _, ...primary } = member;
+  members.set(bootstrapNode, { ...primary, incarnation, counted: true });
   const { parameters, cluster, hba, timeline } = command;
   const configured = addConfig(state, {
     parameters,

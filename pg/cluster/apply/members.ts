@@ -13,6 +13,7 @@ import type {
   TagsCommand,
 } from "../commands.ts";
 import type { Draft } from "../draft.ts";
+import type { MemberId } from "../identifiers.ts";
 import { type DatabaseNode, type MemberTask, NEW_MEMBER } from "../members.ts";
 import { nameOf } from "../names.ts";
 import { hasLeftRules, isNamedInRules } from "../rules.ts";
@@ -29,12 +30,14 @@ import {
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
   state: ClusterState,
-  { id, name, host, port, version, mode, verifier, zone, site }: RegisterCommand,
+  { id, name, host, port, version, mode, verifier, zone, site, isReplica }: RegisterCommand,
 ): Transition {
   const existing = state.members.get(id);
   const fields: Draft<typeof NEW_MEMBER> = { ...NEW_MEMBER, ...existing };
   // A member keeps its site. Otherwise a typo in one file could take all standbys out of the sync rule (R46).
   if (!existing && site) fields.site = site;
+  // Likewise, only `demote` and `promote` change whether it is a read replica (R52).
+  if (!existing && isReplica) fields.isReplica = true;
   // The zone, by contrast, follows the node's configuration, and is cleared if that names none.
   delete fields.zone;
   if (zone) fields.zone = zone;
@@ -90,6 +93,14 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       return forgetMember(state, member);
     case "away":
       return change({ away: command.away });
+    case "demote":
+      if (isPrimary) return "The node is the primary; switch over first";
+      return whyDemotionConflicts(state, command.remaining) ?? change({ isReplica: true });
+    case "promote": {
+      const { isReplica, ...promoted } = member;
+      // Like a new member, it must catch up before it raises k.
+      return isReplica ? patchMember(state, id, { ...promoted, counted: false }) : state;
+    }
     case "tags":
       return whyCascadeIsInvalid(state, command) ?? change({ tags: command.tags });
     case "maintenance":
@@ -101,6 +112,17 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       if (member.task?.number !== command.number) return "A newer task has replaced this one";
       return change({ task: { ...member.task, outcome: command.outcome } });
   }
+}
+
+/** Why the checks of a demotion may no longer hold; null if they do. */
+function whyDemotionConflicts(state: ClusterState, remaining: readonly MemberId[]): string | null {
+  const { phase, members, paused } = state;
+  if (phase.kind !== "open" || phase.switchover) return "The primary is changing; see pgraft ctl failover status";
+  if (paused) {
+    return "The synchronous standbys cannot be changed while failover is paused; run pgraft ctl failover resume first";
+  }
+  const departing = remaining.find((id) => members.get(id)?.isReplica || members.get(id)?.leaving);
+  return departing === undefined ? null : `${nameOf(state, departing)} is losing its vote too; try again afterwards`;
 }
 
 /** Removes a member once no sync rule names it. */

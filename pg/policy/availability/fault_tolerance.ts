@@ -9,6 +9,7 @@ import { present } from "../../../base/mod.ts";
 import {
   type ClusterState,
   countedMembers,
+  isCoreMember,
   isInOtherZone,
   type MemberId,
   newestGrant,
@@ -54,7 +55,7 @@ export function assessFaultTolerance(
   observations: Observations,
   voters: readonly Voter[],
 ): Survival {
-  const local = state.members.values().filter(({ isRemote }) => !isRemote);
+  const local = state.members.values().filter(isCoreMember);
   const ids = [...new Set([...voters, ...local].map(({ id }) => id))];
   let losses: MemberId[][] = [[]];
   for (let spareNodes = 0; spareNodes < MAX_SPARE_NODES; spareNodes++) {
@@ -149,8 +150,8 @@ function whyCatchUpFails(
   const { winner, startLsn } = present(newestGrant(after), "the rehearsed grant");
   // The rehearsal puts only `ahead` beyond the flushed position, so any other winner beyond it has fetched WAL.
   const hasCaughtUp = winner.id !== ahead && startLsn > (before.flushed?.lsn ?? 0);
-  // Members check the ports of their own site only.
-  if (!hasCaughtUp || before.members.get(ahead)?.isRemote) return null;
+  // Members check neither the ports of other sites nor those of read replicas.
+  if (!hasCaughtUp || !isCoreMember(before.members.get(ahead) ?? {})) return null;
   return connectedTo(observations, ahead).includes(winner.id) ? null : { kind: "unknown", member: ahead };
 }
 
@@ -160,7 +161,7 @@ export function whyZoneLossStops(
   observations: Observations,
   voters: readonly PlacedNode[],
 ): { readonly zone: string; readonly obstacle: FailoverBlocker } | null {
-  const nodes = [...voters, ...state.members.values().filter(({ isRemote }) => !isRemote)];
+  const nodes = [...voters, ...state.members.values().filter(isCoreMember)];
   for (const zone of zonesOf([...voters, ...countedMembers(state)])) {
     // A node without a zone might be in this one, so it counts as lost too.
     const lost = nodes.filter((node) => !isInOtherZone({ zone }, node)).map(({ id }) => id);

@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { type ClusterState, type MemberId, newestRule, primaryId } from "../../cluster/mod.ts";
+import { type ClusterState, isCoreMember, type MemberId, newestRule, primaryId } from "../../cluster/mod.ts";
 import { isEligible } from "../candidates.ts";
 import { currentReport, type Observations } from "../decision.ts";
 import { confirmingStandbys, cutOffFrom, isStreaming } from "../streaming.ts";
@@ -41,7 +41,7 @@ function findInterruptions(state: ClusterState, observations: Observations): Pri
   const { phase, members } = state;
   if (phase.kind !== "open") return null;
 
-  const reports = [...members.values()].filter(({ isRemote }) => !isRemote)
+  const reports = [...members.values()].filter(isCoreMember)
     .map(({ id }) => currentReport(observations, id))
     .filter((report) => report !== null)
     .filter(({ following }) => following?.epoch === phase.epoch);

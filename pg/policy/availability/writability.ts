@@ -8,6 +8,7 @@ import {
   type ActivePhase,
   type ClusterState,
   type EpochEndDetail,
+  isCoreMember,
   type MemberId,
   newestGrant,
   newestRule,
@@ -139,7 +140,7 @@ export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | nul
   return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.failure;
 }
 
-/** How many database nodes the primary's site has. */
+/** How many database nodes the primary's site has, without read replicas. */
 export function countLocalMembers({ members }: Pick<ClusterState, "members">): number {
-  return [...members.values()].filter(({ isRemote }) => !isRemote).length;
+  return [...members.values()].filter(isCoreMember).length;
 }

@@ -10,6 +10,7 @@ import {
   currentPrimary,
   type FailoverSlot,
   hasDataDir,
+  isReleasedReplica,
   type MemberId,
   newestRule,
   NO_SLOT_SETTINGS,
@@ -44,6 +45,12 @@ export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: 
   return facts.written;
 }
 
+/** The slots of all other members, except those of read replicas, for which no consumer waits (R52). */
+function awaitableSlots(state: ClusterState, localId: MemberId): string[] {
+  const replicaSlots = [...state.members.keys()].filter((id) => isReleasedReplica(state, id)).map(slotName);
+  return wantedSlots(state, localId).filter((name) => !replicaSlots.includes(name));
+}
+
 function primarySettings(
   state: ClusterState,
   view: LocalView,
@@ -54,7 +61,7 @@ function primarySettings(
   if (!localEpoch(state, view)) return facts.written;
   if (facts.local.length === 0) return NO_SLOT_SETTINGS;
   // PostgreSQL waits for every listed slot, so listing all other members is the safe fallback.
-  const slots = awaitedStandbySlots(state, view, server) ?? wantedSlots(state, view.id);
+  const slots = awaitedStandbySlots(state, view, server) ?? awaitableSlots(state, view.id);
   return { sendsFeedback: true, syncs: false, standbySlots: slots.join(",") };
 }
 
@@ -73,7 +80,7 @@ function standbySettings(state: ClusterState, view: LocalView, facts: FailoverSl
     sendsFeedback: isDirect,
     // After an error the slot sync worker pauses for ten seconds, so it starts only when it can succeed.
     syncs: isDirect && (written.syncs || onPrimary !== null),
-    standbySlots: wantedSlots(state, view.id).join(","),
+    standbySlots: awaitableSlots(state, view.id).join(","),
   };
 }
 
@@ -91,7 +98,7 @@ function awaitedStandbySlots(
   const streaming = standbys.filter((standby) => standby.streaming).map((standby) => standby.copy);
   // With k = 0 there are no synchronous standbys, so consumers wait for any that stream.
   const awaited = rule.required === 0 ? streaming : streaming.filter((dataDir) => hasDataDir(rule.standbys, dataDir));
-  const names = awaited.map(({ id }) => slotName(id));
+  const names = awaited.filter(({ id }) => !isReleasedReplica(state, id)).map(({ id }) => slotName(id));
   const slots = [...new Set(names)].toSorted();
   return slots.length >= rule.required ? slots : null;
 }

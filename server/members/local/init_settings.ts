@@ -148,11 +148,12 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
   });
 }
 
-/** Converts a node's zone and site to settings, omitting those that are not set. */
-export function placeSettings({ zone, site }: Locality): SettingTexts {
+/** Converts a node's place to settings, omitting those that are not set. */
+export function placeSettings({ zone, site, isReplica }: Locality): SettingTexts {
   const settings: Record<string, string> = {};
   if (zone) settings["node.zone"] = zone;
   if (site) settings["node.site"] = site;
+  if (isReplica) settings["node.replica"] = "true";
   return settings;
 }
 

@@ -47,6 +47,7 @@ export class SiteInspector implements AsyncDisposable {
 
     const siteMembers = singleNode.former.members
       .map(({ id }) => id)
+      .filter((id) => !this.#state.members.get(id)?.isReplica)
       .filter((id) => siteOf(this.#state.members.get(id) ?? machine.get(MEMBER_TABLE).get(id)) === name);
     this.#site = { name, siteMembers, survivorIds: siteMembers.filter((id) => !lostIds.includes(id)) };
   }

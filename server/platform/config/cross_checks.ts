@@ -38,6 +38,7 @@ export function crossCheckSettings(values: SettingValues): void {
     checkApi,
     checkTls,
     checkPostgres,
+    checkReplica,
   ];
   for (const check of checks) check(values);
 }
@@ -284,5 +285,16 @@ function checkPostgres(values: SettingValues): void {
     settings: [dataDir, NODE_SETTINGS.dataDir],
     culprit: dataDir,
     allowed: "a dedicated data directory that does not contain node.data_dir",
+  });
+}
+
+function checkReplica(values: SettingValues): void {
+  const { replica } = NODE_SETTINGS;
+  const { managed } = POSTGRESQL_SETTINGS;
+  if (!values.get(replica) || values.get(managed) !== false) return;
+  refuseConflict(values, {
+    settings: [replica, managed],
+    culprit: replica,
+    allowed: "a read replica that runs PostgreSQL",
   });
 }

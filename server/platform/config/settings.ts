@@ -66,6 +66,12 @@ export const NODE_SETTINGS = {
     help:
       "The site (region) of this node, fixed when it joins; only nodes in the primary's site vote and confirm commits",
   }),
+  replica: defineSetting({
+    key: "replica",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help: "Whether this node joins as a read replica, which never votes, confirms commits or becomes the primary",
+  }),
   dataDir: defineSetting({
     key: "data_dir",
     type: PATH_TYPE,

@@ -198,6 +198,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/transfer", { body: {}, status: 409 }],
   ["POST /v1/snapshot", { body: {}, status: 202 }],
   ["POST /v1/nodes", { body: LEARNER, status: 201 }],
+  ["POST /v1/nodes/:id/demote", { path: "/v1/nodes/2/demote", body: {}, status: 404 }],
   ["POST /v1/nodes/:id/promote", { path: "/v1/nodes/2/promote", body: {}, status: 409 }],
   ["GET /v1/secret", { status: 200 }],
   ["POST /v1/secret", { body: {}, status: 200 }],

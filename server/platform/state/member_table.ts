@@ -50,10 +50,17 @@ export function namesIn(machine: NodeMachine): NameOf {
   return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
 }
 
-/** Builds a `Locality` without keys for the failure domains that are not set. */
-export function toPlace({ zone, site }: Record<keyof Locality, string | null | undefined>): Locality {
-  const place: { zone?: string; site?: string } = {};
+/** Builds a `Locality` without keys for the values that are not set. */
+export function toPlace(
+  { zone, site, isReplica }: {
+    readonly zone?: string | null | undefined;
+    readonly site?: string | null | undefined;
+    readonly isReplica?: boolean | undefined;
+  },
+): Locality {
+  const place: { zone?: string; site?: string; isReplica?: true } = {};
   if (zone) place.zone = zone;
   if (site) place.site = site;
+  if (isReplica) place.isReplica = true;
   return place;
 }

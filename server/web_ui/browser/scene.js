@@ -126,7 +126,8 @@ function noteOf({ cluster, members }, member) {
     if (warningsOf(cluster, member).length > 0) parts.push("▲ warning");
     else if (sessions !== null) parts.push(countText(sessions, "session"));
   }
-  if (member.raft === "leader" || member.raft === "learner") parts.push(`Raft ${member.raft}`);
+  if (member.read_replica) parts.push("Read replica");
+  else if (member.raft === "leader" || member.raft === "learner") parts.push(`Raft ${member.raft}`);
   return parts.join(" · ");
 }
 

@@ -133,7 +133,7 @@ export function isFullyReplicated(sim: PgSim): boolean {
       copy.id === node.id && copy.incarnation === node.saved.incarnation
     );
     return streams && member.incarnation === node.saved.incarnation &&
-      isNamed === !(member.isRemote || inside.includes(member));
+      isNamed === !(member.isRemote || member.isReplica || inside.includes(member));
   }) && primary?.proc?.mode === "primary";
 }
 

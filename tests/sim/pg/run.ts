@@ -275,7 +275,9 @@ function isComplete(sim: PgSim): boolean {
   const primary = grantedSimPrimary(sim);
   const sides = zoneSidesOf(state, primary?.id ?? 0);
   return members.size === data.length &&
-    [...members.values()].every(({ counted, isRemote, leaving }) => (counted || isRemote) && !leaving) &&
+    [...members.values()].every(({ counted, isRemote, isReplica, leaving }) =>
+      (counted || isRemote || isReplica) && !leaving
+    ) &&
     rules.length === 1 && rules[0]?.required === (sides ? 1 : requiredStandbyCount(state)) &&
     rules[0].standbys.length === (sides?.outside.length ?? countedMembers(state).length - 1) &&
     primary?.proc?.hbaOpen === true;

@@ -1,7 +1,7 @@
 import { activeSite, isInOneZone, siteOf } from "../../../pg/cluster/mod.ts";
 import { randomBetween } from "../raft/mod.ts";
 import { placedSimNodes } from "./consensus.ts";
-import { isFullyReplicated, startFaults } from "./faults.ts";
+import { isFullyReplicated, proposeAsOperator, startFaults } from "./faults.ts";
 import { committedState, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
 import type { ScenarioCluster, SimScenario } from "./scenario_cluster.ts";
@@ -9,6 +9,11 @@ import { beginSimUpgrade, endSimUpgrade } from "./upgrade_operator.ts";
 
 const ZONES: SimTopology = { data: 4, witness: true, places: [..."aabbc"].map((zone) => ({ zone })) };
 const SITES: SimTopology = { data: 6, witness: false, places: [..."AAABBB"].map((site) => ({ site })) };
+const REPLICAS: SimTopology = {
+  data: 5,
+  witness: false,
+  places: [{}, {}, {}, { isReplica: true }, { isReplica: true, site: "B" }],
+};
 const FAULTS_MS = 15_000;
 
 /** The data members in the primary's zone or site, and the others. */
@@ -35,7 +40,9 @@ async function heal(cluster: ScenarioCluster): Promise<void> {
     "all stream, and only the primary's site votes",
     () =>
       isFullyReplicated(sim) &&
-      placedSimNodes(sim).every((one) => one.isVoter === (siteOf(one) === activeSite(committedState(sim)))),
+      placedSimNodes(sim).every((one) =>
+        one.isVoter === (!one.isReplica && siteOf(one) === activeSite(committedState(sim)))
+      ),
     60_000,
   );
 }
@@ -139,6 +146,52 @@ export const PLACE_SCENARIOS: readonly SimScenario[] = [
       await heal(cluster);
     },
   })),
+  {
+    name: "R52: writes go on without the read replicas and one voter, and no replica wins",
+    shape: REPLICAS,
+    play: async (cluster, seed) => {
+      await heal(cluster);
+      const { own, other: replicas } = sidesOf(cluster);
+      if (seed % 2) cluster.isolate(...replicas);
+      cluster.kill(own[seed % own.length] ?? cluster.primary());
+      await untilWritten(cluster);
+      cluster.expect(own.includes(cluster.primary()), "A read replica is the primary");
+    },
+  },
+  {
+    name: "R52: a read replica with the newest WAL passes it on, and confirms nothing",
+    shape: REPLICAS,
+    play: async (cluster) => {
+      await heal(cluster);
+      const { own } = sidesOf(cluster);
+      const primary = cluster.primary();
+      cluster.isolate(...own.filter((node) => node !== primary));
+      await cluster.wait(100);
+      const before = cluster.acknowledged();
+      await cluster.wait(400);
+      cluster.expect(cluster.acknowledged() === before, "A read replica has confirmed a commit");
+      cluster.kill(primary);
+      cluster.healLinks();
+      await untilWritten(cluster);
+      cluster.expect(own.includes(cluster.primary()), "A read replica is the primary");
+    },
+  },
+  {
+    name: "R52: a read replica becomes a voter, and a replica again, under all faults",
+    shape: REPLICAS,
+    play: async (cluster) => {
+      const { sim } = cluster;
+      await heal(cluster);
+      startFaults(sim);
+      for (let round = 0; round < 3; round++) {
+        proposeAsOperator(sim, { type: "promote", id: 4 });
+        await cluster.wait(randomBetween(sim.world, 100, 4000));
+        if (!committedState(sim).members.get(4)?.isReplica) sim.consensus.learners.delete(4);
+        proposeAsOperator(sim, { type: "demote", id: 4, remaining: [1, 2, 3] });
+        await cluster.wait(randomBetween(sim.world, 100, 4000));
+      }
+    },
+  },
   ...Object.entries({ zones: ZONES, sites: SITES }).flatMap(([name, shape]): SimScenario[] => [{
     name: `R44: an upgrade of two ${name} clones nothing`,
     shape,

@@ -117,7 +117,9 @@ function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink:
 /** Reports why a writable cluster would lose commits or stop if its primary failed. */
 function* checkFaultTolerance(facts: Facts): Drafts {
   const { service, sync, members, candidates, primary } = facts;
-  const standbys = members.filter(({ id, kind }) => kind === "database" && id !== primary?.id);
+  const standbys = members.filter(({ id, kind, read_replica }) =>
+    kind === "database" && id !== primary?.id && !read_replica
+  );
   const tagged = memberToUntag(facts);
 
   // "Degraded" means that commits wait for no standby. Tags are checked first: if they are the cause, bringing a
@@ -226,7 +228,9 @@ function* checkRemoteSites({ sites }: LayoutJson, members: readonly MemberFacts[
  */
 function memberToUntag(facts: Facts): MemberFacts | undefined {
   const site = memberOf(facts, facts.primary?.id)?.site;
-  const local = facts.members.filter((member) => member.kind === "database" && member.site === site);
+  const local = facts.members.filter((member) =>
+    member.kind === "database" && member.site === site && !member.read_replica
+  );
   const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
   if (local.length - tagged.length >= 2) return undefined;
   // Prefer a node that is up, so that the change helps immediately: a streaming standby, or else the primary.

@@ -2,7 +2,7 @@ import * as v from "valibot";
 import { present } from "../../../../base/mod.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
-import { until } from "../../../kits/nodes/mod.ts";
+import { okValue, until } from "../../../kits/nodes/mod.ts";
 import { makeTestTarget, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
 import { untilResponse } from "../../../kits/postgres/foreign_api_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgres/mod.ts";
@@ -133,6 +133,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/snapshot", {}],
   ["POST", "/v1/nodes", NEW_MEMBER],
   ["POST", "/v1/nodes/4/promote", {}],
+  ["POST", "/v1/nodes/STANDBY/demote", {}],
   ["DELETE", "/v1/nodes/4"],
   ["GET", "/v1/secret"],
   ["POST", "/v1/secret", {}],
@@ -152,7 +153,9 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
   let index = "";
   for (const [method, template, given] of REQUESTS) {
     // The cluster does not count as settled while it has node 4, or a stopped node.
-    const { primary } = /^\/v1\/nodes\/(4|INDEX)/.test(template) ? await cluster.opened() : await cluster.settled();
+    const { primary } = /^\/v1\/nodes\/(4|INDEX|STANDBY\/demote)/.test(template)
+      ? await cluster.opened()
+      : await cluster.settled();
     if (template.endsWith("/promote")) await connectNewMember(cluster);
     const standby = present((await cluster.standbys())[0], "a standby");
     const { client } = (STANDBY_CHECK.test(template) ? standby : primary).agent;
@@ -176,6 +179,7 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
       const made = JSON.parse(text);
       index = String(made.id);
     }
+    if (path.endsWith("/demote")) okValue(await client.request("POST", `/v1/nodes/${standby.id}/promote`, {}));
     examples.push({ method, path, body, response: redact(text, cluster.root) });
   }
   return [

@@ -1,0 +1,81 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
+import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
+
+const START = "systemctl enable --now pgraft";
+const IS_TOLERANT = "pgraft ctl status | grep 'Survives the loss of one'";
+
+async function readCluster(machine: DocMachine): Promise<ClusterJson> {
+  return JSON.parse(await machine.run("curl -s --unix-socket /var/lib/pgraft/api.sock http://node/v1/cluster"));
+}
+
+/** Waits until the given nodes vote, and commits wait for `required` of them. */
+function untilVoters(machine: DocMachine, ids: number[], required: number): Promise<void> {
+  return until(async () => {
+    const { members, sync, primary } = await readCluster(machine);
+    assertEquals(members.filter(({ raft }) => raft !== "learner").map(({ id }) => id), ids);
+    assertEquals([primary?.id, ...sync?.standbys ?? []].toSorted(), ids);
+    assertEquals(sync?.required, required);
+  }, { what: `nodes ${ids} vote`, timeoutMs: 90_000 });
+}
+
+Deno.test(
+  `R52: read replicas (${MACHINES_NEED})`,
+  { ignore: !canMakeNetworks() },
+  (t) =>
+    withMachines(async ({ add }) => {
+      const first = await add("10.0.0.1");
+      await first.run(`pgraft init --yes --address 10.0.0.1; ${START}`);
+      const join = async (id: number, script: string): Promise<DocMachine> => {
+        const [token = ""] = /pgraft_join_\S+/.exec(await first.retry("pgraft ctl token join")) ?? [];
+        const machine = await add(`10.0.0.${id}`);
+        await machine.run(script.replace("TOKEN", token));
+        await first.retry(`pgraft ctl status | grep '^${id} .*streaming'`);
+        return machine;
+      };
+      const second = await join(2, `pgraft init --join TOKEN; ${START}`);
+      const third = await join(3, `pgraft init --join TOKEN; ${START}`);
+      const password = await first.run("cat /etc/pgraft/first_user.password");
+      const psql = (sql: string): string => `PGPASSWORD='${password}' psql -h 127.0.0.1 -p 7432 -U app -Atc '${sql}'`;
+      await untilVoters(first, [1, 2, 3], 1);
+      await first.retry(IS_TOLERANT);
+
+      const countRules = (): Promise<string> => first.run("grep -c synchronous_standbys_changed /run/pgraft.log");
+      const rulesBefore = await countRules();
+      const replica = await join(4, docBlock("docs/operate/read-replicas.md#join"));
+      const others: DocMachine[] = [];
+      for (const id of [5, 6, 7, 8]) others.push(await join(id, docBlock("docs/operate/read-replicas.md#join")));
+
+      await t.step("five of them change neither the voters nor the synchronous standbys", async () => {
+        await untilVoters(first, [1, 2, 3], 1);
+        assertEquals(await countRules(), rulesBefore);
+        await first.retry(IS_TOLERANT);
+        assertMatch(await first.run("pgraft ctl status"), /^4 .* replica +streaming/m);
+        await assertRejects(() => first.run("pgraft ctl switchover 4 --yes"), Error, "is a read replica");
+      });
+      await t.step("one becomes a voter and a replica again, but three voters must remain", async () => {
+        for (const machine of others) await machine[Symbol.asyncDispose]();
+        await assertRejects(() => first.run("pgraft ctl raft demote 3"), Error, "fewer than three");
+        await first.run(docBlock("docs/operate/read-replicas.md#promote"));
+        await untilVoters(first, [1, 2, 3, 4], 2);
+        await first.run("pgraft ctl raft transfer 4");
+        await first.run(docBlock("docs/operate/read-replicas.md#demote"));
+        await untilVoters(first, [1, 2, 3], 1);
+      });
+      await t.step("clients log in and commit while all of them and a standby are down", async () => {
+        await replica.run("systemctl stop pgraft");
+        await first.retry(IS_TOLERANT);
+        await third[Symbol.asyncDispose]();
+        await second.run(psql("create table kept as select 7 as n"));
+      });
+      await t.step("the cluster is recovered from one after the loss of all voters", async () => {
+        await replica.run(START);
+        await replica.retry(psql("table kept").replace("7432", "5432"));
+        for (const machine of [first, second]) await machine[Symbol.asyncDispose]();
+        await replica.run("pgraft recover --lost 1,2,3,5,6,7,8");
+        assertMatch(await replica.retry(psql("update kept set n = n + 1 returning n")), /^8/);
+      });
+    }),
+);
