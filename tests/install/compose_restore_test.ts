@@ -2,14 +2,12 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { freePort } from "../kits/base/ports.ts";
 import {
-  buildTestImage,
-  containerNamed,
   containerTest,
+  DOCKER_PROGRAMS,
   type DockerShell,
   openDockerShell,
   queryWhenOpen,
   TEST_IMAGE,
-  type TestContainer,
   untilContainersServe,
 } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
@@ -46,11 +44,10 @@ function writeOverride({ directory }: DockerShell, environment: object, ...volum
   );
 }
 
-containerTest("the guide to backups works on compose.yaml:", ["docker-compose", "minio"], async (t) => {
-  await buildTestImage();
+containerTest("the guide to backups works on compose.yaml:", [...DOCKER_PROGRAMS, "minio"], async (t) => {
   const port = freePort();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
-  const container = (service: string): TestContainer => containerNamed(`${shell.project}-${service}-1`);
+  const { container } = shell;
   const nodes = ["pg1", "pg2", "pg3"].map(container);
   await shell.run(`${docBlock("docs/start/docker.md#secrets")}\n${PREPARE}`);
   const place = { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };

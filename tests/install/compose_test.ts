@@ -3,9 +3,8 @@ import type { BackupsJson } from "../../server/backup/schemas.ts";
 import { freePort } from "../kits/base/ports.ts";
 import {
   assertNoRowLost,
-  buildTestImage,
-  containerNamed,
   containerTest,
+  DOCKER_PROGRAMS,
   type DockerShell,
   openDockerShell,
   queryWhenOpen,
@@ -24,8 +23,8 @@ import { PACKAGING } from "../wording/patterns/packaging.ts";
 
 const SCRIPT_TIMEOUT = "240s";
 
-function nodesOf({ project }: DockerShell): TestContainer[] {
-  return [1, 2, 3].map((id) => containerNamed(`${project}-pg${id}-1`));
+function nodesOf({ container }: DockerShell): TestContainer[] {
+  return [1, 2, 3].map((id) => container(`pg${id}`));
 }
 
 async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddress & { password: string }> {
@@ -33,8 +32,7 @@ async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddre
   return { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
 }
 
-containerTest("compose.yaml runs a cluster behind one address", ["docker-compose"], async (t) => {
-  await buildTestImage();
+containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS, async (t) => {
   const [port, pagePort] = [freePort(), freePort()];
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(pagePort) });
   await assertRejects(() => shell.run("docker compose up"), Error, PACKAGING.needsEnvFile);
@@ -143,29 +141,31 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   });
 });
 
-containerTest("the guides work on compose.yaml:", ["docker-compose"], async (t) => {
-  await buildTestImage();
+containerTest("the guides work on compose.yaml:", DOCKER_PROGRAMS, async (t) => {
   await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()) });
   await shell.run(docBlock("docs/start/docker.md#secrets") + docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodesOf(shell));
-  const first = containerNamed(`${shell.project}-pg1-1`);
+  const first = shell.container("pg1");
   await followGuides(t, {
     prefix: "pg",
     run: (script) => first.exec("timeout", SCRIPT_TIMEOUT, "sh", "-ec", `cd /tmp\n${script.replaceAll("sudo ", "")}`),
   });
 });
 
-containerTest("one node grows to three, which then outlive it", ["docker-compose"], async () => {
-  await buildTestImage();
-  const port = freePort();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
-  const place = await writeSecrets(shell, port);
-  await shell.run(docBlock("docs/start/docker.md#single"));
-  await using ledger = await startRoutedLedger([place]);
-  await ledger.untilAcknowledged(20);
-  await shell.run(docBlock("docs/start/docker.md#up"));
-  await untilContainersServe(nodesOf(shell));
-  await until(() => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"), { what: "pg1 can be spared" });
-  await shell.run("docker compose kill pg1");
-  await assertNoRowLost(ledger, place);
-});
+for (const engine of ["docker", "podman"] as const) {
+  containerTest(`one node grows to three, which then outlive it: ${engine}`, DOCKER_PROGRAMS, async () => {
+    const port = freePort();
+    await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) }, engine);
+    const place = await writeSecrets(shell, port);
+    await shell.run(docBlock("docs/start/docker.md#single"));
+    await using ledger = await startRoutedLedger([place]);
+    await ledger.untilAcknowledged(20);
+    await shell.run(docBlock("docs/start/docker.md#up"));
+    await untilContainersServe(nodesOf(shell));
+    await until(() => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"), {
+      what: "pg1 can be spared",
+    });
+    await shell.run("docker compose kill pg1");
+    await assertNoRowLost(ledger, place);
+  });
+}

@@ -44,20 +44,29 @@ export interface TestContainer extends AsyncDisposable {
   logs(): Promise<string>;
   /** Its IP address. */
   address(): Promise<string>;
+  /** Whether it passes the image's health check. */
+  isHealthy(): Promise<boolean>;
 }
 
-/** Returns the handle of an existing container. */
-export function containerNamed(name: string): TestContainer {
+/** Returns the handle of an existing container. `dockerHost` is the socket of its engine, if that is not Podman. */
+export function containerNamed(name: string, dockerHost?: string): TestContainer {
+  const engine = dockerHost ? ["docker", "--host", dockerHost] : ["podman"];
+  const run = (...args: readonly string[]): Promise<string> => runTool([...engine, ...args]);
   return {
     name,
-    exec: (...line) => podman("exec", name, ...line),
+    exec: (...line) => run("exec", name, ...line),
     logs: async () => {
-      const { stdout, stderr } = await tryTool(["podman", "logs", name]);
+      const { stdout, stderr } = await tryTool([...engine, "logs", name]);
       return stdout + stderr;
     },
-    address: () => podman("inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", name),
+    address: () => run("inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", name),
+    // Without systemd, Podman runs health checks only on request.
+    isHealthy: async () =>
+      dockerHost
+        ? await run("inspect", "--format={{.State.Health.Status}}", name) === "healthy"
+        : (await tryTool([...engine, "healthcheck", "run", name])).code === 0,
     [Symbol.asyncDispose]: async () => {
-      await podman("rm", "--force", "--ignore", "--time=0", "--volumes", name);
+      await run("rm", "--force", "--volumes", ...dockerHost ? [] : ["--ignore", "--time=0"], name);
     },
   };
 }

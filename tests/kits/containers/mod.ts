@@ -1,5 +1,5 @@
 /**
- * Runs containers with Podman, on a machine that reaches no image registry.
+ * Runs containers with Podman or Docker Engine, on a machine that reaches no image registry.
  *
  * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *

@@ -3,7 +3,7 @@ import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { docBlock } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
 import { connectPostgres, type Ledger, LEDGER_TABLE, startLedger, type WireAddress } from "../postgres/mod.ts";
-import { runTool, tryTool } from "../programs.ts";
+import { runTool } from "../programs.ts";
 import { REPOSITORY_ROOT } from "../repository.ts";
 import { ensureBaseImage } from "./base_image.ts";
 import type { TestContainer } from "./engine.ts";
@@ -44,12 +44,8 @@ export async function untilInContainers<T>(
  * @returns The primary's container.
  */
 export async function untilContainersServe(containers: readonly TestContainer[]): Promise<TestContainer> {
-  for (const { name } of containers) {
-    await untilInContainers(
-      containers,
-      `${name} is healthy`,
-      async () => (await tryTool(["podman", "healthcheck", "run", name])).code === 0 || null,
-    );
+  for (const { name, isHealthy } of containers) {
+    await untilInContainers(containers, `${name} is healthy`, async () => await isHealthy() || null);
   }
   return await untilInContainers(containers, "all members count", async () => {
     const text = await containers[0]?.exec("pgraft-check", "/v1/cluster");
