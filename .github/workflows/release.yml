@@ -87,6 +87,8 @@ jobs:
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           name: jsr
+      - if: runner.os == 'Linux'
+        run: sudo apt-get update && sudo apt-get install -y rpm
       # This fails if the program has the stand-ins, and on Linux unless the compiled binary passes pgraft demo --check.
       - run: deno task release ${{ github.event_name != 'push' && '--check' || '' }}
         env:
@@ -176,6 +178,31 @@ jobs:
           sudo DEBIAN_FRONTEND=noninteractive apt-get install -y ./pgraft_*.deb postgresql-16
           /usr/bin/pgraft demo --check
 
+  rpm:
+    needs: files
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    container:
+      image: rockylinux:9
+      options: --init
+    timeout-minutes: 20
+    steps:
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: files-${{ matrix.runner }}
+      - name: Run the RPM with PGDG's PostgreSQL
+        run: |
+          : "${PGDG:?Set the repository variable PGDG_YUM_URL; see docs/releasing.md}"
+          dnf install -y "$PGDG/reporpms/EL-9-$(uname -m)/pgdg-redhat-repo-latest.noarch.rpm"
+          dnf -y module disable postgresql
+          dnf install -y ./pgraft-*.rpm "postgresql$PG_MAJOR-server" "postgresql$PG_MAJOR-contrib"
+          /usr/bin/pgraft demo --check
+        env:
+          PGDG: ${{ vars.PGDG_YUM_URL }}
+
   # The runner provides kind, kubectl and Helm.
   chart:
     needs: [prepare, image]
@@ -213,7 +240,7 @@ jobs:
   # This publishes first, so that no release is announced without its image.
   registry:
     if: github.event_name == 'push'
-    needs: [prepare, test, files, image, install, chart]
+    needs: [prepare, test, files, image, install, rpm, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
@@ -264,7 +291,7 @@ jobs:
       - name: Verify and collect the files
         run: |
           for folder in built/*; do (cd "$folder" && sha256sum --check SHA256SUMS); done
-          cp built/*/*.{tar.gz,deb} built/files-ubuntu-24.04/*.{tgz,cdx.json} release
+          cp built/*/*.{tar.gz,deb,rpm} built/files-ubuntu-24.04/*.{tgz,cdx.json} release
           cd release
           sha256sum pgraft* >SHA256SUMS
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0

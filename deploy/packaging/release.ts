@@ -14,6 +14,7 @@ import { buildDeb } from "./deb.ts";
 import { billOfMaterials, type Dependencies, readDependencies } from "./dependencies.ts";
 import { buildNpmPackage } from "./npm.ts";
 import { releaseBlockers, releaseNotes, type ReleaseSource } from "./release_rules.ts";
+import { buildRpm } from "./rpm.ts";
 import { DIST, printBuilt, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
 import { requireVersion } from "./verify.ts";
 
@@ -99,6 +100,7 @@ async function release(args: string[]): Promise<void> {
   // Elsewhere only ctl runs, and the npm package provides it.
   if (Deno.build.os === "linux") {
     await releaseDeb(built.path);
+    await buildRpm(built.path);
     await releaseBinary(built.path, { check });
   }
   await stageText(join(built.path, `pgraft-${VERSION}.cdx.json`), billOfMaterials(dependencies));

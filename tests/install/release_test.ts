@@ -9,7 +9,7 @@ import { PACKAGING } from "../wording/patterns/packaging.ts";
 
 containerTest(
   "a rehearsed release has its packages, their checksums and an SBOM",
-  ["npm", "dpkg-deb", "git"],
+  ["npm", "dpkg-deb", "git", "rpmbuild"],
   async () => {
     await using out = await createPackageFolder();
     const check = docBlock("docs/releasing.md#check", { "--check": `--check --out ${out.path}` });
@@ -20,7 +20,7 @@ containerTest(
 
     const verify = docBlock("docs/releasing.md#verify");
     const verified = await runTool(["sh", "-ec", verify], { cwd: out.path, env: { LC_ALL: "C" } });
-    assertEquals(verified.match(/\w+(?=: OK)/g), ["json", "tgz", "deb"]);
+    assertEquals(verified.match(/\w+(?=: OK)/g), ["json", "tgz", "rpm", "deb"]);
 
     const content = await runTool(["sh", "-ec", "dpkg-deb --contents *.deb"], { cwd: out.path });
     assertMatch(content, /usr\/share\/doc\/pgraft\/docs\/README\.md/);

@@ -1,7 +1,7 @@
 import { assertEquals, assertGreater } from "@std/assert";
 import { existsSync, globSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { packagedDocuments } from "../../../deploy/packaging/deb.ts";
+import { packagedDocuments } from "../../../deploy/packaging/content.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const SKIPPED = /^(?:\..*|node_modules|dist|coverage)$/;
