@@ -90,6 +90,7 @@ export async function admit(
   const admission: Admission = {
     attempt,
     nodeId,
+    name: node.members().some(({ name }) => name === request.preferredName) ? undefined : request.preferredName,
     clusterName: node.clusterName,
     peers: node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
     superuser: postgresql.superuser,

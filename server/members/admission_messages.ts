@@ -11,14 +11,16 @@ import { MACHINE } from "../postgres/tuning.ts";
 
 /** A value that `pgraft init` writes to the configuration file as root. A line break would inject a setting. */
 const SINGLE_LINE = v.pipe(v.string(), v.regex(/^.+$/));
-const PLACE_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
-const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME, isReplica: v.optional(v.literal(true)) });
+const OPTIONAL_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
+const PLACE = v.object({ zone: OPTIONAL_NAME, site: OPTIONAL_NAME, isReplica: v.optional(v.literal(true)) });
 
 /** What a new node sends, encrypted with its token. */
 export const ADMISSION_REQUEST = v.object({
   /** The same in every retry of one `pgraft init`. */
   attempt: v.pipe(v.string(), v.uuid()),
   name: v.optional(v.string()),
+  /** The name that it takes if it has no `name`, and no member has this one. */
+  preferredName: OPTIONAL_NAME,
   raftAddress: v.string(),
   /** Its resources, which are checked against the cluster's PostgreSQL parameters. */
   machine: v.optional(MACHINE),
@@ -38,6 +40,8 @@ export const ADMISSION = v.object({
   /** Echoes the request's `attempt`. */
   attempt: v.string(),
   nodeId: v.number(),
+  /** The preferred name, if it is free. */
+  name: OPTIONAL_NAME,
   clusterName: SINGLE_LINE,
   /** The Raft addresses of the other members. */
   peers: v.array(SINGLE_LINE),

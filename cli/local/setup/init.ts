@@ -123,7 +123,8 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   summary: "Create the configuration, secrets and certificates for a new node",
   about: [
     "Without --join, the command sets up the first node of a new cluster and prints join commands for two more. " +
-    "On a terminal, it prompts for missing values. It does not overwrite files or start the node.",
+    "On a terminal, it prompts for missing values. It does not overwrite files or start the node. " +
+    "The node is named after its host if that name is free; --node-name chooses another.",
     "--replace fails if the old node is running or is the primary. If the old node's files are on this host, they " +
     "are moved aside. A replacement inherits the zone and site. " +
     "Other new nodes require --node-zone and --node-site if the cluster uses zones and sites.",

@@ -19,6 +19,7 @@ import { JOIN_TOKEN_LIFETIME_MS } from "../schemas.ts";
 import { checkNewNode, findReplacedNode } from "./init_checks.ts";
 import { type InitializedNode, writeNode } from "./init_files.ts";
 import {
+  defaultNodeName,
   FIRST_TOKENS,
   firstNodeSettings,
   INIT_FILES,
@@ -65,7 +66,8 @@ export async function initFirstNode(
   networks: readonly string[],
   domains: readonly string[],
 ): Promise<InitializedNode> {
-  const settings = firstNodeSettings(choices, networks);
+  const name = defaultNodeName(choices, Deno.hostname());
+  const settings = { ...name && { "node.name": name }, ...firstNodeSettings(choices, networks) };
   const config = await checkNewNode(settings);
   await createConfigDirectory(choices.directory);
   const secret = generateClusterSecret();
@@ -144,14 +146,16 @@ export async function initJoiningNode(
 /** Describes this node to the cluster, and redeems the token. */
 async function requestAdmission(
   token: JoinToken,
-  { replaces, settings }: NodeChoices,
+  choices: NodeChoices,
   config: NodeConfig,
   onNote: (text: string) => Promise<void>,
 ): Promise<Admission> {
+  const { replaces, settings } = choices;
   const { managed } = config.postgresql;
   const kind = managed ? "database" : "witness";
   return await redeemJoinToken(token, {
     name: replaces ?? settings["node.name"],
+    preferredName: defaultNodeName(choices, Deno.hostname()),
     raftAddress: formatHostPort(config.raft.advertise),
     machine: managed ? await measureMachine(config) : undefined,
     place: namedPlace(config),

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { formatHostPort, isLoopback, parseHostPort } from "../../../base/mod.ts";
 import type { Locality } from "../../../pg/cluster/mod.ts";
 import type { SettingTexts } from "../../platform/config/setting_texts.ts";
-import { BOOLEAN_TYPE } from "../../platform/config/sections/value_types.ts";
+import { BOOLEAN_TYPE, NAME_TYPE } from "../../platform/config/sections/value_types.ts";
 import { NODE_SETTINGS } from "../../platform/config/settings.ts";
 import type { Admission } from "../admission_messages.ts";
 
@@ -66,6 +66,15 @@ function raftAddressOf({ host, settings }: NodeChoices): string {
  */
 function sharesMachine(host: string): boolean {
   return host.startsWith("127.") && host !== "127.0.0.1";
+}
+
+/** The short host name, if it can serve as the node's name. Otherwise the node is named after its ID. */
+export function defaultNodeName({ host }: Pick<NodeChoices, "host">, hostname: string): string | undefined {
+  const [name = ""] = hostname.split(".");
+  // Commands read digits as an ID, and "node2" may become the name of the node with that ID.
+  const isAmbiguous = /^(?:localhost|(?:node)?\d+)$/.test(name);
+  // Nodes on loopback share their host.
+  return NAME_TYPE.parse(name).ok && !isAmbiguous && !isLoopback(host) ? name : undefined;
 }
 
 /** Where a node with this address listens: everywhere, unless it is on loopback. */
@@ -167,6 +176,7 @@ export function joiningNodeSettings(
 
   const defaults: Record<string, string> = {};
   if (hasPostgres(choices)) defaults["postgresql.superuser"] = superuser;
+  if (cluster.name !== undefined) defaults["node.name"] = cluster.name;
   if (tlsNames.length > 0) defaults["raft.tls_names"] = tlsNames.join(", ");
 
   const identity: Record<string, string> = { "node.id": String(cluster.nodeId) };

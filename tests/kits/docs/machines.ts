@@ -42,6 +42,7 @@ case "$*" in
 esac`;
 
 const BOOT = `
+hostname localhost
 mount -t tmpfs -o mode=755 none /run
 mount -t tmpfs -o mode=755 none /var/lib
 mount -t tmpfs none /dev/shm
@@ -64,7 +65,7 @@ async function boot(stack: AsyncDisposableStack, name: string): Promise<ManagedP
     name,
     command: "unshare",
     args: [
-      ...["--net", "--ipc", "--pid", "--mount-proc", "--kill-child"],
+      ...["--net", "--ipc", "--uts", "--pid", "--mount-proc", "--kill-child"],
       ...["bash", "-ec", BOOT, "init", SYSTEMCTL],
       `#!/bin/sh\nexec ${PGRAFT_IN_SHELL} "$@"`,
     ],
@@ -93,7 +94,7 @@ function machineOf(init: ManagedProcess): DocMachine {
     timeout ${SCRIPT_TIMEOUT_S} bash -ec "$0" > $out 2>&1; code=$?; cat $out; exit $code`;
   const run = (script: string): Promise<string> =>
     enter(init.name, [
-      ...[`--target=${init.pid}`, "--net", "--ipc", "--mount"],
+      ...[`--target=${init.pid}`, "--net", "--ipc", "--uts", "--mount"],
       `--pid=/proc/${init.pid}/ns/pid_for_children`,
       ...["sh", "-c", capture, script],
     ]);

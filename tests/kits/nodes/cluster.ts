@@ -326,6 +326,7 @@ async function runInit(
       "--dir",
       dirname(place.configFile),
       ...words,
+      ...options.hostNameOf ? ["--node-name", `node${place.id}`] : [],
     ],
     ...flagsOf({ "postgresql-os-user": nodeAccount()?.name ?? null, ...settingsOf(root, options, place) }),
   ];
