@@ -5,9 +5,12 @@
  */
 import { readProblem } from "../ctl/api_failure.ts";
 import type { LabNode } from "../lab/node.ts";
+import type { DemoClient } from "./client.ts";
+import type { Demo } from "./demo.ts";
 
 /** The API responds to a switchover within a minute; the rest is a margin. */
 const SWITCHOVER_TIMEOUT_MS = 75_000;
+const SESSION_TIMEOUT_MS = 5000;
 
 /** The user's actions and their keys. */
 export const DEMO_ACTIONS = [
@@ -34,7 +37,7 @@ export function jsonRequest(method: string, body: object): RequestInit {
  */
 export async function performAction(
   action: ClusterAction,
-  nodes: readonly LabNode[],
+  { cluster: { nodes }, client }: Pick<Demo, "cluster" | "client">,
   primaryId?: number,
 ): Promise<string> {
   const running = nodes.filter(({ condition }) => condition === "running");
@@ -64,14 +67,24 @@ export async function performAction(
     }
     case "switchover":
       if (!running[0]) throw new Error("No node is running: bring back or thaw a node");
-      await requestSwitchover(running[0]);
-      return "switchover completed";
+      return await switchOverWithSession(running[0], client);
   }
 }
 
 function describeAction(nodes: readonly LabNode[], participle: string): string {
   const names = nodes.map(({ id }) => `node${id}`).join(", ");
   return `${names} ${nodes.length === 1 ? "was" : "were"} ${participle}`;
+}
+
+/** Switches over while a session is open. A setting tells whether it survived: the driver would reconnect silently. */
+async function switchOverWithSession(node: LabNode, client: DemoClient): Promise<string> {
+  using session = client.connect(node, "readWrite");
+  // Without a primary this fails, and the refusal of the switchover then says why.
+  const isMarked = await session.run("set demo.mark = 'kept'", SESSION_TIMEOUT_MS).then(() => true, () => false);
+  await requestSwitchover(node);
+  if (!isMarked) return "switchover completed";
+  const [row] = await session.run("show demo.mark", SESSION_TIMEOUT_MS).catch(() => []);
+  return `switchover ${row?.["demo.mark"] === "kept" ? "kept" : "lost"} an open session`;
 }
 
 async function requestSwitchover(node: LabNode): Promise<void> {

@@ -64,9 +64,9 @@ export class DemoClient {
     throw new Error(`Only ${this.measuredRows} of ${count} rows were acknowledged within ${WAIT_TIMEOUT_MS} ms`);
   }
 
-  /** Creates a session with a node's PostgreSQL, bypassing the router. The caller must dispose of it. */
-  connect({ host, ports }: LabNode): LabSession {
-    return new LabSession({ host, port: ports.postgres, user: DEMO_ROLE, pass: this.password });
+  /** Creates a session with a node's PostgreSQL, or through its router. The caller must dispose of it. */
+  connect({ host, ports }: LabNode, port: "postgres" | "readWrite" = "postgres"): LabSession {
+    return new LabSession({ host, port: ports[port], user: DEMO_ROLE, pass: this.password });
   }
 
   /** Connects to the primary. All servers are tried in parallel, because a frozen one never responds. */

@@ -161,7 +161,7 @@ export class LiveDemo {
     const view = this.#view;
     this.#actionError = "";
     try {
-      await this.#history.record(view, () => performAction(action, this.demo.cluster.nodes, view?.primary?.id));
+      await this.#history.record(view, () => performAction(action, this.demo, view?.primary?.id));
     } catch (error) {
       this.#actionError = escapeLine(messageOf(error));
       if (!this.io.outIsTerminal) await this.io.out(`${this.#actionError}\n`).catch(nullIfSystemError);

@@ -15,7 +15,7 @@ import { DEMO_ACTIONS } from "./actions.ts";
 interface ScreenNode {
   readonly id: number;
   readonly condition: LabNodeState;
-  readonly ports: Pick<NodePorts, "postgres">;
+  readonly ports: Pick<NodePorts, "postgres" | "readWrite">;
 }
 
 /** An action on the cluster, and the downtime that it caused. Only `ActionHistory` updates the mutable fields. */
@@ -61,10 +61,10 @@ export function formatSeconds(ms: number): string {
   return `${(ms / 1000).toFixed(2)} s`;
 }
 
-/** Builds a multi-host connection string that selects the primary. */
+/** Builds a connection string that lists the routers. */
 function connectionString(nodes: readonly Pick<ScreenNode, "ports">[], password: string): string {
-  const hosts = nodes.map(({ ports }) => `127.0.0.1:${ports.postgres}`);
-  return `postgresql://demo:${password}@${hosts.join(",")}/postgres?target_session_attrs=read-write`;
+  const hosts = nodes.map(({ ports }) => `127.0.0.1:${ports.readWrite}`);
+  return `postgresql://demo:${password}@${hosts.join(",")}/postgres?connect_timeout=5`;
 }
 
 function nodeRow({ id, condition, ports }: ScreenNode, view: ClusterJson | null): TableCell[] {

@@ -25,7 +25,11 @@ const PICTURE: DemoScreen = {
   root: "/tmp/pgraft-demo-1",
   password: "secret",
   webUi: { url: "http://127.0.0.1:7401/#demo&token=t", isOpen: true },
-  nodes: [1, 2, 3].map((id) => ({ id, condition: id === 1 ? "killed" : "running", ports: { postgres: 5430 + id } })),
+  nodes: [1, 2, 3].map((id) => ({
+    id,
+    condition: id === 1 ? "killed" : "running",
+    ports: { postgres: 5430 + id, readWrite: 7430 + id },
+  })),
   view: v.parse(CLUSTER_RESPONSE, sampleOf(CLUSTER_RESPONSE, BODY)),
   acknowledged: 1234,
   sinceLastRowMs: 12,

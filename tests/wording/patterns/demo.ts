@@ -17,7 +17,7 @@ export const DEMO = {
   restarted: /^ {2}node\d was restarted: T without writes; node\d is still the primary$/,
   rowCounts: /\d+ rows/g,
   runsAsNobody: /user postgres does not exist; running PostgreSQL as nobody, in \//,
-  switchedOver: /^ {2}switchover completed: T without writes; node\d is now the primary$/,
+  switchedOver: /^ {2}switchover kept an open session: T without writes; node\d is now the primary$/,
   thawed: /^ {2}node\d was thawed: T without writes; node\d is still the primary$/,
   tryCommands: "Try, in another terminal:",
 };
