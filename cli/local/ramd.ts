@@ -6,10 +6,11 @@
  *
  * @module
  */
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, quoteShellWord } from "../../base/mod.ts";
 import type { LoadConfigResult } from "../../server/platform/config/load.ts";
 import { formatCheckReport } from "../../server/platform/config/check_report.ts";
 import { CONFIG_FILE_VARIABLE, DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
+import { mayExist } from "../../server/platform/os/root_files.ts";
 import { runNode } from "../../server/run.ts";
 import type { CliContext, Outcome } from "../framework/command.ts";
 import { EXIT } from "../framework/failure.ts";
@@ -19,6 +20,24 @@ import { loadConfigAsNodeUser, nodeEnvironment } from "./load_config.ts";
 import { loadRamdConfig } from "./ramd_config.ts";
 import { parseRamdFlags, RAMD_HELP } from "./ramd_flags.ts";
 
+/** pgraft's own file comes first, because `pgraft init` or `pgraft import` has then superseded RAM's. */
+const CONFIG_FILES = [DEFAULT_CONFIG_FILE, "/etc/ramd.conf", "/etc/ramd/ramd.conf"];
+const SINGLE_NODE_ADDRESS = "127.0.0.1:7400";
+
+async function findConfigFile(): Promise<string> {
+  for (const path of CONFIG_FILES) {
+    if (await mayExist(path)) return path;
+  }
+  return DEFAULT_CONFIG_FILE;
+}
+
+/** Completes a file that names no members. That is not the default, or three such hosts would form three clusters. */
+function formatSingleNodeHint(args: readonly string[], nodeId: string, sudo: string): string {
+  const flags = ["--cluster-members", `${nodeId}@${SINGLE_NODE_ADDRESS}`, "--raft-listen", SINGLE_NODE_ADDRESS];
+  return "The file names no nodes. For several hosts, use pgraft init. For a cluster of only this one, run:\n" +
+    `  ${sudo}ramd ${[...args, ...flags].map(quoteShellWord).join(" ")}\n`;
+}
+
 /** Runs the program under the name `ramd`, whose exit code for every failure is 1. */
 export async function runRamd(args: readonly string[], context: CliContext): Outcome {
   const { io } = context;
@@ -26,7 +45,7 @@ export async function runRamd(args: readonly string[], context: CliContext): Out
   if (action === "help") return await io.out(RAMD_HELP);
   if (action === "version") return await io.out(versionText());
 
-  const path = flags.configFile ?? (io.env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
+  const path = flags.configFile ?? (io.env[CONFIG_FILE_VARIABLE] || await findConfigFile());
   const env = nodeEnvironment(context);
   async function load(): Promise<LoadConfigResult> {
     try {
@@ -56,6 +75,9 @@ export async function runRamd(args: readonly string[], context: CliContext): Out
   }
   if (!loaded.ok) {
     await io.err(formatCheckReport(loaded));
+    if (file.loneNodeId !== null && !settings.includes("--cluster-members")) {
+      await io.err(formatSingleNodeHint(args, file.loneNodeId, io.isRoot ? "sudo " : ""));
+    }
     return EXIT.failure;
   }
 

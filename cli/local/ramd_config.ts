@@ -18,6 +18,8 @@ interface RamdConfig {
   readonly loaded: LoadConfigResult;
   readonly pidFile: string | null;
   readonly daemonize: boolean;
+  /** The node's ID if the file names no members, as in RAM's example; otherwise null. */
+  readonly loneNodeId: string | null;
 }
 
 /**
@@ -56,7 +58,9 @@ export async function loadRamdConfig(path: string, args: readonly string[], env:
   const daemonize = entries.findLast(({ key }) => key === "daemonize")?.value;
   const parsedDaemonize = BOOLEAN_TYPE.parse(daemonize || "false");
   if (!parsedDaemonize.ok) throw new Error(`daemonize in ${path} must be true or false`);
+  const namesMembers = "cluster.members" in imported.settings || "cluster.join" in imported.settings;
   return {
+    loneNodeId: namesMembers ? null : imported.settings["node.id"] ?? null,
     loaded: { ...loaded, warnings },
     pidFile: pidFile || null,
     daemonize: parsedDaemonize.value,

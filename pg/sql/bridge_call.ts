@@ -92,7 +92,7 @@ DECLARE
 BEGIN
   IF current_setting('hba_file') <> current_setting('data_directory') || '/pgraft_hba.conf' THEN
     RAISE EXCEPTION 'This server was not started by pgraft, so pgraft functions are not available'
-      USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Start the server with pgraft serve.';
+      USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Create a cluster with pgraft init, or take over this server with pgraft adopt.';
   END IF;
 
   -- The bridge listens in the first socket directory, which is quoted and escaped here for libpq.

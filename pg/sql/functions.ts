@@ -32,7 +32,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       doc: "Returns true if this node is an active member. Otherwise raises an error that says what the node is " +
-        "waiting for. Initialization itself is done by `pgraft serve`.",
+        "waiting for. Initialization itself is done by `pgraft init`.",
     },
     {
       name: "pgraft_init",

@@ -43,6 +43,9 @@ import {
 import { serveRecoveryReport } from "./recovery_report.ts";
 import { beginReplacement, setReplaced } from "./replacement.ts";
 
+export const ADD_NODE_HINT =
+  "To add a node, run pgraft ctl token join here, and pgraft init --join TOKEN on the new host";
+
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;
 
@@ -164,7 +167,7 @@ export class Members {
     if (blocker !== null) throw refusal?.(blocker) ?? new Problem("bad_request", blocker);
     const { incarnation, key, place, levels } = await this.queryBootstrap({ id, address }).catch((error) => {
       const why = `Could not connect to node ${id} at ${address}: ${messageOf(error)}`;
-      throw refusal?.(why) ?? new Problem("conflict", `${why}. Start pgraft serve on that node first`);
+      throw refusal?.(why) ?? new Problem("conflict", `${why}. ${ADD_NODE_HINT}`);
     });
     refuseIf(checkNodeLevel(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place));
     // Only nodes in the primary's site vote, so a node elsewhere becomes a learner.

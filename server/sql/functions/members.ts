@@ -5,6 +5,7 @@
  * @module
  */
 import { formatHostPort, type HostPort, parseHostPort } from "../../../base/mod.ts";
+import { ADD_NODE_HINT } from "../../members/members.ts";
 import type { BootstrapPeer } from "../../members/bootstrap.ts";
 import { MEMBER_ID_RANGE } from "../../platform/config/sections/value_types.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
@@ -27,7 +28,7 @@ function requireLocalNode(context: BridgeContext, args: readonly BridgeArgument[
   throw new SqlProblem(
     "55000", // object_not_in_prerequisite_state
     `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(requested)}`,
-    "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
+    "A node's id and address are set by pgraft init. Run that on each host to create a cluster.",
   );
 }
 
@@ -73,8 +74,7 @@ function unreachable(why: string): SqlProblem {
   return new SqlProblem(
     "08001", // sqlclient_unable_to_establish_sqlconnection
     why,
-    "Start pgraft serve on the new node with join set to a member of this cluster. The node " +
-      "then joins automatically.",
+    `${ADD_NODE_HINT}.`,
   );
 }
 

@@ -1,0 +1,29 @@
+import { assertMatch } from "@std/assert";
+import { present } from "../../base/mod.ts";
+import { MACHINES_NEED, withMachines } from "../kits/docs/machines.ts";
+import { canMakeNetworks } from "../kits/nodes/mod.ts";
+
+const FILE = `[cluster]
+node_id = 1
+primary_port = 5432
+replica_ports = 5433,5434
+data_directory = /var/lib/postgresql/data
+log_level = info
+
+[replication]
+wal_level = replica
+max_wal_senders = 10
+max_replication_slots = 10`;
+
+Deno.test(`ramd finds /etc/ramd.conf, and prints the command that completes it (${MACHINES_NEED})`, {
+  ignore: !canMakeNetworks(),
+}, () =>
+  withMachines(async ({ add }) => {
+    const machine = await add("10.0.0.1");
+    await machine.run(`echo '${FILE}' > /etc/ramd.conf
+      printf '#!/bin/sh\\nexec pgraft --program-name=ramd "$@"' > /run/bin/ramd; chmod +x /run/bin/ramd`);
+    const output = await machine.run("! sudo ramd start");
+    await machine.run(`${present(/sudo ramd start .*/.exec(output), output)[0]} > /run/pgraft.log 2>&1 &`);
+    await machine.retry("grep -E 'accepting_connections|error' /run/pgraft.log");
+    assertMatch(await machine.run("pgraft --program-name=ramctrl status"), /primary/);
+  }));
