@@ -14,6 +14,7 @@ import { fetchCurrentCluster, servesAs } from "../members.ts";
 import { waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
 import { findingLines } from "./findings.ts";
+import { verdictOf } from "./status.ts";
 
 /** Lists the findings (the cluster's own diagnoses) that make it unhealthy. Warnings and notices do not. */
 function healthProblems({ findings }: ClusterJson): string[] {
@@ -53,7 +54,7 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
     about: [
       "Exits with code 0 only if there are no problems: the cluster is writable, every node is in service, " +
       "failover is not paused, backups work if configured, and no resource has run out or expired. Warnings are " +
-      "also printed.",
+      "also printed, and affect the verdict as in pgraft ctl status, but not the exit code.",
     ],
     examples: { "pgraft ctl health": "Check the health of the cluster" },
     options: { wait: flagOption("Wait until the cluster is healthy, up to --timeout") },
@@ -64,7 +65,7 @@ export const HEALTH_COMMANDS: readonly CliCommand[] = [
 
       const details = findingLines(cluster.findings.filter(({ severity }) => severity !== "notice"), session);
       if (cluster.backup) details.unshift(escapeLine(cluster.backup.text));
-      const lines = [healthy ? "Healthy" : "Not healthy", ...details.map((line) => `  ${line}`)];
+      const lines = [verdictOf(cluster), ...details.map((line) => `  ${line}`)];
       await session.print({ healthy, problems, findings: cluster.findings }, lines);
 
       // This takes precedence, because without a quorum the node's findings may be out of date.

@@ -41,10 +41,10 @@ const COLUMNS = [
 const WIDE_COLUMNS = ["TIMELINE", "RAFT", "LAST CONTACT"];
 
 const VERDICTS = {
-  healthy: { prefix: "Healthy. ", style: "green" },
-  unknown: { prefix: "", style: "green" },
-  in_progress: { prefix: "Operation in progress. ", style: "yellow" },
-  degraded: { prefix: "Needs attention. ", style: "yellow" },
+  healthy: { text: "Healthy", style: "green" },
+  unknown: { text: "Fault tolerance is unknown", style: "green" },
+  in_progress: { text: "Operation in progress", style: "yellow" },
+  degraded: { text: "Needs attention", style: "yellow" },
 } as const;
 
 function roleCell({ kind, role, read_replica }: MemberJson): string {
@@ -91,6 +91,11 @@ function assessHealth({ service, findings }: ClusterJson): keyof typeof VERDICTS
   return "healthy";
 }
 
+/** The verdict with which `ctl status` and `ctl health` both begin. */
+export function verdictOf(cluster: ClusterJson): string {
+  return VERDICTS[assessHealth(cluster)].text;
+}
+
 function describeService(cluster: ClusterJson): string {
   if (cluster.service) return cluster.service.text;
   return cluster.has_quorum
@@ -101,7 +106,9 @@ function describeService(cluster: ClusterJson): string {
 /** Formats the first line: whether the cluster is healthy, and whether clients can write. */
 function verdictLine(cluster: ClusterJson, paint: Paint): string {
   const health = assessHealth(cluster);
-  const { prefix, style } = VERDICTS[health];
+  const { text, style } = VERDICTS[health];
+  // The description of the service already says what is unknown.
+  const prefix = health === "unknown" ? "" : `${text}. `;
   const service = escapeLine(describeService(cluster));
   if (isWritable(cluster)) return paint(style, prefix + service);
 

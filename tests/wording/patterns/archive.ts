@@ -4,7 +4,7 @@ export const ARCHIVE = {
   abandonedTimelines: /abandoned timeline .* --time (\S+) or --timeline (\d+)$/gm,
   aheadOfSurvivor: /contains commits up to .*(is ahead of|unknown to).*pgraft restore.*--skip-archive/s,
   anythingSkipped: /continues without/,
-  backlogExceeded: /Not healthy[^]*is missing WAL .* max_backlog/,
+  backlogExceeded: /Needs attention[^]*is missing WAL .* max_backlog/,
   chooseArchive: (archive: string | undefined): RegExp => new RegExp(`with --archive:[^]*archive ${archive}: `),
   claim: (archive: string | undefined): string => `ownership of archive ${archive}`,
   claimLost: /Waiting for the first base backup.*lost ownership/,

@@ -2,7 +2,7 @@
 export const BACKUP = {
   corruptPage: /is complete, but contains a corrupt page/,
   corruptionInHealth: (nodeId: number, path: string): RegExp =>
-    new RegExp(`Not healthy.*node${nodeId}: .*${path}`, "s"),
+    new RegExp(`Needs attention.*node${nodeId}: .*${path}`, "s"),
   databaseMoved: /was moved to another tablespace/,
   differsFromCatalog: /does not match the backup catalog/,
   firstPartDamaged: /00000000 is corrupted/,
@@ -42,7 +42,7 @@ export const BACKUP = {
   templateChanged: /template, and then changed or dropped/,
   testInconclusive: /^The last test restore did not finish and is inconclusive/,
   testRestoreFailed: /A test restore has failed/,
-  testRestoreFailedInHealth: /Not healthy[^]*A test restore has failed/,
+  testRestoreFailedInHealth: /Needs attention[^]*A test restore has failed/,
   testedByReadingOnly: /^Restorable to .*, tested .* \(integrity check only\)$/,
   thousandsOfPagesVerified: /\d{4} page checksums were verified/,
   unknownKey: /unknown key/,
