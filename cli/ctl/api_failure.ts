@@ -19,6 +19,14 @@ const FAILURE_KINDS: ReadonlyMap<string, FailureKind> = new Map([
   ["forbidden", "denied"],
 ]);
 
+/** Any node would respond in the same way, so the code and the request's origin would only distract. */
+const ORDINARY_REJECTIONS: ReadonlySet<string> = new Set([
+  "bad_request",
+  "conflict",
+  "not_found",
+  "precondition_failed",
+]);
+
 /** Hints for the user, by error code. */
 const ADVICE: ReadonlyMap<string, string> = new Map([
   [
@@ -35,6 +43,7 @@ const ADVICE: ReadonlyMap<string, string> = new Map([
 /** Hints for a user who cannot connect to the Unix socket. */
 export const SOCKET_ADVICE: readonly string[] = [
   "Is pgraft running? Specify its configuration file with --config FILE, or its socket with --api PATH",
+  "If this host is not a node yet, run sudo pgraft init",
   "Only root (use sudo), the OS user that runs pgraft, and the group in api.socket_group can use the socket",
   "To connect over TCP, use --api HOST:PORT and --token-file FILE",
 ];
@@ -69,6 +78,7 @@ function hintsFor({ code, body }: ProblemResponse, address: string, extraHints: 
 
   const advice = ADVICE.get(code);
   if (advice !== undefined) hints.push(advice);
+  if (ORDINARY_REJECTIONS.has(code)) return hints;
   const origin = body.request_id ? `${address}, request ${body.request_id}` : address;
   return [...hints, `Reported by ${origin}`];
 }
@@ -81,7 +91,8 @@ export class ApiFailure extends CommandFailure {
   constructor(readonly problem: ProblemResponse, address: string, extraHints: readonly string[] = []) {
     const { status, code, detail } = problem;
     const hints = hintsFor(problem, address, extraHints);
-    super(`${detail} (${code || status})`, EXIT_CODES.get(code) ?? EXIT.failure, hints, FAILURE_KINDS.get(code));
+    const message = ORDINARY_REJECTIONS.has(code) ? detail : `${detail} (${code || status})`;
+    super(message, EXIT_CODES.get(code) ?? EXIT.failure, hints, FAILURE_KINDS.get(code));
     this.#address = address;
     this.#extraHints = extraHints;
   }

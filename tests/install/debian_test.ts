@@ -4,7 +4,7 @@ import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
-import { bootThreeMachines, runOnMachine as sh } from "./systemd_machines.ts";
+import { bootThreeMachines, retryOnMachine, runOnMachine as sh } from "./systemd_machines.ts";
 import { HEALTH } from "../wording/patterns/health.ts";
 
 type Machines = readonly [TestContainer, ...TestContainer[]];
@@ -61,7 +61,8 @@ async function install(machine: TestContainer): Promise<void> {
 
 async function refusesToStart([machine]: Machines): Promise<void> {
   assertEquals(await sh(machine, "systemd-analyze verify pgraft.service 2>&1"), "");
-  await assertRejects(() => sh(machine, "systemctl start pgraft"), Error, "Assertion failed");
+  await assertRejects(() => sh(machine, "systemctl start pgraft"));
+  await retryOnMachine(machine, "systemctl status pgraft | grep 'pgraft init'");
   await sh(machine, "cp /usr/share/pgraft/pgraft.conf.sample /etc/pgraft/pgraft.conf");
   await assertRejects(() => sh(machine, "systemctl start pgraft"));
   assertEquals(await property(machine, "ActiveState"), "failed");

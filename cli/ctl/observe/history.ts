@@ -101,6 +101,7 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
     "was not selected. Lines below the table show the WAL that nodes discarded to follow the new primary. " +
     "Discarding unacknowledged WAL is harmless: no client was told that those transactions committed. " +
     '"Possibly lost" means that acknowledged commits may be missing.',
+    "For outages without a change of primary, such as a lost quorum, see pgraft ctl logs events.",
   ],
   examples: {
     "pgraft ctl history": "List recent failovers and switchovers",

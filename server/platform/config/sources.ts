@@ -112,7 +112,9 @@ export async function readFileLayer(
 
   if (text === null) {
     // The default file is optional, because flags and the environment can configure a node completely.
-    return explicitPath === null ? { assignments: [] } : failed("File does not exist");
+    return explicitPath === null
+      ? { assignments: [] }
+      : failed("File does not exist; to set up a new node, run pgraft init");
   }
   if (text.length > MAX_FILE_LENGTH) return failed("The configuration file is larger than 1 MB");
 

@@ -1,7 +1,7 @@
 /** Prompts, results and errors of `pgraft ctl`. */
 export const CTL = {
   alreadyBootstrapped: /is already bootstrapped/,
-  cancelRefusedDuringCommit: /is waiting for synchronous standbys.*\(conflict\)/,
+  cancelRefusedDuringCommit: /is waiting for synchronous standbys/,
   commitNotRolledBack: /The commit is not rolled back/,
   declinedThenPasswordPrompt: /Canceled; nothing was changed *\nNew password:/,
   jobCancelled: /Canceled before/,

@@ -23,6 +23,11 @@ function problemDraft({ severity, code, title, text }: BackupProblem, { primary,
   switch (code) {
     case "backup_repository":
       return { ...draft, command: "pgraft ctl backup setup REPOSITORY" };
+    case "backup_copy_damaged":
+    case "backup_test_failed":
+    case "backup_test_overdue":
+    case "backup_untested":
+      return { ...draft, command: "pgraft ctl backup verify" };
     case "backup_behind":
       // The archive cannot advance while the cluster accepts no writes.
       return { ...draft, causes: WRITES_STOP };
