@@ -1,7 +1,8 @@
 /**
  * The program runs from source, as a bundle, or as that bundle compiled into a binary. This module holds all that
- * differs between them. A binary is its own runtime and runs no other script. It carries its modules in memory, at
- * `file:` URLs that do not exist on disk.
+ * differs between them. A binary is its own runtime. It carries its modules in memory, at `file:` URLs that do not exist
+ * on disk. Deno's internal environment variables can make it run any script, so it must never get file capabilities,
+ * or a sudo rule that keeps the environment.
  *
  * @module
  */

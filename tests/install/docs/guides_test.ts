@@ -34,11 +34,11 @@ async function getStarted([one, two]: Machines): Promise<void> {
   await one.retry(HEALTHY);
 }
 
-async function runReadmeExamples([one]: Machines): Promise<void> {
+async function runSqlExamples([one]: Machines): Promise<void> {
   const psql = "sudo -u postgres psql -h /var/lib/pgraft/run -v ON_ERROR_STOP=1";
-  const output = await one.run(`${psql} <<'SQL'\n${docBlock("README.md#sql")}SQL`);
+  const output = await one.run(`${psql} <<'SQL'\n${docBlock("docs/reference/sql.md#overview")}SQL`);
   assertMatch(output, /primary[^]*\(3 rows\)[^]*pgraft_get_term/);
-  assertMatch(await one.run(docBlock("README.md#kv")), /^ blue$/m);
+  assertMatch(await one.run(docBlock("docs/reference/sql.md#first-key")), /^ blue$/m);
 }
 
 async function connect([one]: Machines): Promise<void> {
@@ -59,7 +59,7 @@ Deno.test(
       const machines = await setUp(network);
       const passed = [
         await t.step("getting started", () => getStarted(machines)),
-        await t.step("the README's SQL and key-value examples", () => runReadmeExamples(machines)),
+        await t.step("the README's SQL and key-value examples", () => runSqlExamples(machines)),
         await t.step("the commands on a member", (t) => followGuides(t, { prefix: "node", run: machines[0].run })),
         await t.step("logins and tokens", () => connect(machines)),
       ];

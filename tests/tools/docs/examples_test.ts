@@ -39,8 +39,8 @@ Deno.test("docs/examples/distributed.ts does so over files, and again on what it
   }
 });
 
-Deno.test("the README's Raft example increments the counter", async () => {
-  const command = ["env", "NO_COLOR=1", Deno.execPath(), "eval", docBlock("README.md#raft")];
+Deno.test("the first Raft example increments the counter", async () => {
+  const command = ["env", "NO_COLOR=1", Deno.execPath(), "eval", docBlock("docs/reference/raft-library.md#raft")];
   assertEquals(await runTool(command, { cwd: REPOSITORY_ROOT }), "5");
 });
 
@@ -50,6 +50,7 @@ Deno.test("the README and the quick start repeat the commands that the installat
     "README.md#first": "docs/start/quick-start.md#first",
     "README.md#join": "docs/start/quick-start.md#join",
     "README.md#status": "docs/start/quick-start.md#status",
+    "README.md#router": "docs/operate/connect.md#router-init",
     "README.md#deb": "docs/releasing.md#deb",
     "docs/start/quick-start.md#deb": "docs/releasing.md#deb",
     "docs/start/quick-start.md#demo": "README.md#demo",
