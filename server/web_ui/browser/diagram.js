@@ -21,9 +21,7 @@ import { h, tag } from "./core/dom.js";
 import { byId } from "./core/format.js";
 
 /** With less width than this for each node, the nodes form a column. */
-const MIN_ROW_PITCH = 9;
-/** A narrower card must be taller, because its text wraps. */
-const WIDE_CARD = 10;
+const MIN_ROW_PITCH = 13;
 const LABEL_WIDTH = 5.6;
 const CORNER = 0.7;
 const AREA_GAP = 0.15;
@@ -58,7 +56,8 @@ const READS_OFFSET = 1.5;
  */
 function rowGrid(pitch) {
   const cardLength = Math.min(14, pitch - 1);
-  const cardEnd = cardLength < WIDE_CARD ? 14.6 : 12.6;
+  // The role and the note may each wrap once.
+  const cardEnd = 14.6;
   return {
     point: (along, across) => [along, across],
     pitch,
@@ -84,8 +83,8 @@ function columnGrid(width, buses) {
   const margin = Math.max(4.4, width / 4.5);
   return {
     point: (along, across) => [across, along],
-    pitch: 9,
-    cardLength: 8.2,
+    pitch: 9.8,
+    cardLength: 9,
     routerLength: 2.6,
     routerEnd: 4,
     cardStart: margin + 1,
