@@ -14,8 +14,8 @@ export const DOCKER_PROGRAMS = ["docker", "dockerd", "docker-compose"];
 /** It outlives the tests, as Podman's storage does, so that the image's layers are cached. */
 const DOCKER_DATA = "/var/tmp/pgraft-test-docker";
 
-/** These leave the machine's firewall alone. Containers then reach only each other, and resolve only each other. */
-const DOCKERD_FLAGS = ["--bridge=none", "--iptables=false", "--ip-forward=false", "--ip-masq=false", "--dns=127.0.0.1"];
+/** These leave the machine's firewall alone. Containers then reach only each other. */
+const DOCKERD_FLAGS = ["--bridge=none", "--iptables=false", "--ip-forward=false", "--ip-masq=false"];
 
 /** A shell in which `docker` talks to an engine of its own, and `docker compose` is Docker's own program. */
 export interface DockerShell extends AsyncDisposable {
@@ -29,24 +29,24 @@ export interface DockerShell extends AsyncDisposable {
   container(service: string): TestContainer;
 }
 
-function engineCommand(engine: "docker" | "podman", directory: string, host: string): Deno.Command {
-  const quiet = { stdout: "null", stderr: "null" } as const;
-  if (engine === "podman") {
-    return new Deno.Command("podman", { args: ["system", "service", "--time=0", host], ...quiet });
-  }
-  const paths = [`--data-root=${DOCKER_DATA}`, `--exec-root=${directory}/exec`, `--pidfile=${directory}/engine.pid`];
-  // In a mount namespace, because the daemon leaves mounts behind.
-  return new Deno.Command("unshare", {
-    args: ["--mount", findProgram("dockerd"), `--host=${host}`, ...paths, ...DOCKERD_FLAGS],
-    ...quiet,
-  });
+/** Starts an engine, and waits for its socket. `flags` are for dockerd. */
+async function startEngine(engine: "docker" | "podman", socket: string, ...flags: string[]): Promise<AsyncDisposable> {
+  await using stack = new AsyncDisposableStack();
+  const paths = [`--data-root=${DOCKER_DATA}`, `--exec-root=${socket}.exec`, `--pidfile=${socket}.pid`];
+  // dockerd gets a mount namespace, because it leaves mounts behind.
+  const [program = "", ...args] = engine === "podman"
+    ? ["podman", "system", "service", "--time=0", `unix://${socket}`]
+    : ["unshare", "--mount", findProgram("dockerd"), `--host=unix://${socket}`, ...paths, ...DOCKERD_FLAGS, ...flags];
+  stack.use(new Deno.Command(program, { args, stdout: "null", stderr: "null" }).spawn());
+  await until(async () => await pathExists(socket) || null, { what: "the engine's API listens" });
+  return stack.move();
 }
 
 /** The script that builds the image with the documented command, from the stand-in base. */
 async function dockerBuildScript(): Promise<string> {
   const base = await ensureBaseImage();
   const build = docBlock("docs/start/docker.md#build", {
-    "docker build": `DOCKER_BUILDKIT=1 docker build --network host --build-arg BASE=${base}`,
+    "docker build": `docker build --network host --build-arg BASE=${base}`,
     "pgraft:17": TEST_IMAGE,
   });
   return `docker image inspect ${base} || podman save ${base} | docker load
@@ -78,8 +78,6 @@ export async function openDockerShell(
   }
   const socket = join(directory, "engine.sock");
   const host = `unix://${socket}`;
-  stack.use(engineCommand(engine, directory, host).spawn());
-  await until(async () => await pathExists(socket) || null, { what: "the engine's API listens" });
   const project = uniqueEngineName();
   const env = {
     PATH: `${directory}:${Deno.env.get("PATH")}`,
@@ -90,8 +88,14 @@ export async function openDockerShell(
     ...variables,
   };
   const run = (script: string): Promise<string> => runTool(["bash", "-ec", script], { cwd: directory, env });
-  if (engine === "docker") await run(await dockerBuildScript());
-  else await buildTestImage();
+  if (engine === "docker") {
+    await using _builder = await startEngine(engine, socket);
+    await run(await dockerBuildScript());
+  } else {
+    await buildTestImage();
+  }
+  // Unlike those of the build, lookups of a killed container's name must not leave the machine.
+  stack.use(await startEngine(engine, socket, "--dns=127.0.0.1"));
   stack.defer(async () => {
     await run("POSTGRES_PASSWORD=- PGRAFT_SECRET=- docker compose down --volumes --timeout 0");
   });
