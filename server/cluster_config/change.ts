@@ -10,8 +10,9 @@ import { didYouMean, findNearestWord } from "../../base/mod.ts";
 import { addConfig, type ConfigVersion, newestConfig, type SyncMode, zonesOf } from "../../pg/cluster/mod.ts";
 import { librariesOf } from "../../pg/instance/mod.ts";
 import { type Ha, proposeRequest } from "../ha/ha.ts";
-import { whyHostIsUncertifiable } from "../members/credentials/node_certificate.ts";
 import { Problem } from "../platform/http/problem.ts";
+import { certificationPath } from "../platform/tls/chain.ts";
+import { checkNameConstraints } from "../platform/tls/name_constraints.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { MemberResponses } from "../platform/member_call.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
@@ -97,7 +98,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
     // The cheap local checks run before the round trip to every node.
     refuseUnsafeValues(changes);
     refuseZoneSettings(ha, current, next);
-    await refusePublicHost(ha, changes);
+    refusePublicHost(ha, changes);
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
         "conflict",
@@ -171,9 +172,15 @@ function refuseUnsafeValues(changes: readonly ParameterDifference[]): void {
 }
 
 /** Throws if the nodes could not add a new `router.public_host` to their certificates. */
-async function refusePublicHost(ha: Ha, changes: readonly ParameterDifference[]): Promise<void> {
+function refusePublicHost({ node }: Ha, changes: readonly ParameterDifference[]): void {
   const host = changes.find(({ name }) => name === "router.public_host")?.to;
-  const why = host && await whyHostIsUncertifiable(ha.node.config, host);
+  const { postgresql, raft } = node.config;
+  const hasOperatorsCertificate = postgresql.managed && postgresql.tlsCert !== raft.tlsCert;
+  const material = node.credentials.certificates.peers?.current();
+  if (!host || !material || hasOperatorsCertificate) return;
+
+  const [, issuer] = certificationPath(material);
+  const why = issuer && checkNameConstraints(issuer, [host]);
   if (why) throw new Problem("bad_request", why);
 }
 

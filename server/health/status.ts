@@ -105,7 +105,7 @@ function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJso
   return {
     ...identity,
     ...failureDomains,
-    ...isReplica && { read_replica: true },
+    read_replica: isReplica,
     role: "none",
     state: isReachable ? "running" : "stopped",
     raft: raftRoleOf(ha.node, raft, member),

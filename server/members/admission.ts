@@ -21,7 +21,7 @@ import { checkIntroduction } from "./admission_checks.ts";
 import { type Admission, ADMISSION_REQUEST, type AdmissionRequest } from "./admission_messages.ts";
 import { decryptJoinMessage, encryptJoinMessage, joinTokenExpiryMs, joinTokenKey } from "./credentials/join_token.ts";
 import { USED_JOIN_TOKENS, type UseJoinToken } from "./credentials/join_token_state.ts";
-import { checkNameConstraints } from "./credentials/name_constraints.ts";
+import { checkNameConstraints } from "../platform/tls/name_constraints.ts";
 import { type LocalCa, readLocalCa } from "./credentials/node_certificate.ts";
 import type { Members } from "./members.ts";
 import { checkReplaceable } from "./replacement.ts";

@@ -16,8 +16,8 @@ import {
   type X509Certificate,
 } from "node:crypto";
 import { ipBytes } from "../../../base/mod.ts";
-import { der, DER_TAG, derContent, sequence } from "./der.ts";
-import { encodeNameConstraint } from "./name_constraints.ts";
+import { der, DER_TAG, derContent, sequence } from "../../platform/tls/der.ts";
+import { encodeNameConstraint } from "../../platform/tls/name_constraints.ts";
 import {
   commonName,
   encodedSubjectOf,
@@ -27,7 +27,7 @@ import {
   publicKeyOf,
   signCertificate,
   TRUE,
-} from "./x509.ts";
+} from "../../platform/tls/x509.ts";
 
 /** The curve of all keys: P-256, which every TLS library supports. */
 export const KEY_CURVE = "prime256v1";

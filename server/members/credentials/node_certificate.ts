@@ -10,7 +10,7 @@ import { readSecretFile } from "../../platform/config/secret_file.ts";
 import { parseCertificates } from "../../platform/tls/files.ts";
 import { createAutoTlsFiles } from "./auto_tls.ts";
 import { type ClusterCa, isCertificateCurrent, issueNodeCertificate, KEY_CURVE } from "./certificates.ts";
-import { checkNameConstraints } from "./name_constraints.ts";
+import { checkNameConstraints } from "../../platform/tls/name_constraints.ts";
 import { pinOf } from "./join_token.ts";
 
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
@@ -74,14 +74,6 @@ function certificateHosts({ raft, api, postgresql, router }: NodeConfig, ca: Loc
   const optional = [DNS_NAME.test(hostname) ? hostname : null, router.publicHost].filter((host) => host !== null);
   hosts.push(...optional.filter((host) => checkNameConstraints(ca, [host]) === null));
   return [...new Set([...hosts, "localhost", "127.0.0.1"])];
-}
-
-/** Says why the routers' certificates could not cover a host; null if they could, or if the operator issues them. */
-export async function whyHostIsUncertifiable(config: NodeConfig, host: string): Promise<string | null> {
-  const { postgresql, raft } = config;
-  if (postgresql.managed && postgresql.tlsCert !== raft.tlsCert) return null;
-  const ca = await readLocalCa(config);
-  return ca && checkNameConstraints(ca, [host]);
 }
 
 /** Issues the node's certificate if one is due. */

@@ -67,7 +67,8 @@ export async function initFirstNode(
   domains: readonly string[],
 ): Promise<InitializedNode> {
   const name = defaultNodeName(choices, Deno.hostname());
-  const settings = { ...name && { "node.name": name }, ...firstNodeSettings(choices, networks) };
+  const settings = { ...firstNodeSettings(choices, networks) };
+  if (name !== undefined) settings["node.name"] ??= name;
   const config = await checkNewNode(settings);
   await createConfigDirectory(choices.directory);
   const secret = generateClusterSecret();

@@ -156,9 +156,8 @@ function checkHbaRules({ hba, access, authority }: SentRoutes, address: string, 
   const rules = parseHba(newest?.[1] ?? access.hba).filter(({ method }) => method !== "reject");
   if (rules.some((rule) => matchHbaAddress(rule.address, origin) !== "no")) return null;
 
-  const rule = `${authority === null ? "host" : "hostssl"} all all ${address}/${
-    8 * origin.address.length
-  } scram-sha-256`;
+  const network = `${address}/${8 * origin.address.length}`;
+  const rule = `${authority === null ? "host" : "hostssl"} all all ${network} scram-sha-256`;
   const name = `router_${address.replaceAll(/\W/g, "_")}`;
   return `No pg_hba rule allows this host, so logins will fail. To add one, run on a node: ` +
     `pgraft ctl config hba add ${name} '${rule}'`;

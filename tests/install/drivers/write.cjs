@@ -29,12 +29,9 @@ const DRIVERS = {
   },
 };
 
-async function main() {
-  const write = await DRIVERS[name]();
+Promise.resolve(DRIVERS[name]()).then(async (write) => {
   while (true) {
     await write().then(() => stdout.write("ok\n"), report);
     await setTimeout(200);
   }
-}
-
-main().catch(report);
+}).catch(report);

@@ -143,6 +143,7 @@ const ALL_BACKENDS = [...Array(100).keys()];
 
 /** The settings of a router that runs without a node. */
 export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
+  publicHost: null,
   readWrite: { host: HOST, port: 0 },
   readOnly: { host: HOST, port: 0 },
   threads: 1,
