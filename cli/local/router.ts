@@ -4,8 +4,9 @@
  * @module
  */
 import { resolve } from "node:path";
-import { quoteShellWord } from "../../base/mod.ts";
+import { findAccount, type OsAccount, quoteShellWord } from "../../base/mod.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
+import { commandFailure } from "../framework/failure.ts";
 import { requiredOption, valueOption } from "../framework/options.ts";
 import { escapeLine } from "../framework/text.ts";
 import { DIRECTORY_TYPE, textType } from "../framework/value_types.ts";
@@ -13,6 +14,7 @@ import { parseRouterOptions, ROUTER_OPTIONS } from "./router_options.ts";
 
 /** Where `pgraft-router.service` expects its files. */
 const SERVICE_DIRECTORY = "/etc/pgraft-router";
+const SERVICE_USER = "pgraft-router";
 
 export const ROUTER_COMMAND: CliCommand = defineCommand({
   path: "router",
@@ -50,12 +52,22 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
   },
 });
 
+function requireServiceAccount({ isRoot }: { readonly isRoot: boolean }): OsAccount {
+  if (!isRoot) throw commandFailure("Only root can set up the router service", "Use sudo, or specify --dir");
+  const account = findAccount(SERVICE_USER);
+  if (account) return account;
+  throw commandFailure(
+    `The OS user ${SERVICE_USER} does not exist`,
+    "Install the Debian package or the RPM, or specify --dir",
+  );
+}
+
 function formatStartLines(directory: string): string[] {
   if (directory === SERVICE_DIRECTORY) {
     return [
       "Start the router:",
       "  sudo systemctl enable --now pgraft-router",
-      "If it is already running, use sudo systemctl restart pgraft-router instead.",
+      "A running router reads the new token. Restart it only if it can reach none of its nodes.",
     ];
   }
   return [
@@ -82,7 +94,8 @@ export const ROUTER_INIT_COMMAND: CliCommand = defineCommand({
   run: async ({ options }, { io }) => {
     const { initRouter } = await import("../../server/router/standalone/init.ts");
     const directory = resolve(options.dir ?? SERVICE_DIRECTORY);
-    const warnings = await initRouter(options.token, directory);
+    const reader = directory === SERVICE_DIRECTORY ? requireServiceAccount(io) : null;
+    const warnings = await initRouter(options.token, directory, reader);
     const lines = [
       `The router's files are in ${directory}.`,
       "",

@@ -12,6 +12,7 @@ License: Apache-2.0
 AutoReqProv: no
 # PostgreSQL is not required, because an application's host runs only the router. Its package creates the user postgres.
 Requires: coreutils, glibc >= 2.27, libgcc, libssl.so.3()(64bit), util-linux
+Requires(pre): shadow-utils
 Suggests: rclone
 
 %description
@@ -23,6 +24,10 @@ The services start only when they are configured and enabled.
 
 %install
 cp -a %{content}/. %{buildroot}
+
+%pre
+getent passwd pgraft-router >/dev/null ||
+  useradd --system --user-group --home-dir /var/lib/pgraft-router --shell /usr/sbin/nologin pgraft-router
 
 %post
 if [ -d /run/systemd/system ]; then

@@ -36,8 +36,9 @@ async function hasContent(machine: TestContainer): Promise<void> {
   assertEquals(["/usr", "/usr/bin", "/usr/lib"].filter((path) => files.includes(path)), []);
   assertEquals(
     (await sh(machine, "rpm -qR pgraft | grep -v ^rpmlib | uniq")).split("\n"),
-    ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "util-linux"],
+    ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "shadow-utils", "util-linux"],
   );
+  await sh(machine, "id pgraft-router");
   assertEquals(await sh(machine, "systemctl is-enabled pgraft pgraft-router || true"), "disabled\ndisabled");
 }
 

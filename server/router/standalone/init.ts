@@ -16,6 +16,7 @@ import {
   formatHostPort,
   type HostPort,
   messageOf,
+  type OsAccount,
   parseHostPort,
   present,
   quoteShellWord,
@@ -24,7 +25,7 @@ import {
   writePrivateFile,
 } from "../../../base/mod.ts";
 import { matchHbaAddress, parseHba } from "../../../pg/protocol/mod.ts";
-import { createConfigDirectory } from "../../platform/os/root_files.ts";
+import { chownToAccount, createConfigDirectory } from "../../platform/os/root_files.ts";
 import { LEVELS } from "../../platform/state/level.ts";
 import { LocalNetworks } from "../data_path/local_networks.ts";
 import type { RouterUpdate, SentRoutes } from "../router_update.ts";
@@ -45,9 +46,10 @@ interface Contact {
 /**
  * Writes the router's files, replacing earlier ones. Returns warnings about what would keep clients from logging in.
  *
+ * @param reader The user that runs the router, if root sets it up for another.
  * @throws {Error} If no node accepts the token. Nothing is written then.
  */
-export async function initRouter(tokenText: string, directory: string): Promise<string[]> {
+export async function initRouter(tokenText: string, directory: string, reader: OsAccount | null): Promise<string[]> {
   const token = parseRouterToken(tokenText);
   const { ca, routes } = await contactCluster(token);
   const warnings = await Promise.all(routes.table.servers.map((server) => checkServer(server, routes)));
@@ -60,7 +62,12 @@ export async function initRouter(tokenText: string, directory: string): Promise<
     await Deno.chmod(caFile, 0o644);
     environment.push(`PGRAFT_ROUTER_CA_FILE=${quoteShellWord(caFile)}`);
   }
-  await writePrivateFile(join(directory, "token"), `${token.apiToken}\n`);
+  const tokenFile = join(directory, "token");
+  await writePrivateFile(tokenFile, `${token.apiToken}\n`);
+  if (reader) {
+    chownToAccount(tokenFile, { ...reader, uid: 0 });
+    await Deno.chmod(tokenFile, 0o640);
+  }
   await writePrivateFile(join(directory, "cluster.env"), `${environment.join("\n")}\n`);
   return [...new Set(warnings)].filter((warning) => warning !== null);
 }
