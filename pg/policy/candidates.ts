@@ -87,7 +87,9 @@ export function selectCandidates(
   });
 
   // Each set is contained in the next. Try the smallest first, and each first without the nodes that need recovery.
-  const choices = [likelyToOpen, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
+  const withReplicas = [likelyToOpen, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
+  // Nothing checks the links to a read replica, so a catch-up from one might never finish (R52).
+  const choices = withReplicas.flatMap((subset) => [subset.filter(({ member }) => !member.isReplica), subset]);
   const suffices = (subset: readonly SealedMember[]): boolean => {
     const coversRules = uncoveredRules(state, [...subset.map(toSealedAt), ...others]).length === 0;
     // The Raft log records a position that k standbys had flushed. A winner below it would lose commits (R38).

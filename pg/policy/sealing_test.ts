@@ -70,6 +70,13 @@ Deno.test("an ineligible member covers and is a source, and the best of the othe
   assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), under), ["grant", 2]);
 });
 
+Deno.test("a failover waits for a read replica's WAL only if a commit may depend on it (R52)", () => {
+  const members = membersById(member(1), member(2), member(3), { ...member(4), isReplica: true });
+  assertEquals(outcome(membersSealedAt({ 2: 80, 3: 70, 4: 100 }), sealingState({ members })), ["grant", 2]);
+  const stillNamed = sealingState({ members, rules: [rule([2, 3, 4], 2)] });
+  assertEquals(outcome(membersSealedAt({ 2: 80, 4: 100 }), stillNamed), ["catch_up", 2]);
+});
+
 Deno.test("a target that streams is not changed for another one (R16)", () => {
   const state = fiveNodes({ 5: { nofailover: true } });
   const first = membersSealedAt({ 2: 80, 3: 70, 4: 60, 5: 100 });

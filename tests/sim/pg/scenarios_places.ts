@@ -159,7 +159,7 @@ export const PLACE_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name: "R52: a read replica with the newest WAL passes it on, and confirms nothing",
+    name: "R52: a read replica with the newest WAL neither confirms commits nor wins",
     shape: REPLICAS,
     play: async (cluster) => {
       await heal(cluster);
