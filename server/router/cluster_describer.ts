@@ -7,6 +7,7 @@
 import { nullIfSystemError, shareResult } from "../../base/mod.ts";
 import { type ClusterState, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
+import { CLUSTER } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { parseCertificates } from "../platform/tls/files.ts";
@@ -76,5 +77,6 @@ function membershipOf(node: LocalNode): RouterMembership {
     index: isConfirmed ? index : 0,
     incarnations,
     apis: databaseNodes.map(({ api }) => api),
+    replicaApis: databaseNodes.filter(({ id }) => node.state(CLUSTER).members.get(id)?.isReplica).map(({ api }) => api),
   };
 }

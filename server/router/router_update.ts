@@ -22,6 +22,8 @@ export interface RouterMembership {
   readonly incarnations: readonly number[];
   /** The API of each database node, as `HOST:PORT`. */
   readonly apis: readonly string[];
+  /** Those of them that belong to read replicas. */
+  readonly replicaApis?: readonly string[];
 }
 
 /** What a standalone router must know besides its table. None of it is secret. */

@@ -38,9 +38,9 @@ export class NodeDirectory {
     return [...this.#seeds, ...this.#membership.apis.map((api) => `${protocol}//${api}`)];
   }
 
-  /** Whether these URLs include more than half of the database nodes. */
+  /** Whether these URLs include more than half of the database nodes, not counting read replicas. */
   isMajority(urls: readonly string[]): boolean {
-    const { apis } = this.#membership;
+    const apis = this.#membership.apis.filter((api) => !this.#membership.replicaApis?.includes(api));
     const included = apis.filter((api) => urls.some((url) => url.endsWith(`//${api}`)));
     return included.length > apis.length / 2;
   }

@@ -14,7 +14,12 @@ const CONTENT = v.object({
   apis: STRINGS,
   nodes: v.object({
     seeds: STRINGS,
-    membership: v.object({ index: v.number(), incarnations: v.array(v.number()), apis: STRINGS }),
+    membership: v.object({
+      index: v.number(),
+      incarnations: v.array(v.number()),
+      apis: STRINGS,
+      replicaApis: v.optional(STRINGS, []),
+    }),
   }),
   ca: v.nullable(v.object({ configured: v.string(), current: v.string() })),
 });
