@@ -6,6 +6,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { messageOf, withTimeout } from "../../base/mod.ts";
+import { CLUSTER } from "../ha/state.ts";
 import type { Environment } from "../platform/config/sources.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
@@ -58,6 +59,7 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
   // A member keeps the site with which it joined. The site decides whether a witness votes, and an edit of its
   // configuration file must not change that (R46 in docs/internals/rules.md).
   const { site } = registered?.incarnation === incarnation ? registered : place;
+  const { isReplica } = node.state(CLUSTER).members.get(id) ?? place;
   const info: MemberInfo = {
     id,
     incarnation,
@@ -65,7 +67,7 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
     api: apiAddress,
     kind,
     version,
-    ...toPlace({ ...place, site }),
+    ...toPlace({ zone: place.zone, site, isReplica }),
     maxLevel: LEVELS.max,
     runs: runsAs(Deno.env.toObject()),
   };

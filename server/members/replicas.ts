@@ -9,6 +9,7 @@ import { hasVoterQuorum, isStreaming, type PlacedNode } from "../../pg/policy/mo
 import { CHANGE_TIMEOUT_MS, type Ha, memberOf, proposeRequest } from "../ha/ha.ts";
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { refuseUnfitRemoval, votersOf } from "../status/failure_domains.ts";
 import { wouldStopWrites } from "../status/preflight.ts";
 import type { Members } from "./members.ts";
@@ -24,6 +25,7 @@ export async function demoteToReplica(members: Members, id: MemberId, deadline: 
     refuseUnfitRemoval(ha, id);
     await proposeRequest(ha, { type: "demote", id, remaining: remaining.map((voter) => voter.id) });
   }
+  await recordRole(ha, id);
 
   if (await ha.node.waitFor(() => votersOf(ha).every((voter) => voter.id !== id), CHANGE_TIMEOUT_MS)) return;
   throw new Problem(
@@ -31,6 +33,12 @@ export async function demoteToReplica(members: Members, id: MemberId, deadline: 
     `${ha.node.nameOf(id)} keeps its vote until the other nodes suffice for commits and for a quorum; ` +
       "see pgraft ctl failover status",
   );
+}
+
+/** Copies a node's role to the member table. That outlives a removal, so a later replacement gets the same role. */
+async function recordRole(ha: Ha, id: MemberId): Promise<void> {
+  const info = ha.node.state(MEMBER_TABLE).get(id);
+  if (info) await ha.node.internal.propose(MEMBER_TABLE, { ...info, isReplica: memberOf(ha, id).isReplica });
 }
 
 function whyNotDemote(ha: Ha, id: MemberId, remaining: readonly PlacedNode[]): string | null {
@@ -64,6 +72,7 @@ export async function promoteToVoter(members: Members, id: MemberId, deadline: C
       throw new Problem("conflict", `The cluster has survive=zone; set zone in [node] on ${name}, and restart pgraft`);
     }
     await proposeRequest(ha, { type: "promote", id });
+    await recordRole(ha, id);
     if (memberOf(ha, id).isRemote || votersOf(ha).some((voter) => voter.id === id)) return;
   }
   await members.change({ kind: "promote", id }, deadline);

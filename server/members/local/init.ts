@@ -106,8 +106,8 @@ export async function initJoiningNode(
   const former = await findReplacedNode(requested);
   const isInPlace = former !== null;
 
-  // A node that is replaced on the same machine keeps its zone and site.
-  const place = former && placeSettings(namedPlace(former));
+  // A node that is replaced on the same machine keeps its zone and site. Only the cluster knows its current role.
+  const place = former && placeSettings({ ...namedPlace(former), isReplica: undefined });
   const choices: NodeChoices = { ...requested, settings: { ...place, ...requested.settings } };
   // A mistake must not use up the token, so check the settings with placeholders for the cluster's values.
   const placeholders = { ...UNKNOWN_CLUSTER, peers: [formatHostPort(token.address)] };

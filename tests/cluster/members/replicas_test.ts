@@ -64,6 +64,15 @@ Deno.test(
         await first.run(docBlock("docs/operate/read-replicas.md#demote"));
         await untilVoters(first, [1, 2, 3], 1);
       });
+      await t.step("the replacement of a removed node gets its last role, not the one in its file", async () => {
+        await first.run("pgraft ctl raft promote 4");
+        await untilVoters(first, [1, 2, 3, 4], 2);
+        await first.run("pgraft ctl node remove 4 --yes");
+        const [token] = /pgraft_join_\S+/.exec(await first.run("pgraft ctl token join")) ?? [];
+        await replica.run(`systemctl stop pgraft; pgraft init --join ${token} --replace node4; ${START}`);
+        await untilVoters(first, [1, 2, 3, 4], 2);
+        await first.run("pgraft ctl raft demote 4");
+      });
       await t.step("clients log in and commit while all of them and a standby are down", async () => {
         await replica.run("systemctl stop pgraft");
         await first.retry(IS_TOLERANT);
