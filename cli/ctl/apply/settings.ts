@@ -64,7 +64,8 @@ export async function planRestart(session: CtlSession): Promise<PlannedChange[]>
   if (names.size === 0) return [];
 
   // A single node has no standby to switch over to, so it restarts in place.
-  const job = { kind: "restart", pending: true, in_place: members.length === 1 } as const;
+  const replicas = (await session.client.cluster()).members.filter((member) => member.read_replica);
+  const job = { kind: "restart", pending: true, in_place: members.length - replicas.length === 1 } as const;
   return [{
     lines: [`Rolling restart to apply ${[...names].join(", ")}`],
     run: () => runJobAsStep(session, job),
