@@ -105,6 +105,9 @@ auth_query = SELECT * FROM pgbouncer.lookup($1)
 server_tls_sslmode = disable
 server_connect_timeout = 60
 server_login_retry = 1
+; A switchover closes connections that logged in with a former password.
+server_lifetime = 300
+server_idle_timeout = 300
 ; JDBC and lib/pq send this.
 ignore_startup_parameters = extra_float_digits`;
 }
