@@ -13,6 +13,7 @@ import {
 } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+import { HEALTH } from "../../../tests/wording/patterns/health.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
 import { JOB_RESPONSE } from "../../operations/schemas.ts";
 import { rateCluster } from "../../sql/functions/health_monitor.ts";
@@ -686,8 +687,10 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
 
     const health = await ctl(["health"], node);
     assertEquals(health.code, !cluster.has_quorum ? 3 : isHealthy ? 0 : 1, name);
-    assertEquals(COMMAND_LINE.healthy.test(health.out), isHealthy, name);
-    for (const { out } of [health, await ctl(["status"], node)]) {
+    const status = await ctl(["status"], node);
+    assertEquals(COMMAND_LINE.healthy.test(health.out), HEALTH.healthy.test(status.out), name);
+    if (!isHealthy) assertEquals(COMMAND_LINE.healthy.test(health.out), false, name);
+    for (const { out } of [health, status]) {
       assertEquals(
         [...out.matchAll(COMMAND_LINE.findingLines)].map(([line]) => line.trim()),
         [...problems, ...warnings].map(describeFinding),

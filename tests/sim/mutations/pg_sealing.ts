@@ -150,7 +150,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     name: "pg_remote_in_quorum",
     wrong: "Commits wait for the second site.",
     standsFor: "R46",
-    edits: [{ file: "pg/cluster/rules.ts", old: "!leaving && !isRemote", new: "!leaving" }],
+    edits: [{ file: "pg/cluster/rules.ts", old: "!leaving && isCoreMember(member)", new: "!leaving" }],
     seeds: 1,
     says: "R46",
   },
