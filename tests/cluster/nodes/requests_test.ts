@@ -165,7 +165,7 @@ Deno.test("a request that the leader dies with has an unknown outcome", () =>
     const [asked, target] = followersOf(cluster, leader);
     leader.freeze();
     // Unlike a removal, this goes to the leader at once, so no successor can get it.
-    const answer = asked.client.request("POST", `/v1/nodes/${target.id}/promote`);
+    const answer = asked.client.request("POST", "/v1/transfer", { target: target.id });
     await untilInFlight(asked, 2, "the order is under way");
     await leader.kill();
 
