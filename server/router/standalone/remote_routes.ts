@@ -62,13 +62,15 @@ interface NodeLink {
   sender?: number;
 }
 
-/** Whether `a` is a strictly better source of routes than `b`: reachable, further ahead, or aware of a Raft leader. */
+/** Whether `a` is a strictly better source of routes than `b`: reachable, further ahead, or better connected. */
 function isBetterSource(a: NodeLink, b: NodeLink): boolean {
   if (!a.update) return false;
   if (!b.update) return true;
   const lead = a.update.routes.progress - b.update.routes.progress;
   if (lead !== 0) return lead > 0;
-  return a.update.routes.hasLeader && !b.update.routes.hasLeader;
+  if (a.update.routes.hasLeader !== b.update.routes.hasLeader) return a.update.routes.hasLeader;
+  // A node that is cut off from a new primary has the current state, but no report that it accepts connections.
+  return a.update.routes.table.primary !== null && b.update.routes.table.primary === null;
 }
 
 /** Polls the nodes from its construction until it is disposed of. */

@@ -15,12 +15,13 @@ class FakeNode {
   readonly api = `127.0.0.1:${this.port}`;
   readonly tokens: (string | null)[] = [];
   progress = 1;
+  primary: { member: number } | null = null;
   membership = membershipOf(0);
   readonly #server = Deno.serve({ hostname: "127.0.0.1", port: this.port, onListen: () => {} }, async (request) => {
     this.tokens.push(request.headers.get("authorization"));
     await pause(systemClock(), RESPONSE_DELAY_MS);
-    const { sender, progress, membership } = this;
-    const routes = { sender, progress, membership, hasLeader: true };
+    const { sender, progress, membership, primary } = this;
+    const routes = { sender, progress, membership, hasLeader: true, table: { primary } };
     return Response.json({ version: "", boot: "", sequence: this.tokens.length, queries: [], routes });
   });
 
@@ -40,22 +41,40 @@ function membershipOf(index: number, ...nodes: FakeNode[]): RouterMembership {
   return { index, incarnations: nodes.map(({ sender }) => sender), apis: nodes.map(({ api }) => api) };
 }
 
+function follow(api: string, token: () => string): RemoteRoutes {
+  return new RemoteRoutes({
+    apis: [api],
+    clock: systemClock(),
+    authorities: () => [],
+    token,
+    rereadToken: () => Promise.resolve(token()),
+    report: () => null,
+    query: () => Promise.reject(new Error("Unexpected query")),
+    onChange: () => {},
+  });
+}
+
+Deno.test("a router leaves a node that cannot see the primary, unless that node is further ahead", async () => {
+  await using cutOff = new FakeNode(1);
+  await using connected = new FakeNode(2);
+  connected.primary = { member: 2 };
+  cutOff.membership = connected.membership = membershipOf(5, cutOff, connected);
+  await using source = follow(`http://${cutOff.api}`, () => "token");
+  await connected.untilPolled();
+  assertEquals(source.latest?.sender, connected.sender);
+
+  cutOff.progress += 1;
+  await cutOff.untilPolled();
+  assertEquals(source.latest?.sender, cutOff.sender);
+});
+
 for (const host of ["127.0.0.1", "localhost"]) {
   Deno.test(`a router neither follows nor polls a removed member that --api names as ${host}`, async () => {
     await using removed = new FakeNode(1);
     await using remaining = new FakeNode(2);
     removed.membership = remaining.membership = membershipOf(5, removed, remaining);
     let token = "old";
-    await using source = new RemoteRoutes({
-      apis: [`http://${host}:${removed.port}`],
-      clock: systemClock(),
-      authorities: () => [],
-      token: () => token,
-      rereadToken: () => Promise.resolve(token),
-      report: () => null,
-      query: () => Promise.reject(new Error("Unexpected query")),
-      onChange: () => {},
-    });
+    await using source = follow(`http://${host}:${removed.port}`, () => token);
     await remaining.untilPolled();
 
     remaining.membership = membershipOf(6, remaining);
