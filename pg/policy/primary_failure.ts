@@ -194,7 +194,8 @@ type StreamState =
 function streamState(state: ClusterState, primary: DataDirId, { observations, settings }: PolicyInput): StreamState {
   const streams: { isRefused: boolean; silentMs: number }[] = [];
   for (const [id, observation] of observations) {
-    if (!state.members.has(id)) continue;
+    // A read replica's link must neither cause nor delay a failover (R52).
+    if (!state.members.has(id) || state.members.get(id)?.isReplica) continue;
     const following = currentReport(observations, id)?.following;
     if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) continue;
     streams.push({

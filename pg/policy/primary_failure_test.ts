@@ -248,3 +248,9 @@ Deno.test("downtime runs from the last evidence that a commit could succeed", ()
   const { command } = decide(openState(), input);
   assertEquals(command?.type === "attempt" && command.atMs - command.lostAtMs, 7000);
 });
+
+Deno.test("a read replica's refused connection does not prove that the primary is down (R52)", () => {
+  const state = openState({ members: membersById(member(1), member(2), member(3), { ...member(4), isReplica: true }) });
+  const seen = { 1: unheard("silent", 2000), ...standbys(SILENT), 4: alive(report(4, { following: REFUSED })) };
+  assertEquals(kindOf(seen, state), "watch");
+});
