@@ -80,7 +80,8 @@ export async function admit(
   const warning = checkMachine(node, request);
 
   const { attempt, raftAddress } = request;
-  const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
+  const name = request.name ?? request.preferredName;
+  const nodeId = await useToken(node, { tokenId, attempt, replaces, name }, deadline);
   // The secret may have been rotated during that commit.
   if (members.secret.accepted() !== secret) throw invalidToken();
 
@@ -90,7 +91,7 @@ export async function admit(
   const admission: Admission = {
     attempt,
     nodeId,
-    name: node.members().some(({ name }) => name === request.preferredName) ? undefined : request.preferredName,
+    name: isNameFree(node, nodeId, request.preferredName) ? request.preferredName : undefined,
     clusterName: node.clusterName,
     peers: node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
     superuser: postgresql.superuser,
@@ -103,6 +104,13 @@ export async function admit(
     postgresTls: inheritedPostgresTls(node.config),
   };
   return encryptJoinMessage(key, admission);
+}
+
+/** Whether no member has a name, and no node that has yet to start has asked for it before node `nodeId`. */
+function isNameFree(node: LocalNode, nodeId: number, name: string | undefined): boolean {
+  if (node.members().some((member) => member.name === name)) return false;
+  const pending = node.state(USED_JOIN_TOKENS).filter((used) => !node.state(MEMBER_TABLE).has(used.nodeId));
+  return pending.find((used) => used.name === name)?.nodeId === nodeId;
 }
 
 /** The TLS setup that a new node's PostgreSQL must copy. Undefined leaves it at the default, pgraft's certificate. */

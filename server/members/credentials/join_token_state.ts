@@ -14,6 +14,8 @@ interface UsedJoinToken {
   /** The run of `pgraft init` that used it. Its retries get the same result. */
   readonly attempt: string;
   readonly nodeId: number;
+  /** The name that the node has asked for. */
+  readonly name?: string | undefined;
   /** The node whose ID the new one takes. `incarnation` identifies its data directory; null if it has left. */
   readonly replaces: { readonly id: number; readonly incarnation: number | null } | null;
 }
@@ -37,7 +39,7 @@ export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken
   name: "joins",
   empty: [],
   // Gives the node the ID of the one that it replaces, or the lowest that no node has had.
-  apply: (state, { tokenId, attempt, replaces, takenIds }) => {
+  apply: (state, { tokenId, attempt, replaces, takenIds, ...named }) => {
     const earlier = state.find((used) => used.tokenId === tokenId);
     if (earlier) {
       // The same attempt is a retry after a lost response. Any other is a second use of the token.
@@ -47,7 +49,10 @@ export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken
     const taken = new Set([...takenIds, ...state.map(({ nodeId }) => nodeId)]);
     const nodeId = replaces ? replaces.id : lowestFreeId(taken);
     if (nodeId > MAX_NODE_ID) return { state, result: { kind: "full" } };
-    return { state: [...state, { tokenId, attempt, nodeId, replaces }], result: { kind: "admitted", nodeId } };
+    return {
+      state: [...state, { tokenId, attempt, nodeId, replaces, ...named }],
+      result: { kind: "admitted", nodeId },
+    };
   },
 });
 
