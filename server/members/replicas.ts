@@ -59,8 +59,8 @@ function whyNotDemote(ha: Ha, id: MemberId, remaining: readonly PlacedNode[]): s
   return `Without ${name}, too few synchronous standbys would remain; start or add another database node first`;
 }
 
-/** Makes a learner or a read replica an ordinary member. Outside the primary's site, a former replica gets no vote. */
-export async function promoteToVoter(members: Members, id: MemberId, deadline: CallDeadline): Promise<void> {
+/** Makes a learner or a read replica an ordinary member. Returns false outside the primary's site, where none votes. */
+export async function promoteToVoter(members: Members, id: MemberId, deadline: CallDeadline): Promise<boolean> {
   const ha = await members.ha.confirmedFor({ deadline });
   const member = ha.state().members.get(id);
   if (member?.isReplica) {
@@ -72,8 +72,12 @@ export async function promoteToVoter(members: Members, id: MemberId, deadline: C
       throw new Problem("conflict", `The cluster has survive=zone; set zone in [node] on ${name}, and restart pgraft`);
     }
     await proposeRequest(ha, { type: "promote", id });
+  }
+  if (member) {
     await recordRole(ha, id);
-    if (memberOf(ha, id).isRemote || votersOf(ha).some((voter) => voter.id === id)) return;
+    if (memberOf(ha, id).isRemote) return false;
+    if (votersOf(ha).some((voter) => voter.id === id)) return true;
   }
   await members.change({ kind: "promote", id }, deadline);
+  return true;
 }

@@ -52,8 +52,7 @@ export function membershipRoutes(members: Members): Route[] {
       return { secret: await members.secret.issue() };
     },
     "POST /v1/nodes/:id/promote": async ({ id }, { deadline }) => {
-      await promoteToVoter(members, id, deadline);
-      return { id, promoted: true };
+      return { id, promoted: await promoteToVoter(members, id, deadline) };
     },
     "POST /v1/nodes/:id/demote": async ({ id }, { deadline }) => {
       await demoteToReplica(members, id, deadline);

@@ -181,7 +181,8 @@ export const PROMOTE_LEARNER_COMMAND: CliCommand = ctlCommand({
   args: { id: NODE_ARGUMENT },
   run: async ({ args }, session) => {
     const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
-    await session.printSuccess(body, `${session.nameOf(args.id)} is a voter`);
+    const outcome = body.promoted ? "is a voter" : "will vote when the primary is in its site";
+    await session.printSuccess(body, `${session.nameOf(args.id)} ${outcome}`);
   },
 });
 

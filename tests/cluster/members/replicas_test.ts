@@ -65,7 +65,8 @@ Deno.test(
         await untilVoters(first, [1, 2, 3], 1);
       });
       await t.step("the replacement of a removed node gets its last role, not the one in its file", async () => {
-        await first.run("pgraft ctl raft promote 4");
+        // A repeated promotion succeeds, so that an interrupted one can be finished.
+        await first.run("pgraft ctl raft promote 4; pgraft ctl raft promote 4");
         await untilVoters(first, [1, 2, 3, 4], 2);
         await first.run("pgraft ctl node remove 4 --yes");
         const [token] = /pgraft_join_\S+/.exec(await first.run("pgraft ctl token join")) ?? [];
