@@ -205,7 +205,7 @@ const PROMISED = [
   /^ {2}http:\/\/HOST\/#demo&token=[0-9a-f]{32}$/,
   "",
   DEMO.tryCommands,
-  "  psql 'postgresql://demo:PASSWORD@HOST,HOST,HOST/postgres?target_session_attrs=read-write'",
+  "  psql 'postgresql://demo:PASSWORD@HOST,HOST,HOST/postgres?connect_timeout=5'",
   "  curl -s --unix-socket DIR/node1/api.sock http://localhost/v1/explain",
   "  tail -f DIR/node1.log",
 ];
