@@ -119,8 +119,15 @@ async function setsUpRouter({ nodes: [node], app }: Site): Promise<void> {
   await app.run("test ! -e /etc/router");
 
   await node.run("pgraft ctl config set hba.clients1='hostssl all all 10.0.0.0/28 scram-sha-256'");
+  await node.run("pgraft ctl config hba add barman 'hostssl replication barman all scram-sha-256'");
   await node.run(present(/pgraft ctl config hba add .*/.exec(await init(token))?.[0], "the missing rule"));
+  await app.run(`nft add table ip blocked; nft add chain ip blocked out '{ type filter hook output priority 0; }'
+    nft add rule ip blocked out ip daddr 10.0.0.3 tcp dport 8008 reject with tcp reset`);
+  assertMatch(await init(token), /Warning: .*10\.0\.0\.3:8008/);
+  await app.run("nft delete table ip blocked");
   const output = await init(token);
+  const [{ permission, expires_at_ms }] = JSON.parse(await node.run("pgraft ctl token list --json")).tokens;
+  assertEquals([permission, expires_at_ms], ["route", null]);
   assert(!output.includes("Warning"), output);
   assertEquals(await app.run("grep -rl PRIVATE /etc/router || ls /etc/router"), "ca.crt\ncluster.env\ntoken");
   await app.run(`${/\(cd [^]*\)/.exec(output)?.[0]} >> /run/pgraft.log 2>&1 &`);
@@ -173,6 +180,7 @@ async function startsHaproxy(site: Site): Promise<void> {
   const { nodes, app } = site;
   const [node] = nodes;
   await assertRejects(() => node.run("pgraft ctl config set router.public_host=10.9.0.1"), Error, "not permitted");
+  await assertRejects(() => node.run("pgraft ctl config set router.public_host=db-.example.com"), Error, "host name");
   const output = await node.run(docBlock("docs/operate/connect.md#public-host", { "10.0.0.100": APP_HOST }));
   const url = present(/postgresql:\S+/.exec(output)?.[0], "a URL");
   assertEquals(url, `postgresql://app@${APP_HOST}:7432/app?sslmode=verify-full&sslrootcert=/etc/pgraft/ca.crt`);
@@ -202,7 +210,7 @@ async function keepsRows(site: Site): Promise<void> {
 }
 
 const STEPS: Readonly<Record<string, (site: Site) => Promise<unknown>>> = {
-  "router init refuses bad tokens, and names the missing pg_hba rule": setsUpRouter,
+  "router init refuses bad tokens, and names a missing pg_hba rule and an unreachable node": setsUpRouter,
   "every driver connects as its row says, encrypted from the router on": startsDrivers,
   "the drivers that ctl dsn names accept the list of hosts": (site) =>
     acceptPrintedUrl(site, ["libpq", "psycopg", "JDBC with HikariCP", "pgx"]),

@@ -24,7 +24,7 @@ import {
   systemClock,
   writePrivateFile,
 } from "../../../base/mod.ts";
-import { matchHbaAddress, parseHba } from "../../../pg/protocol/mod.ts";
+import { matchHbaAddress, type ParsedHbaRule, parseHba } from "../../../pg/protocol/mod.ts";
 import { chownToAccount, createConfigDirectory } from "../../platform/os/root_files.ts";
 import { LEVELS } from "../../platform/state/level.ts";
 import { LocalNetworks } from "../data_path/local_networks.ts";
@@ -52,7 +52,10 @@ interface Contact {
 export async function initRouter(tokenText: string, directory: string, reader: OsAccount | null): Promise<string[]> {
   const token = parseRouterToken(tokenText);
   const { ca, routes } = await contactCluster(token);
-  const warnings = await Promise.all(routes.table.servers.map((server) => checkServer(server, routes)));
+  const warnings = await Promise.all([
+    ...token.apis.map((api) => checkApi(api, token, ca)),
+    ...routes.table.servers.map((server) => checkServer(server, routes)),
+  ]);
 
   await createConfigDirectory(directory);
   const environment = [`PGRAFT_ROUTER_API=${token.apis.join(",")}`];
@@ -138,6 +141,24 @@ async function fetchRoutes(api: string, { apiToken }: RouterToken, ca: string | 
   }
 }
 
+/** Warns if a node's API cannot be used. The router would work until the other nodes are down. */
+async function checkApi(api: string, token: RouterToken, ca: string | null): Promise<string | null> {
+  try {
+    await fetchRoutes(api, token, ca);
+    return null;
+  } catch (error) {
+    return `Could not fetch routes from ${api}: ${describeFailure(error)}. The router needs every node to follow a ` +
+      "failover. Check that the node is running, that its firewall allows this host, and that one CA has issued the " +
+      "API certificates of all nodes";
+  }
+}
+
+/** Whether a rule can admit an application, which the router connects with TLS if the cluster has it. */
+function mayAdmitApplication({ type, databases, method }: ParsedHbaRule, usesTls: boolean): boolean {
+  const isForReplication = databases.every(({ text, isQuoted }) => text === "replication" && !isQuoted);
+  return method !== "reject" && !isForReplication && type !== (usesTls ? "hostnossl" : "hostssl");
+}
+
 /** Warns if a server is unreachable, or no pg_hba rule allows the address from which this host connects to it. */
 async function checkServer({ host, port }: HostPort, routes: SentRoutes): Promise<string | null> {
   const socket = net.connect({ host, port });
@@ -160,7 +181,7 @@ function checkHbaRules({ hba, access, authority }: SentRoutes, address: string, 
   if (origin === null) return null;
 
   const [newest] = hba.toSorted(([a], [b]) => b - a);
-  const rules = parseHba(newest?.[1] ?? access.hba).filter(({ method }) => method !== "reject");
+  const rules = parseHba(newest?.[1] ?? access.hba).filter((rule) => mayAdmitApplication(rule, authority !== null));
   if (rules.some((rule) => matchHbaAddress(rule.address, origin) !== "no")) return null;
 
   const network = `${address}/${8 * origin.address.length}`;

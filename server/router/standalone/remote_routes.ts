@@ -58,6 +58,8 @@ interface NodeLink {
   update: RouterUpdate | null;
   /** Why the last poll failed; null if it succeeded. */
   lastError: string | null;
+  /** The failure that was logged for this node alone, since its last successful poll. */
+  loggedError?: string | null;
   /** The incarnation of the first node that responded here. A removed node must not be able to claim another. */
   sender?: number;
 }
@@ -157,6 +159,7 @@ export class RemoteRoutes implements RouteSource {
       try {
         await this.#exchange(link, { version: link.update?.version ?? "" });
         link.lastError = null;
+        link.loggedError = null;
       } catch (error) {
         link.update = null;
         if (signal.aborted) break;
@@ -172,7 +175,8 @@ export class RemoteRoutes implements RouteSource {
 
   #logFailure(link: NodeLink, error: unknown): void {
     const why = describeFailure(error);
-    if (this.#routes && link.lastError !== why) {
+    if (this.#routes && link.loggedError !== why) {
+      link.loggedError = why;
       LOG.warning("router_routes_failed", "Could not fetch routes from a node", { url: link.url, reason: why });
     }
     link.lastError = why;
