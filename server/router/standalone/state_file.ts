@@ -12,6 +12,7 @@ import type { KnownNodes } from "./node_directory.ts";
 const STRINGS = v.array(v.string());
 const CONTENT = v.object({
   apis: STRINGS,
+  seenApis: v.optional(STRINGS, []),
   nodes: v.object({
     seeds: STRINGS,
     membership: v.object({
@@ -23,6 +24,8 @@ const CONTENT = v.object({
   }),
   ca: v.nullable(v.object({ configured: v.string(), current: v.string() })),
 });
+/** How many addresses of present and former nodes are remembered. */
+const MAX_SEEN_APIS = 256;
 const LOG = logger("router");
 
 /** The CAs of the nodes' API, as PEM. */
@@ -42,16 +45,26 @@ export interface RememberedCluster {
 export class RouterStateFile {
   #written = "";
   #lastFailure = "";
+  /** The address of every node that has been a member, oldest first. */
+  #seenApis: readonly string[] = [];
 
-  /** `apis` are those of `--api`. An operator who changes them overrides what the router has learnt. */
+  /** `apis` are those of `--api`. */
   constructor(private readonly path: string, private readonly apis: readonly string[]) {}
 
+  /**
+   * Returns what was saved, unless `--api` now names an unknown node, which may belong to another cluster. A new token
+   * lists the nodes of its own day, so a list of known nodes is only polled in addition.
+   */
   async read(): Promise<RememberedCluster | null> {
     try {
       const text = await readTextFileIfExists(this.path);
       if (text === null) return null;
-      const { apis, ...cluster } = v.parse(CONTENT, JSON.parse(text));
-      return apis.join() === this.apis.join() ? cluster : null;
+      const { apis, seenApis, nodes, ca } = v.parse(CONTENT, JSON.parse(text));
+      const isUnchanged = apis.join() === this.apis.join();
+      const isKnown = (url: string): boolean => seenApis.some((api) => url.endsWith(`//${api}`));
+      if (!isUnchanged && !this.apis.every(isKnown)) return null;
+      this.#seenApis = seenApis;
+      return { nodes: isUnchanged ? nodes : { ...nodes, seeds: this.apis }, ca };
     } catch (error) {
       this.#logFailure(error);
       return null;
@@ -60,7 +73,9 @@ export class RouterStateFile {
 
   /** Writes the file if its content has changed. */
   async save(cluster: RememberedCluster): Promise<void> {
-    const text = JSON.stringify({ apis: this.apis, ...cluster });
+    const members = cluster.nodes.membership?.apis ?? [];
+    this.#seenApis = [...new Set([...this.#seenApis, ...members])].slice(-MAX_SEEN_APIS);
+    const text = JSON.stringify({ apis: this.apis, seenApis: this.#seenApis, ...cluster });
     if (text === this.#written) return;
     try {
       await writePrivateFile(this.path, text);
