@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { isIP } from "node:net";
 import {
   type DurationUnit,
   formatByteSize,
@@ -153,11 +154,21 @@ function textSettingType(
   return { placeholder, allowed, parse: (text) => parsedValue(normalize(text) || null), format: String };
 }
 
+/** One label of a DNS name. TLS libraries reject a whole certificate that has a malformed name. */
+const DNS_LABEL = /^(?!-)[\w-]{1,63}(?<!-)$/;
+
+function parseCertifiableHost(text: string): string | null {
+  const host = parseHost(text);
+  if (host === null || isIP(host) !== 0) return host;
+  const isValid = host.split(".").every((label) => DNS_LABEL.test(label)) && !/\.\d+$/.test(host);
+  return isValid ? host : null;
+}
+
 /** One host, without a port. */
 export const HOST_TYPE: SettingType<string> = textSettingType(
   "HOST",
   "an IP address or host name, without a port",
-  parseHost,
+  parseCertifiableHost,
 );
 
 /** A name that fits into file names, slot names and log lines. */

@@ -7,6 +7,7 @@ import {
   byteSizeType,
   durationType,
   enumSettingType,
+  HOST_TYPE,
   integerType,
   MEMBERS_TYPE,
   NAME_TYPE,
@@ -143,5 +144,14 @@ Deno.test("the members type says which member is wrong", async (t) => {
     const result = MEMBERS_TYPE.parse(text);
     assert(!result.ok, text);
     await assertWording(t, { [text]: result.reason });
+  }
+});
+
+Deno.test("a host must be valid in a certificate", () => {
+  for (const host of ["db.example.com", "db_1", "10.0.0.1", "::1"]) {
+    assertEquals(HOST_TYPE.parse(host), { ok: true, value: host });
+  }
+  for (const host of ["db-.example.com", "a.-b.example.com", `${"a".repeat(64)}.com`, "db.1"]) {
+    assertEquals(HOST_TYPE.parse(host).ok, false, host);
   }
 });
