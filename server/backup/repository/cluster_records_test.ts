@@ -92,6 +92,14 @@ Deno.test("a restored cluster has the rules, the mode and the tokens of its time
   assert(!Buffer.concat([...objects.values()]).includes("password"));
 });
 
+Deno.test("a restored cluster does not print the original's public host", async () => {
+  const objects = new Map<string, Bytes>();
+  const shared = { "router.public_host": "db.example.com", "router.max_lag": "1MB" };
+  const state = { configs: [version(1, { cluster: { ...SETTINGS, shared } })], tokens: [], encrypts: false };
+  await updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs: 0, nowMs: 110 });
+  assertEquals((await restoredAt(objects, Infinity)).cluster.cluster.shared, { "router.max_lag": "1MB" });
+});
+
 Deno.test("no single lost or damaged record changes a restore, and a lost one is written again", async () => {
   const whole = await recordedLife();
   for (const key of whole.keys()) {

@@ -23,7 +23,7 @@ import { describeState, formatNote } from "./summary.ts";
 
 const NOT_RESTORED =
   "Not restored: cluster membership, the replicated log, scheduled jobs, Raft timing settings, archive_* " +
-  "parameters, and backup settings such as the schedule and retention";
+  "parameters, router.public_host, and backup settings such as the schedule and retention";
 
 /** Options of {@linkcode restoreLocalNode}. */
 export interface BootstrapOptions extends RestoreOptions {

@@ -12,6 +12,7 @@ import { REPLICATED_PROPERTIES, REPLICATED_SETTINGS } from "../../platform/confi
 import { type ClusterPast, withoutArchiving } from "../repository/cluster_records.ts";
 import { infoNote, type RestoreNote, warningNote } from "./summary.ts";
 
+const PUBLIC_HOST = "router.public_host";
 const ENCRYPT = "backup.encrypt";
 
 /** The inputs that determine a restored cluster's initial state. */
@@ -141,7 +142,8 @@ function mergeClusterSettings(sources: RestoreSources): RestoredCluster["cluster
   const shared = { ...backupTexts };
   for (const [name, text] of Object.entries(archived.shared ?? {})) {
     // A copy of the cluster must not write to the original's repository, and may run in a slower or faster network.
-    const isRestorable = !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name);
+    // Nor may its connection strings lead to the original.
+    const isRestorable = !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name) && name !== PUBLIC_HOST;
     if (isRestorable && !isFlag(sources, name)) shared[name] = text;
   }
   // The loop skips all backup settings, and a flag lasts only for this command. Store encryption as a shared setting,
