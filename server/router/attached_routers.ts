@@ -209,6 +209,6 @@ export class AttachedRouters {
   }
 
   #currentRoutes(): Pick<RouterUpdate, "version" | "routes"> {
-    return encodeRoutes(this.source.routes(), this.node.describe());
+    return encodeRoutes(this.source.routes({ isStandalone: true }), this.node.describe());
   }
 }

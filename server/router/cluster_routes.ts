@@ -70,7 +70,7 @@ export class ClusterRoutes implements RouteSource {
 
   constructor(private readonly node: ClusterRoutesOptions) {}
 
-  routes(): Routes {
+  routes({ isStandalone = false } = {}): Routes {
     const { id, clock } = this.node;
     const settings = this.node.settings();
     const state = this.node.state();
@@ -81,7 +81,7 @@ export class ClusterRoutes implements RouteSource {
     const offersLocalStandby = settings.readOnlyWithoutLeader && !this.node.hasLeader();
     const table = computeRoutingTable(state, observations, {
       ...settings,
-      near: id,
+      near: isStandalone ? undefined : id,
       lastResort: offersLocalStandby ? id : null,
       preparedMs: clock.nowMs() - this.#prepared.sinceMs,
     });

@@ -7,6 +7,7 @@
  * @module
  */
 import {
+  activeSite,
   branchesOf,
   type ClusterState,
   type DatabaseNode,
@@ -58,8 +59,8 @@ export interface RoutingSettings {
   readonly maxLogins: number;
   /** The member whose standby takes readers even if it does not stream; null for none. */
   readonly lastResort: MemberId | null;
-  /** The member beside which the router runs. Its readers go to the nearest standbys. */
-  readonly near?: MemberId;
+  /** The member beside which the router runs. Without one, readers go to all standbys in the primary's site. */
+  readonly near?: MemberId | undefined;
   /** How long the planned stop has been prepared, that is, waiting only for its target and the routers. */
   readonly preparedMs: number;
 }
@@ -126,9 +127,16 @@ export function computeRoutingTable(
     epoch,
     primary,
     why,
-    standbys: nearestTo(members.get(settings.near ?? winner), standbys).map((member) => targetOf(member, NO_EPOCH)),
+    standbys: nearestTo(readersOrigin(state, settings), standbys).map((member) => targetOf(member, NO_EPOCH)),
     fallback,
   };
+}
+
+/** Where a router's readers are taken to be. A standalone router's zone and site are unknown. */
+function readersOrigin(state: ClusterState, { near }: RoutingSettings): Locality | undefined {
+  if (near !== undefined) return state.members.get(near);
+  const site = activeSite(state);
+  return site === null ? undefined : { site };
 }
 
 /** The member that is the primary, or is being promoted; 0 while none is chosen. */

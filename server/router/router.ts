@@ -54,7 +54,7 @@ const LOG = logger("router");
 
 /** What a router knows of its cluster: through its own node, or through the API of any. */
 export interface RouteSource {
-  routes(): Routes;
+  routes(router?: { readonly isStandalone: boolean }): Routes;
   /** Resolves once the routes reflect everything that was committed before the call. */
   confirm(): Promise<void>;
   /** Answers a loop's question, with null after a failure. It never rejects. */

@@ -125,6 +125,15 @@ Deno.test("computeRoutingTable() honours noloadbalance, and a fallback that is o
   assertEquals(computeRoutingTable(state, ALL_WELL, rules).fallback, null);
 });
 
+Deno.test("a node's router reads in its own zone and site, and a standalone router in the primary's whole site", () => {
+  const places = [{ zone: "a" }, { zone: "a" }, { zone: "b" }, { site: "far" }];
+  const state = routedState(openPhase(4), GRANT, places.map((place, at) => routedMember(at + 1, place)));
+  const reports = new Map([...ALL_WELL, ...reportsByMember([4, routedStandbyReport(4, 4)])]);
+  const readersNear = (near: number | undefined): number[] =>
+    computeRoutingTable(state, reports, { ...RULES, near }).standbys.map(({ member }) => member);
+  assertEquals([1, 4, undefined].map(readersNear), [[2], [4], [2, 3]]);
+});
+
 Deno.test("computeRoutingTable() routes no reader to a member that is in maintenance or leaving", () => {
   const members = [routedMember(1), routedMember(2, { maintenance: true }), routedMember(3, { leaving: true })];
   const state = routedState(openPhase(4), GRANT, members);
