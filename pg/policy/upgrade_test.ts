@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertThrows } from "@std/assert";
 import { applyAccepted } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
   committedUpgradeState,
@@ -109,4 +109,9 @@ Deno.test("only the kept copy ends a rollback, and the history says that commits
   };
   assertEquals(grantWith(unheard("gone", 10), 50), null);
   assertEquals(grantWith(sealedAt(3, 160), 300), [3, { kind: "rollback" }]);
+});
+
+Deno.test("the node that a rollback would make the primary cannot become a read replica (R52)", () => {
+  const demotion = { type: "demote", id: 3, remaining: [1, 2] } as const;
+  assertThrows(() => applyAccepted(committedUpgradeState(), demotion), Error, "rolling back");
 });

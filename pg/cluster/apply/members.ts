@@ -27,6 +27,8 @@ import {
   type Transition,
 } from "../state.ts";
 
+const RESERVED_FOR_ROLLBACK = "The node is reserved for rolling back the upgrade: run pgraft ctl upgrade finish first";
+
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
   state: ClusterState,
@@ -95,6 +97,8 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       return change({ away: command.away });
     case "demote":
       if (isPrimary) return "The node is the primary; switch over first";
+      // A rollback makes that node the primary.
+      if (state.upgrade?.kept?.id === id) return RESERVED_FOR_ROLLBACK;
       return whyDemotionConflicts(state, command.remaining) ?? change({ isReplica: true });
     case "promote": {
       const { isReplica, ...promoted } = member;
@@ -178,9 +182,7 @@ function applyMaintenance(state: ClusterState, member: DatabaseNode, command: Ma
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
 function applyAssignTask(state: ClusterState, member: DatabaseNode, command: AssignTaskCommand): Transition {
   const { id, kind, inPlace, discards, checkedAfter, atMs } = command;
-  if (state.upgrade?.kept?.id === id) {
-    return "The node is reserved for rolling back the upgrade: run pgraft ctl upgrade finish first";
-  }
+  if (state.upgrade?.kept?.id === id) return RESERVED_FOR_ROLLBACK;
 
   if (checkedAfter !== undefined) {
     const conflict = findConflictingTask(state, checkedAfter);
