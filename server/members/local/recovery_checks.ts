@@ -22,6 +22,7 @@ import {
   findInArchive,
   type MemberPosition,
   positionOf,
+  siteOf,
 } from "../../../pg/cluster/mod.ts";
 import type { Member, SingleMemberCluster } from "../../../raft/mod.ts";
 import { describeArchive } from "../../ha/history_messages.ts";
@@ -160,7 +161,7 @@ function mustWatchArchive(context: RecoveryContext): boolean {
 }
 
 function hasSites({ machine }: RecoveryContext): boolean {
-  return machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
+  return new Set(machine.get(CLUSTER).members.values().map(siteOf)).size > 1;
 }
 
 /** Gathers the current facts, and throws if they forbid a recovery. */
