@@ -138,7 +138,9 @@ function mayStartLater(
   if (!rule) return false;
   // The standbys that reported a WAL position during the failover are expected to follow the winner.
   const sealed = recordOf(state, phase.epoch)?.sealed ?? [];
-  const others = sealed.filter((seal) => seal.id !== id && seal.id !== grant.winner.id && seal.position !== null);
+  const others = sealed.filter((seal) =>
+    seal.id !== id && seal.id !== grant.winner.id && seal.position !== null && !state.members.get(seal.id)?.isReplica
+  );
   return others.length >= Math.max(1, rule.required);
 }
 
