@@ -10,13 +10,13 @@ import { docBlock } from "../kits/docs/mod.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { bootThreeMachines, retryOnMachine as retry, runOnMachine as sh } from "./systemd_machines.ts";
 
-/** Debian's build has its share directory compiled in, so that becomes a link. */
+/** Debian's build finds its libraries beside its programs. Its share directory is compiled in, so that becomes a link. */
 const INSTALL = `
 apt-get install -y rpm postgresql-common
 echo 'create_main_cluster = false' >>/etc/postgresql-common/createcluster.conf
 apt-get install -y postgresql-17
 mkdir /usr/pgsql-17
-mv /usr/lib/postgresql/17/bin /usr/pgsql-17/bin
+mv /usr/lib/postgresql/17/bin /usr/lib/postgresql/17/lib /usr/pgsql-17
 mv /usr/share/postgresql/17 /usr/pgsql-17/share
 ln -s /usr/pgsql-17/share /usr/share/postgresql/17
 rpm --install --nodeps pgraft-*.rpm`;
