@@ -52,8 +52,10 @@ interface Contact {
 export async function initRouter(tokenText: string, directory: string, reader: OsAccount | null): Promise<string[]> {
   const token = parseRouterToken(tokenText);
   const { ca, routes } = await contactCluster(token);
+  // The token may be older than the membership.
+  const { protocol } = new URL(present(token.apis[0], "a node's URL"));
   const warnings = await Promise.all([
-    ...token.apis.map((api) => checkApi(api, token, ca)),
+    ...routes.membership.apis.map((api) => checkApi(`${protocol}//${api}`, token, ca)),
     ...routes.table.servers.map((server) => checkServer(server, routes)),
   ]);
 
