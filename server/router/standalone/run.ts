@@ -19,6 +19,7 @@ import { readTls } from "../../../pg/instance/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { firstExpiry } from "../../platform/tls/chain.ts";
 import type { RouterCertificates } from "../data_path/io/openssl.ts";
+import { readSecretFile } from "../../platform/config/secret_file.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
 import { Router } from "../router.ts";
 import type { SentRoutes } from "../router_update.ts";
@@ -63,7 +64,9 @@ const MAX_ENDING_MS = 30_000;
 export async function runStandaloneRouter(options: StandaloneRouterOptions): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
-  const stateFile = options.stateFile === null ? null : new RouterStateFile(options.stateFile, options.apis);
+  const stateFile = options.stateFile === null
+    ? null
+    : new RouterStateFile(options.stateFile, options.apis, await readSecretFile(options.tokenFile));
   const remembered = await stateFile?.read();
   const credentials = await ApiCredentials.read(options.tokenFile, options.caFile, remembered?.ca);
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { hash } from "node:crypto";
 import * as v from "valibot";
 import { messageOf, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
@@ -12,6 +13,7 @@ import type { KnownNodes } from "./node_directory.ts";
 const STRINGS = v.array(v.string());
 const CONTENT = v.object({
   apis: STRINGS,
+  tokenDigest: v.optional(v.string(), ""),
   seenApis: v.optional(STRINGS, []),
   nodes: v.object({
     seeds: STRINGS,
@@ -48,23 +50,27 @@ export class RouterStateFile {
   /** The address of every node that has been a member, oldest first. */
   #seenApis: readonly string[] = [];
 
-  /** `apis` are those of `--api`. */
-  constructor(private readonly path: string, private readonly apis: readonly string[]) {}
+  readonly #tokenDigest: string;
+
+  /** `apis` and `token` are those with which the router starts. */
+  constructor(private readonly path: string, private readonly apis: readonly string[], token: string) {
+    this.#tokenDigest = hash("sha256", token);
+  }
 
   /**
-   * Returns what was saved, unless `--api` now names an unknown node, which may belong to another cluster. A new token
-   * lists the nodes of its own day, so a list of known nodes is only polled in addition.
+   * Returns what was saved, unless the operator has changed `--api`. A token rotation changes that list too, but only to
+   * nodes that the router has seen, some of which may have been removed since.
    */
   async read(): Promise<RememberedCluster | null> {
     try {
       const text = await readTextFileIfExists(this.path);
       if (text === null) return null;
-      const { apis, seenApis, nodes, ca } = v.parse(CONTENT, JSON.parse(text));
-      const isUnchanged = apis.join() === this.apis.join();
+      const { apis, tokenDigest, seenApis, ...cluster } = v.parse(CONTENT, JSON.parse(text));
       const isKnown = (url: string): boolean => seenApis.some((api) => url.endsWith(`//${api}`));
-      if (!isUnchanged && !this.apis.every(isKnown)) return null;
+      const isRotation = tokenDigest !== this.#tokenDigest && this.apis.every(isKnown);
+      if (apis.join() !== this.apis.join() && !isRotation) return null;
       this.#seenApis = seenApis;
-      return { nodes: isUnchanged ? nodes : { ...nodes, seeds: this.apis }, ca };
+      return cluster;
     } catch (error) {
       this.#logFailure(error);
       return null;
@@ -75,7 +81,12 @@ export class RouterStateFile {
   async save(cluster: RememberedCluster): Promise<void> {
     const members = cluster.nodes.membership?.apis ?? [];
     this.#seenApis = [...new Set([...this.#seenApis, ...members])].slice(-MAX_SEEN_APIS);
-    const text = JSON.stringify({ apis: this.apis, seenApis: this.#seenApis, ...cluster });
+    const text = JSON.stringify({
+      apis: this.apis,
+      tokenDigest: this.#tokenDigest,
+      seenApis: this.#seenApis,
+      ...cluster,
+    });
     if (text === this.#written) return;
     try {
       await writePrivateFile(this.path, text);

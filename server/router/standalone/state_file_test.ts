@@ -7,20 +7,20 @@ function clusterOf(...apis: string[]): RememberedCluster {
   return { nodes: { seeds: [], membership }, ca: { configured: "first", current: "rotated" } };
 }
 
-Deno.test("a router remembers its nodes if a new token lists former ones, but not if it lists unknown ones", async () => {
+Deno.test("a router remembers its nodes across a token rotation, but not if it is pointed elsewhere", async () => {
   const directory = await Deno.makeTempDir();
-  const fileFor = (...apis: string[]): RouterStateFile =>
-    new RouterStateFile(join(directory, "state.json"), apis.map((api) => `https://${api}`));
+  const fileFor = (token: string, ...apis: string[]): RouterStateFile =>
+    new RouterStateFile(join(directory, "state.json"), apis.map((api) => `https://${api}`), token);
   try {
-    const running = fileFor("a:1");
+    const running = fileFor("old", "a:1");
     await running.save(clusterOf("a:1", "b:1"));
     const latest = clusterOf("c:1", "d:1");
     await running.save(latest);
 
-    assertEquals(await fileFor("a:1").read(), latest);
-    const seeds = ["https://a:1", "https://b:1"];
-    assertEquals(await fileFor("a:1", "b:1").read(), { ...latest, nodes: { ...latest.nodes, seeds } });
-    assertEquals(await fileFor("a:1", "other:1").read(), null);
+    assertEquals(await fileFor("old", "a:1").read(), latest);
+    assertEquals(await fileFor("new", "a:1", "b:1").read(), latest);
+    assertEquals(await fileFor("new", "a:1", "other:1").read(), null);
+    assertEquals(await fileFor("old", "b:1").read(), null);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
