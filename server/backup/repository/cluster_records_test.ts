@@ -97,7 +97,9 @@ Deno.test("a restored cluster does not print the original's public host", async 
   const shared = { "router.public_host": "db.example.com", "router.max_lag": "1MB" };
   const state = { configs: [version(1, { cluster: { ...SETTINGS, shared } })], tokens: [], encrypts: false };
   await updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs: 0, nowMs: 110 });
-  assertEquals((await restoredAt(objects, Infinity)).cluster.cluster.shared, { "router.max_lag": "1MB" });
+  const { cluster, notes } = await restoredAt(objects, Infinity);
+  assertEquals(cluster.cluster.shared, { "router.max_lag": "1MB" });
+  assert(notes.map(formatNote).join().includes("router.public_host=db.example.com"));
 });
 
 Deno.test("no single lost or damaged record changes a restore, and a lost one is written again", async () => {

@@ -106,6 +106,17 @@ function* overrideNotes(local: RestoreSources["local"], { parameters, hba }: Res
   }
 }
 
+/** Says how to get the public host back, if this cluster replaces the original. */
+function* publicHostNotes(sources: RestoreSources): Generator<RestoreNote> {
+  const { record, newest } = sources.past;
+  const host = (record ?? newest)?.config.cluster.shared?.[PUBLIC_HOST];
+  if (!host || isFlag(sources, PUBLIC_HOST)) return;
+  yield warningNote(
+    `Connection strings and new certificates no longer have the public host ${host}. If this cluster replaces the ` +
+      `original, run pgraft ctl config set ${PUBLIC_HOST}=${host}`,
+  );
+}
+
 function isFlag({ flags }: RestoreSources, name: string): boolean {
   return flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
 }
@@ -169,6 +180,11 @@ export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredC
     cluster: mergeClusterSettings(sources),
     tokens: past.record?.tokens ?? [],
   };
-  const notes = [...configurationNotes(past, cluster), ...accessNotes(past, cluster), ...overrideNotes(local, cluster)];
+  const notes = [
+    ...configurationNotes(past, cluster),
+    ...accessNotes(past, cluster),
+    ...overrideNotes(local, cluster),
+    ...publicHostNotes(sources),
+  ];
   return { cluster, notes };
 }
