@@ -15,6 +15,24 @@ function monthOf(atMs: number): number {
   return 12 * date.getUTCFullYear() + date.getUTCMonth();
 }
 
+/**
+ * Returns the time from which ages are measured: the earliest of the clock and the starts of the last two backups. A
+ * clock that jumps ahead makes a backup due at once, so the newest backup alone would confirm the wrong time.
+ */
+function confirmedTimeMs({ backups }: WalArchive, nowMs: number): number {
+  return Math.min(nowMs, backups.at(-1)?.startedAtMs ?? 0, backups.at(-2)?.startedAtMs ?? 0);
+}
+
+/** Returns the start of the recovery window. Without `keep_for`, no clock is involved and nothing is within it. */
+function windowStartMs({ keepForMs }: BackupPolicy, confirmedMs: number): number {
+  return keepForMs === 0 ? Infinity : confirmedMs - keepForMs;
+}
+
+/** Returns the newest backup that ended by a time. Its predecessor must agree, as a clock may have been behind. */
+function lastBackupBy(backups: readonly BaseBackup[], atMs: number): BaseBackup | undefined {
+  return backups.findLast(({ endedAtMs }, index) => Math.max(endedAtMs, backups[index - 1]?.endedAtMs ?? 0) <= atMs);
+}
+
 function isFull({ parent }: BaseBackup): boolean {
   return parent === null;
 }
@@ -30,12 +48,14 @@ function withAncestors({ backups }: WalArchive, children: readonly BaseBackup[])
 }
 
 /** Returns the backups that outlive `keep_for`: those marked to keep, the monthly ones, and the newest tested one. */
-function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowMs: number): BaseBackup[] {
+function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, confirmedMs: number): BaseBackup[] {
   const intact = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
-  const byMonth = Map.groupBy(intact.filter(isFull), ({ endedAtMs }) => monthOf(endedAtMs));
-  const monthly = [...byMonth]
-    .filter(([month]) => monthOf(nowMs) - month < keepMonthly)
-    .flatMap(([, fulls]) => fulls.slice(0, 1));
+  // Each change of month counts, so that a backup with a wrong date does not displace the first one of that month.
+  const monthly = intact.filter(isFull).filter(({ endedAtMs }, index, fulls) => {
+    const month = monthOf(endedAtMs);
+    const isFirst = month !== monthOf(fulls[index - 1]?.endedAtMs ?? 0);
+    return isFirst && keepMonthly > 0 && monthOf(confirmedMs) - month < keepMonthly;
+  });
   const permanent = archive.backups.filter(({ isKept }) => isKept);
   const newestTested = intact.filter(({ isTested }) => isTested).slice(-1);
   return [...permanent, ...monthly, ...newestTested];
@@ -46,10 +66,10 @@ function firstRecentIndex(
   backups: readonly BaseBackup[],
   usable: readonly BaseBackup[],
   policy: BackupPolicy,
-  nowMs: number,
+  confirmedMs: number,
 ): number {
   // To restore the oldest time within `keep_for`, the last backup before that time is needed.
-  const oldestByAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);
+  const oldestByAge = lastBackupBy(usable, windowStartMs(policy, confirmedMs));
   const oldestByCount = usable.filter(isFull).at(-policy.keepFull);
   // Until the usable backups satisfy both settings, none is too old.
   if (!oldestByAge || !oldestByCount) return 0;
@@ -64,9 +84,10 @@ export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: numb
   const { backups } = archive;
   const usable = intactBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
 
-  const firstRetained = firstRecentIndex(backups, usable, policy, nowMs);
+  const confirmedMs = confirmedTimeMs(archive, nowMs);
+  const firstRetained = firstRecentIndex(backups, usable, policy, confirmedMs);
   const recent = withAncestors(archive, backups.slice(firstRetained).filter(({ isStandalone }) => !isStandalone));
-  const longTerm = withAncestors(archive, longTermBackups(archive, policy, nowMs));
+  const longTerm = withAncestors(archive, longTermBackups(archive, policy, confirmedMs));
   const old = backups.filter(({ id }) => !recent.has(id));
 
   // Deletion comes first, so that only long-term backups remain to be trimmed. If it is blocked, as by an active job, a
@@ -91,9 +112,10 @@ export function dueFormerArchive(
 ): FormerArchive | null {
   if (archive === null) return null;
   const current = currentBackups(archive);
-  const sinceMs = nowMs - policy.keepForMs;
+  const confirmedMs = confirmedTimeMs(archive, nowMs);
+  const sinceMs = windowStartMs(policy, confirmedMs);
   const fulls = current.filter(isFull);
-  const coversKeepFor = current.some(({ endedAtMs }) => endedAtMs <= sinceMs);
+  const coversKeepFor = lastBackupBy(current, sinceMs) !== undefined;
   if (fulls.length < policy.keepFull || !coversKeepFor) return null;
 
   // The former archive's tested backup is retained only until the current archive has one.
@@ -102,7 +124,7 @@ export function dueFormerArchive(
     const backups = old.backups.map((backup) => isAnyTested ? { ...backup, isTested: false } : backup);
     const isOlderMajor = old.major < archive.major;
     const isPastKeepFor = old.position.atMs <= sinceMs;
-    const hasLongTermBackup = longTermBackups({ ...old, backups }, policy, nowMs).length > 0;
+    const hasLongTermBackup = longTermBackups({ ...old, backups }, policy, confirmedMs).length > 0;
     return isOlderMajor && isPastKeepFor && !hasLongTermBackup;
   }) ?? null;
 }

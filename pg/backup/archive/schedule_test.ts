@@ -1,4 +1,5 @@
 import { assertEquals } from "@std/assert";
+import { numbersBetween, present } from "../../../base/mod.ts";
 import {
   backupDay,
   SAMPLE_BACKUP_POLICY as POLICY,
@@ -10,6 +11,7 @@ import {
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parentForIncremental, whyNotDelete } from "./catalog.ts";
 import { commonBackupPolicy, dueBackupTask } from "./schedule.ts";
+import { applyArchiveCommand } from "./reducer.ts";
 import { dueExpiry, dueFormerArchive } from "./retention.ts";
 import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
@@ -56,8 +58,14 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
   assertEquals(dueBackupTask(recovered, never, backupDay(30))?.kind, "full");
 });
 
+/** Adds two backups that confirm the date. They are abandoned, so that they satisfy no retention setting. */
+function confirmedOn(day: number, archive: WalArchive): WalArchive {
+  const later = ["x", "y"].map((id) => sampleBackup(day, { id, isAbandoned: true }));
+  return { ...archive, backups: [...archive.backups, ...later] };
+}
+
 function expiryOf(backups: BaseBackup[], policy: BackupPolicy): string[] {
-  const change = dueExpiry(sampleArchive({ backups }), policy, backupDay(30));
+  const change = dueExpiry(confirmedOn(30, sampleArchive({ backups })), policy, backupDay(30));
   return change && "ids" in change ? [...change.type === "trim" ? ["trim"] : [], ...change.ids] : [];
 }
 
@@ -90,6 +98,47 @@ Deno.test("dueExpiry() keeps what the age, the number, a child, a test or an ope
   }
   // Day 30 is in February.
   assertEquals(expiryOf(full(-40, -30, -20, 0, 1, 2, 3), { ...POLICY, keepMonthly: 3 }), ["-40", "-20", "1"]);
+});
+
+/** Takes a full backup every day, and returns the IDs that remain after each. The clock is wrong for one of them. */
+function retainedByDay(wrongDay: number, errorDays: number): string[][] {
+  const policy = { ...POLICY, keepMonthly: 12 };
+  let archive = sampleArchive({ backups: [] });
+  const expire = (nowMs: number): void => {
+    for (let change; (change = dueExpiry(archive, policy, nowMs)) !== null;) {
+      const { state } = applyArchiveCommand({ ...NO_ARCHIVE, archive }, change, { index: 1, openEpoch: 2 });
+      archive = present(state.archive, "an archive");
+    }
+  };
+  return Array.from(numbersBetween(0, 110), (day) => {
+    const { startedAtMs, endedAtMs } = sampleBackup(day === wrongDay ? day + errorDays : day);
+    expire(startedAtMs);
+    archive = { ...archive, backups: [...archive.backups, sampleBackup(day, { startedAtMs, endedAtMs })] };
+    expire(endedAtMs);
+    return archive.backups.map(({ id }) => id);
+  });
+}
+
+Deno.test("a clock that is wrong during one backup expires no backup early, and does not stop retention", () => {
+  const firstOfMonths = [0, 29, 57, 88];
+  for (const errorDays of [0, 730, 20, 3, -3, -20, -730]) {
+    const retained = retainedByDay(70, errorDays);
+    for (const [today, ids] of retained.entries()) {
+      const required = [...numbersBetween(0, today + 1)].filter((day) =>
+        day >= today - 14 || firstOfMonths.includes(day)
+      );
+      assertEquals(required.filter((day) => !ids.includes(String(day))), [], `${errorDays} days off, on day ${today}`);
+    }
+    // The wrong date may pass for another month, which retains that backup and the next.
+    const old = retained.at(-1)?.map(Number).filter((day) => day < 90 && day !== 70 && day !== 71);
+    assertEquals(old, firstOfMonths, `${errorDays} days off`);
+  }
+});
+
+Deno.test("a clock that is ahead during one backup does not expire the archive from before an upgrade", () => {
+  const backups = [sampleBackup(2), sampleBackup(3), sampleBackup(730)];
+  const state = { ...NO_ARCHIVE, archive: sampleArchive({ id: "b", major: 18, backups }), former: [sampleArchive()] };
+  assertEquals(dueFormerArchive(state, POLICY, backupDay(730)), null);
 });
 
 Deno.test("commonBackupPolicy() takes the most careful settings of the members", () => {
@@ -131,7 +180,7 @@ Deno.test("dueFormerArchive() waits until the new archive serves the whole polic
     ["abandoned by a rollback", { major: 18 }, { major: 15 }, {}, 99, false],
   ];
   for (const [name, old, next, policy, day, isDue] of cases) {
-    const archive = sampleArchive({ id: "b", major: 18, backups, ...next });
+    const archive = confirmedOn(day, sampleArchive({ id: "b", major: 18, backups, ...next }));
     const state = { ...NO_ARCHIVE, archive, former: [sampleArchive(old)] };
     assertEquals(dueFormerArchive(state, { ...POLICY, ...policy }, backupDay(day))?.id, isDue ? "a" : undefined, name);
   }
@@ -143,7 +192,8 @@ Deno.test("after a WAL gap, all but the newest restorable and the newest tested 
   const reasons = backups.map(({ id }) => whyNotDelete(archive, [id]));
   assertEquals(reasons.map((reason) => reason === null), [true, false, true, false]);
   await assertWording(t, reasons);
-  assertEquals(dueExpiry(archive, { ...POLICY, keepFull: 1 }, backupDay(30)), { type: "delete", ids: ["0", "2"] });
+  const policy = { ...POLICY, keepForMs: 0, keepFull: 1 };
+  assertEquals(dueExpiry(archive, policy, backupDay(30)), { type: "delete", ids: ["0", "2"] });
 });
 
 Deno.test("the parent of an incremental backup is the newest backup, if it is intact and of the same data directory", () => {

@@ -82,7 +82,7 @@ async function freesAFullRepository(
     node.restart();
     await cluster.settled();
   }
-  if (by === "expiry") await runCtl(cluster, "backup setup --keep-for 1s --keep-full 1 --yes");
+  if (by === "expiry") await runCtl(cluster, "backup setup --keep-for 0 --keep-full 1 --yes");
   else for (const { id } of old.toReversed()) await runCtl(cluster, `backup delete ${id} --yes`);
   const freedAtMs = Date.now();
   const freed = await untilBackups(

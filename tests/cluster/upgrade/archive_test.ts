@@ -31,7 +31,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
   const flags = {
     ...target.encryptedFlags,
     "backup-test-interval": "0",
-    "backup-keep-for": "1s",
+    "backup-keep-for": "0",
     "backup-keep-full": "1",
   };
   const step = async (name: string, run: () => Promise<unknown>): Promise<void> =>
