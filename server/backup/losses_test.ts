@@ -4,6 +4,7 @@ import { messageOf, pathExists, present } from "../../base/mod.ts";
 import {
   auditArchive,
   createArchiveMetadata,
+  createFolderEntries,
   currentBackups,
   defectsOfDamage,
   headOfHistory,
@@ -221,11 +222,22 @@ Deno.test("the latest state is refused if anything in the target shows that ther
   });
   await withArchive(async ({ root, find }) => {
     using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
-    await writeEndNotice(access, "a", "s3://new");
+    await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: null });
     assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
     assertMatch(await find(LATEST, { allowShort: true }), WHOLE);
   });
 });
+
+Deno.test("the notice of a move applies only where no WAL was archived after the move", () =>
+  withArchive(async ({ root, store, find }) => {
+    using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
+    await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: 3 });
+    assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
+    await createFolderEntries(store, walFolderName(3, 3, ARCHIVE.position.lsn));
+    assertMatch(await find(LATEST), WHOLE);
+    await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: 4 });
+    assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
+  }));
 
 Deno.test("a plan needs the key of the newest WAL, and passes over a backup that the cluster knows as damaged", () =>
   withArchive(async ({ root, find }) => {

@@ -167,7 +167,7 @@ export class BackupMember {
   }
 
   /** This node's repository, if all archiving nodes can use it; else null. */
-  readyRepository(): Pick<WalArchive, "target" | "marker"> | null {
+  readyRepository(): Pick<WalArchive, "target" | "endpoint" | "marker"> | null {
     const report = this.state().targets[this.node.id];
     const problems = repositoryProblems(this.state(), archivingMembers(this.ha.state()), (id) => this.node.nameOf(id));
     return report?.kind === "usable" && problems.length === 0 ? report : null;

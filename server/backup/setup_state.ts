@@ -16,6 +16,7 @@
  *
  * @module
  */
+import type { RepositoryLocation } from "../../pg/backup/archive/mod.ts";
 import { type BackupSetup, withCachedCredentials } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { SettingTexts } from "../platform/config/setting_texts.ts";
@@ -75,6 +76,11 @@ export const BACKUP_SETUP = valuePart<SetupState, SetupCommand, { readonly kind:
 /** Identifies a repository's location by all settings that affect it. Two services may have buckets of one name. */
 export function locationKeyOf(texts: SettingTexts): string {
   return Object.keys(texts).filter(isRepositorySetting).toSorted().map((name) => `${name}=${texts[name]}`).join(" ");
+}
+
+/** Returns where a repository is stored. Unlike {@linkcode locationKeyOf}, it ignores how objects are sent there. */
+export function locationOf(target: string, { s3Endpoint }: NodeConfig["backup"]): RepositoryLocation {
+  return target.startsWith("s3:") && s3Endpoint !== null ? { target, endpoint: s3Endpoint } : { target };
 }
 
 /** Picks the backup settings from those of a cluster, and adds the credentials that go with them. */

@@ -1,7 +1,7 @@
 /**
  * The commands that enable, configure and disable backups for the whole cluster.
  *
- * Changing the repository ends the current archive, and an empty one turns backups off.
+ * Changing the repository ends the current archive, unless the new one is a copy, and an empty one turns backups off.
  *
  * @module
  */
@@ -33,7 +33,7 @@ function repositoryOf({ settings }: BackupSettingsJson): string {
 
 /** Describes what a change of the repository does to the current archive. */
 export function describeArchiveEnd(repository: string): string {
-  return `WAL archiving to ${repository} will stop. The existing backups will no longer expire, and remain ` +
+  return `WAL archiving to ${repository} will stop. The backups there will no longer expire, and remain ` +
     "available to pgraft restore.";
 }
 
@@ -93,6 +93,8 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
     about: [
       "Nothing is changed unless every database node can use the repository. No restart is required. These " +
       "options override [backup] in the nodes' configuration files. Omitted settings are unchanged.",
+      "If the new repository is a copy of the current one, the archive continues there with its backups. " +
+      "Any other repository starts a new archive.",
     ],
     examples: {
       "pgraft ctl backup setup /mnt/backups/shop": "Use a directory shared by all nodes",

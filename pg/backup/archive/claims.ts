@@ -10,12 +10,14 @@
  *
  * @module
  */
-import { claimKey, IDENTITY_KEY } from "./layout.ts";
+import { forEachInParallel, numbersBetween } from "../../../base/mod.ts";
+import { claimKey, IDENTITY_KEY, listClaims } from "./layout.ts";
 import { ArchiveDamage, damageOf, type ObjectStore } from "./object_store.ts";
 import type { ArchiveCommand, Claim, WalArchive } from "./types.ts";
 
 /** How often the primary renews its claim. A snapshot older than this always loses to a running original. */
 export const CLAIM_INTERVAL_MS = 60_000;
+const MAX_PARALLEL_WRITES = 8;
 /** Equals no real nonce. */
 const UNREADABLE_NONCE = "";
 
@@ -49,6 +51,23 @@ export async function checkClaim(store: ObjectStore, { number, nonce }: Claim): 
   return hasExpired ? "lost" : "unwritten";
 }
 
+/**
+ * Extends the chain in a copy of the repository up to the cluster's last claim, which would otherwise count as lost.
+ * Returns the number of the claim before the chain's first.
+ */
+export async function completeClaims(copy: ObjectStore, { claim, expiredClaims }: WalArchive): Promise<number> {
+  const stored = await listClaims(copy);
+  // Another cluster is ahead. Writing our claim again after it has expired would hide that.
+  if (stored.some((number) => number > claim.number)) return expiredClaims;
+
+  const first = Math.min(expiredClaims + 1, stored[0] ?? Infinity);
+  const absent = new Set(numbersBetween(first, claim.number + 1)).difference(new Set(stored));
+  // The earlier nonces are forgotten. Any will do, because those claims have a successor.
+  const nonce = new TextEncoder().encode(claim.nonce);
+  await forEachInParallel([...absent], MAX_PARALLEL_WRITES, (number) => copy.create(claimKey(number), nonce));
+  return first - 1;
+}
+
 /** What {@linkcode Ownership} needs from its node. */
 export interface OwnershipPorts {
   /** Monotonic. */
@@ -68,9 +87,9 @@ export class NotOwner extends Error {
   override readonly name = "NotOwner";
 }
 
-/** Identifies a tenure: the period in which one primary writes to one archive. */
-export function tenureOf({ id, epoch }: WalArchive): string {
-  return `${id} ${epoch}`;
+/** Identifies a tenure: the period in which one primary writes to one archive, in one location. */
+export function tenureOf({ id, epoch, movedAtClaim }: WalArchive): string {
+  return `${id} ${epoch} ${movedAtClaim}`;
 }
 
 /** Renews the primary's claim, and verifies it before the archive is changed. */

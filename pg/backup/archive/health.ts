@@ -9,6 +9,7 @@
 import { formatLsn, type NameOf } from "../../../base/mod.ts";
 import { currentBackups, defectsOf, failedBackupJobs, intactBackups, whyNotDelete } from "./catalog.ts";
 import { areKeysConfirmed, BACKUP_KEYS_FILE, isEncrypting } from "./key_ring.ts";
+import { isUnauditedCopy } from "./move.ts";
 import { commonBackupPolicy, REPEATED_FAILURES } from "./schedule.ts";
 import type { ArchiveState, BackupPolicy, Defect, WalArchive } from "./types.ts";
 
@@ -160,6 +161,13 @@ function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
       `WAL archiving is lagging: the newest archived WAL is from ${ago(lagMs)}. ` +
         "Check the primary's log and clock, and the throughput of the backup repository",
     );
+  } else if (isUnauditedCopy(archive)) {
+    yield problem(
+      "backup_unaudited",
+      "the moved backup repository has not been checked yet",
+      `The archive was moved to ${archive.target}, which is being checked for missing objects. ` +
+        "If this persists, check the primary's log",
+    );
   } else if (isOverdue(sinceAuditMs(archive, nowMs), policy.auditIntervalMs)) {
     yield problem(
       "backup_unaudited",
@@ -300,7 +308,7 @@ function* badPageProblems({ backups }: WalArchive, nameOf: NameOf): Generator<Ba
 
 /** `ageMs` is the age of the last audit for `unaudited`, and of the end of the archived WAL otherwise. */
 type Restorability =
-  | { readonly kind: "no_backup" | "test_failed" }
+  | { readonly kind: "no_backup" | "test_failed" | "moved" }
   | { readonly kind: "restorable" | "unaudited" | "failing"; readonly ageMs: number };
 
 /**
@@ -313,6 +321,7 @@ function assessRestorability(archive: WalArchive, policy: BackupPolicy, nowMs: n
   if (failedBackupJobs(archive, "test").some(({ hasFailedRestore }) => hasFailedRestore)) {
     return { kind: "test_failed" };
   }
+  if (isUnauditedCopy(archive)) return { kind: "moved" };
   const auditAgeMs = sinceAuditMs(archive, nowMs);
   if (isOverdue(auditAgeMs, policy.auditIntervalMs)) return { kind: "unaudited", ageMs: auditAgeMs };
   return { kind: archive.trouble === null ? "restorable" : "failing", ageMs: nowMs - archive.position.atMs };
@@ -324,6 +333,8 @@ function describeRestorability(restorability: Restorability): string {
       return "The latest state cannot be restored";
     case "test_failed":
       return "Backups may not be restorable: a test restore has failed";
+    case "moved":
+      return "Backups may not be restorable: the repository has not been checked since it was moved";
     case "unaudited":
       return `Backups may not be restorable: the repository was last checked ${ago(restorability.ageMs)}`;
     case "failing":

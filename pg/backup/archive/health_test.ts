@@ -33,6 +33,7 @@ Deno.test("backupHealthOf() says how far a restore reaches", async (t) => {
     untested: healthOf(sampleArchive())?.text,
     noBackup: healthOf(sampleArchive({ backups: [] }))?.text,
     oldAudit: healthOf(sampleArchive({ auditedAtMs: backupDay(-9) }))?.text,
+    moved: healthOf(sampleArchive({ movedAtClaim: 3, auditedAtMs: null, beganAtMs: backupDay(1) }))?.text,
     noArchive: healthOf(null)?.text,
   });
   assertEquals(healthOf(null, {}), null);
@@ -71,6 +72,8 @@ Deno.test("backupHealthOf() names each problem of the archive", async (t) => {
     ["deleted backup was incomplete", { missing: [lostPart], backups: [sampleBackup(1)] }, false],
     ["damaged WAL", { damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "Rot" }] }, true],
     ["damaged duplicate", { damaged: [{ kind: "copy", why: "Rot" }] }, true],
+    ["moved", { movedAtClaim: 3, auditedAtMs: null, beganAtMs: backupDay(1) }, true],
+    ["moved and audited", { movedAtClaim: 3 }, false],
     ["old audit", { auditedAtMs: backupDay(0) }, true],
     ["bad page", { backups: [sampleBackup(0, { member: 2, badPage: "Block 7" })] }, true],
     ["bad page in an older backup", { backups: [sampleBackup(0, { badPage: "Block 7" }), sampleBackup(1)] }, false],

@@ -17,7 +17,7 @@ import { createJsonObject, nullIfDamaged, type ObjectStore, readObject } from ".
 import type { BaseBackup, CatalogEntry, StoredIdentity, WalArchive } from "./types.ts";
 
 const MAX_READS = 8;
-const HISTORY_NAME = /^[0-9A-F]{8}$/;
+const NUMBER_NAME = /^[0-9A-F]{8}$/;
 /** Captures the backup ID in the key of a catalog entry. It does not match `index/identity`. */
 const CATALOG_KEY = /\/([\d-]+)$/;
 
@@ -27,6 +27,7 @@ export const CATALOG_FOLDER = "catalog";
 export const INDEX_FOLDER = "index";
 export const HISTORY_FOLDER = "history";
 export const CLUSTER_RECORDS_FOLDER = "cluster";
+const CLAIMS_FOLDER = "claims";
 const IDENTITY_NAME = "identity";
 export const IDENTITY_KEY = `${INDEX_FOLDER}/${IDENTITY_NAME}`;
 /** Each entry is stored in both, so that the loss of one object loses no backup. */
@@ -44,7 +45,7 @@ export function historyKey(timeline: number): string {
 /** The timelines whose primaries have archived, oldest first. */
 export async function listArchivedTimelines(store: ObjectStore): Promise<number[]> {
   const names = await store.list(HISTORY_FOLDER);
-  return names.filter((name) => HISTORY_NAME.test(name)).map((name) => parseInt(name, 16));
+  return names.filter((name) => NUMBER_NAME.test(name)).map((name) => parseInt(name, 16));
 }
 
 async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
@@ -81,7 +82,13 @@ export function newestHistory(histories: ReadonlyMap<number, WalHistory>): WalHi
 }
 
 export function claimKey(number: number): string {
-  return `claims/${hex(number, 8)}`;
+  return `${CLAIMS_FOLDER}/${hex(number, 8)}`;
+}
+
+/** The numbers of the stored claims, oldest first. There is one for each minute of the recovery window. */
+export async function listClaims(store: ObjectStore): Promise<number[]> {
+  const names = await store.list(CLAIMS_FOLDER);
+  return names.filter((name) => NUMBER_NAME.test(name)).map((name) => parseInt(name, 16));
 }
 
 /** The keys of a backup. Its entries in the catalog are written last and removed first. */
@@ -127,12 +134,10 @@ export function findMissingKey({ id, parts }: BaseBackup, existing: ReadonlySet<
 
 /** Selects the immutable fields of an archive that are stored in the repository. */
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
-  const { id, cluster, target, marker, systemId, major, follows, origin, segmentBytes, bootstrappedAtMs, beganAtMs } =
-    archive;
+  const { id, cluster, marker, systemId, major, follows, origin, segmentBytes, bootstrappedAtMs, beganAtMs } = archive;
   return {
     id,
     cluster,
-    target,
     marker,
     systemId,
     major,

@@ -23,6 +23,7 @@ export * from "./inventory.ts";
 export * from "./job_reducer.ts";
 export * from "./key_ring.ts";
 export * from "./layout.ts";
+export * from "./move.ts";
 export * from "./object_store.ts";
 export * from "./reducer.ts";
 export * from "./restorable.ts";

@@ -97,7 +97,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
 
   if (state.archive === null) return refused("There is no WAL archive. Run pgraft ctl backup list for details");
   const archive = "epoch" in command
-    ? applyPrimaryChange(state.archive, command, command.epoch)
+    ? applyPrimaryChange(state.archive, command, entry)
     : applyBackupChange(state.archive, command, entry);
   return isRefusal(archive) ? archive : { ...state, archive };
 }
@@ -153,10 +153,14 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
 function applyPrimaryChange(
   archive: WalArchive,
   change: Exclude<PrimaryArchiveChange, { type: "begin" | "end" | "expire" | "forget" | "command" }>,
-  epoch: number,
+  entry: ArchiveEntry,
 ): WalArchive | ArchiveRefusal {
+  const epoch = entry.openEpoch;
   const isForOtherArchive = "archive" in change && change.archive !== archive.id;
   if (archive.closedBy !== null || isForOtherArchive) return refused("The archive no longer accepts writes");
+  // An upload or an audit that was under way during a move says nothing about the new location.
+  const isReport = change.type === "advance" || change.type === "audit";
+  if (isReport && change.movedAtClaim !== archive.movedAtClaim) return refused("The archive has been moved");
 
   switch (change.type) {
     case "claim":
@@ -170,6 +174,8 @@ function applyPrimaryChange(
       return closed(archive, "lost_claim");
     case "claims_expired":
       return { ...archive, expiredClaims: change.number };
+    case "move":
+      return moved(archive, change, entry);
     case "resume":
       // A new primary takes the archive over. Repeating the command has no effect.
       if (archive.epoch === epoch) return archive;
@@ -193,6 +199,38 @@ function applyPrimaryChange(
     case "assign":
       return assignBackupJob(archive, change, epoch);
   }
+}
+
+/** Records a new location. Nothing there has been audited or tested, and an active job still uses the old one. */
+function moved(
+  archive: WalArchive,
+  { target, endpoint, garbage, expiredClaims, atMs }: Extract<PrimaryArchiveChange, { type: "move" }>,
+  entry: ArchiveEntry,
+): WalArchive | ArchiveRefusal {
+  const idle = failActiveJob(archive, "The backup repository was moved during the job", atMs, entry);
+  if (isRefusal(idle)) return idle;
+  // A backup may have finished since the copy was listed.
+  const deleted = garbage.filter((id) => !idle.backups.some((backup) => backup.id === id));
+  return {
+    ...idle,
+    target,
+    endpoint,
+    expiredClaims,
+    garbage: [...new Set([...idle.garbage, ...deleted])],
+    movedAtClaim: idle.claim.number + 1,
+    auditedAtMs: null,
+    tested: null,
+  };
+}
+
+function failActiveJob(
+  archive: WalArchive,
+  text: string,
+  atMs: number,
+  entry: ArchiveEntry,
+): WalArchive | ArchiveRefusal {
+  const job = activeBackupJob(archive);
+  return job === null ? archive : applyBackupChange(archive, { type: "fail", id: job.id, text, atMs }, entry);
 }
 
 /** Skips the WAL from the archived position to `toLsn`, and records the gap. */
@@ -276,12 +314,7 @@ function addKeys(
   if (!state.archive || isSameActiveKey) return { ...state, keys };
 
   // The active key has changed. Objects with the old key are no longer trusted, including those of a running job.
-  const job = activeBackupJob(state.archive);
-  const archive = job === null ? state.archive : applyBackupChange(
-    state.archive,
-    { type: "fail", id: job.id, text: "The backup key was rotated during the job", atMs: change.atMs },
-    entry,
-  );
+  const archive = failActiveJob(state.archive, "The backup key was rotated during the job", change.atMs, entry);
   if (isRefusal(archive)) return archive;
   const backups = archive.backups.map((backup) => ({ ...backup, hasOldKey: true as const }));
   return { ...state, keys, archive: { ...archive, backups } };

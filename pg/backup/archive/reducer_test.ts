@@ -31,6 +31,14 @@ Deno.test("a refused archive command says why, and changes nothing", async (t) =
     ["end in an old epoch", {}, { type: "end", epoch: 1 }],
     ["advance backwards", {}, { ...advance, to: { ...to, lsn: 3999 } }],
     ["advance another archive", {}, { ...advance, archive: "b" }],
+    ["advance in the location before a move", { movedAtClaim: 3 }, advance],
+    ["audit of the location before a move", { movedAtClaim: 3 }, {
+      ...advance,
+      type: "audit",
+      atMs: 1,
+      missing: [],
+      mended: [],
+    }],
     ["advance a closed archive", { closedBy: "lost_claim" }, advance],
     ["resume a closed archive", { closedBy: "recovery" }, { type: "resume", epoch: 2, history: [] }],
     ["outdated claim", {}, { type: "claim", epoch: 2, archive: "a", claim: { number: 4, nonce: "" } }],
@@ -91,6 +99,15 @@ Deno.test("a recovery or a lost claim closes the archive, and like a new epoch f
     const after = applied({ epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting", epoch: 1 }] }, command);
     assertEquals([after.epoch, after.closedBy, after.jobs[0]?.state, after.backups], [...want, "failed", backups]);
   }
+});
+
+Deno.test("a move fails the active job, discards the last audit and test, and deletes no listed backup", () => {
+  const move = { type: "move", epoch: 2, archive: "a", atMs: 1, target: "/new", expiredClaims: 0 } as const;
+  const after = applied({ jobs: [sampleBackupJob("test")] }, { ...move, garbage: ["-1", "0"] });
+  assertEquals(
+    [after.target, after.movedAtClaim, after.jobs[0]?.state, after.auditedAtMs, after.tested, after.garbage],
+    ["/new", 3, "failed", null, null, ["-1"]],
+  );
 });
 
 Deno.test("a new primary keeps a backup that was requested in its own epoch", () => {

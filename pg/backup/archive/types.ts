@@ -122,12 +122,18 @@ export interface BackupJob {
   readonly hasFailedRestore?: true;
 }
 
-/** What never changes about an archive. Each database gets its own, so none writes over another's. */
-export interface ArchiveIdentity {
+/** Where a repository is. A copy of a repository has the same marker, but another location. */
+export interface RepositoryLocation {
+  readonly target: string;
+  /** The S3 service, if it is not AWS. Two services may have buckets of one name. */
+  readonly endpoint?: string | undefined;
+}
+
+/** What an archive begins with. Each database gets its own, so none writes over another's. */
+export interface ArchiveIdentity extends RepositoryLocation {
   /** Its folder in the repository. */
   readonly id: string;
   readonly cluster: string;
-  readonly target: string;
   /** The ID in the marker object, which identifies the repository. */
   readonly marker: string;
   readonly systemId: string;
@@ -143,8 +149,8 @@ export interface ArchiveIdentity {
   readonly beganAtMs: number;
 }
 
-/** The part of an identity that the repository has. */
-export type StoredIdentity = Omit<ArchiveIdentity, "firstLsn">;
+/** The part of an identity that never changes, and that the repository has. */
+export type StoredIdentity = Omit<ArchiveIdentity, "firstLsn" | keyof RepositoryLocation>;
 
 /** The position up to which WAL has been archived. */
 export interface ArchivedPosition {
@@ -177,6 +183,8 @@ export interface WalArchive extends ArchiveIdentity {
   readonly claim: Claim;
   /** The claims up to this number have been deleted. */
   readonly expiredClaims: number;
+  /** The first claim after the last move to a copy of the repository. Absent if there was no move. */
+  readonly movedAtClaim?: number | undefined;
   /** Why the cluster must start another archive. It changes nothing more in this one. */
   readonly closedBy: "recovery" | "lost_claim" | null;
   readonly position: ArchivedPosition;
@@ -189,7 +197,7 @@ export interface WalArchive extends ArchiveIdentity {
   readonly garbage: readonly string[];
   readonly jobs: readonly BackupJob[];
   readonly abandoned: readonly AbandonedTimeline[];
-  /** When the repository was last listed and compared with this state. */
+  /** When the repository was last listed and compared with this state. A move resets it. */
   readonly auditedAtMs: number | null;
   /** What that audit found missing and could not repair. */
   readonly missing: readonly Defect[];
@@ -224,7 +232,8 @@ export interface BackupPolicy {
 
 /** A node's backup settings, and the result of its last check of the repository. */
 export type RepositoryReport =
-  & { readonly target: string; readonly policy: BackupPolicy; readonly encrypts: boolean }
+  & RepositoryLocation
+  & { readonly policy: BackupPolicy; readonly encrypts: boolean }
   & ({ readonly kind: "usable"; readonly marker: string } | { readonly kind: "unusable"; readonly why: string });
 
 /** The progress of the user's own `archive_command`. */
@@ -269,6 +278,14 @@ export type KeyChange =
   }
   | { readonly type: "keys_kept"; readonly ids: readonly string[] };
 
+/** What a copy of the repository still has, although the cluster has deleted it since. */
+export type Leftovers = Pick<WalArchive, "garbage" | "expiredClaims">;
+
+/** Names the archive and the location that a report is about. It is refused once either has changed. */
+interface ReportedLocation extends Pick<WalArchive, "movedAtClaim"> {
+  readonly archive: string;
+}
+
 /** A change that only the open primary may make. */
 export type PrimaryArchiveChange =
   /** Starts a new archive, which replaces the current one. */
@@ -287,17 +304,18 @@ export type PrimaryArchiveChange =
   | { readonly type: "claim"; readonly archive: string; readonly claim: Claim }
   /** Closes the archive, because another cluster has taken this claim. */
   | { readonly type: "claim_lost"; readonly archive: string; readonly number: number }
+  /** Continues the archive in a copy of its repository. */
+  | { readonly type: "move"; readonly archive: string; readonly atMs: number } & RepositoryLocation & Leftovers
   /** Takes the archive over in a new epoch. */
   | { readonly type: "resume"; readonly history: WalHistory }
   /** Reports that the WAL up to a position is durably archived. */
-  | { readonly type: "advance"; readonly archive: string; readonly to: ArchivedPosition }
+  | { readonly type: "advance"; readonly to: ArchivedPosition } & ReportedLocation
   /** Skips WAL that can't be archived. */
   | { readonly type: "gap"; readonly archive: string; readonly toLsn: Lsn; readonly why: string }
   /** Reports why uploads fail. The next `advance` clears it. */
   | { readonly type: "trouble"; readonly why: string }
-  | {
+  | ReportedLocation & {
     readonly type: "audit";
-    readonly archive: string;
     readonly atMs: number;
     readonly missing: readonly Defect[];
     /** The WAL that the audit has uploaded again. */

@@ -7,18 +7,28 @@
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { pathExists, pollUntil } from "../../../base/mod.ts";
-import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
+import {
+  BACKUP_KEYS_FILE,
+  isSameLocation,
+  type RepositoryLocation,
+  type WalArchive,
+} from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
 import { type CheckedConfigChange, commitConfigChange } from "../../cluster_config/change.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
-import { BACKUP_REPOSITORY_SETTING, isRepositorySetting } from "../../platform/config/shared_settings.ts";
+import {
+  BACKUP_REPOSITORY_SETTING,
+  isRepositorySetting,
+  withSharedSettings,
+} from "../../platform/config/shared_settings.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { ARCHIVE } from "../member.ts";
-import { BACKUP_SETUP, currentSetup, locationKeyOf, setupOf } from "../setup_state.ts";
+import type { EndNotice } from "../repository/marker.ts";
+import { BACKUP_SETUP, currentSetup, locationKeyOf, locationOf, setupOf } from "../setup_state.ts";
 import { RepositoryTrials, setupRefused, type TrialOutcome } from "./trials.ts";
 
 /** The value of the repository setting that turns backups off. */
@@ -131,11 +141,33 @@ export class BackupSettings {
       for (const member of down) await node.internal.propose(ARCHIVE, { type: "target", member, report: null });
     }
     await waitUntilApplied(node, checked);
-    if (archive && node.state(ARCHIVE).archive?.id !== archive.id) {
-      await this.#trials.endArchive(former, archive.id, repository);
-    }
+    const notice = archive && endNoticeOf(node, archive, checked);
+    if (notice) await this.#trials.endArchive(former, notice);
     return version;
   }
+}
+
+function locationInSetup(node: LocalNode, { texts }: BackupSetup): RepositoryLocation {
+  const { backup } = withSharedSettings(node.settings.own, texts);
+  return locationOf(backup.repository ?? BACKUPS_OFF, backup);
+}
+
+/** Returns the notice for the former location, or null if the archive stays there. `before` precedes the change. */
+function endNoticeOf(
+  node: LocalNode,
+  before: WalArchive,
+  { setup, former, repository }: CheckedSetup,
+): EndNotice | null {
+  const notice = { archive: before.id, next: repository };
+  const { archive } = node.state(ARCHIVE);
+  if (archive?.id !== before.id) return { ...notice, movedAtClaim: null };
+  // This node's own file may have named another path to the repository, or none, so the archive is compared too.
+  const location = locationInSetup(node, setup);
+  if (isSameLocation(location, before) || isSameLocation(location, locationInSetup(node, former))) return null;
+  // If the primary has not committed the move yet, it renews no claim until it has.
+  const { movedAtClaim } = archive;
+  const hasMoved = movedAtClaim !== undefined && movedAtClaim !== before.movedAtClaim;
+  return { ...notice, movedAtClaim: hasMoved ? movedAtClaim : archive.claim.number + 1 };
 }
 
 /**
@@ -164,13 +196,17 @@ async function commitWithCredentials(
 }
 
 /**
- * Waits for the archive to begin or end, and for the key file, which the operator copies next. A timeout is not an
- * error: the change is already committed, and takes effect in the background.
+ * Waits for the archive to begin, move or end, and for the key file, which the operator copies next. A timeout is not
+ * an error: the change is already committed, and takes effect in the background.
  */
-async function waitUntilApplied(node: LocalNode, { repository, setsRepository }: CheckedSetup): Promise<void> {
-  if (setsRepository) {
-    const currentRepository = (): string => node.state(ARCHIVE).archive?.target ?? BACKUPS_OFF;
-    await node.waitFor(() => currentRepository() === repository, APPLY_WAIT_MS);
+async function waitUntilApplied(
+  node: LocalNode,
+  { repository, setsRepository, setup, former }: CheckedSetup,
+): Promise<void> {
+  const location = { ...locationInSetup(node, setup), target: repository };
+  if (setsRepository || location.endpoint !== locationInSetup(node, former).endpoint) {
+    const isApplied = (): boolean => isSameLocation(node.state(ARCHIVE).archive ?? { target: BACKUPS_OFF }, location);
+    await node.waitFor(isApplied, APPLY_WAIT_MS);
   }
   if (repository === BACKUPS_OFF || node.kind !== "database") return;
 

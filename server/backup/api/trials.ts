@@ -11,7 +11,8 @@ import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { MemberCall } from "../../platform/member_call.ts";
-import { ARCHIVE, archivingMembers } from "../member.ts";
+import { archivingMembers } from "../member.ts";
+import type { EndNotice } from "../repository/marker.ts";
 import type { Trial, TrialResult } from "../repository/trial.ts";
 
 /** An operator is waiting, and a repository that needs longer for a few small objects is unusable anyway. */
@@ -114,11 +115,9 @@ export class RepositoryTrials {
       throw setupRefused(["No node has an initialized data directory yet. Run pgraft ctl status for details"]);
     }
 
-    // A new repository must be checked from every node. For the current one, which is recognized by the random ID in
-    // its marker object, nodes may be down.
+    // A new repository or a copy must be checked from every node. For the current one, nodes may be down.
     const { answers, missing } = await send(all, "check");
-    const marker = answers[0]?.answer.found?.marker ?? null;
-    const isCurrentRepository = marker === node.state(ARCHIVE).archive?.marker;
+    const isCurrentRepository = answers.some(({ answer }) => answer.found?.isCurrent);
     requireSuccess({ answers, missing: isCurrentRepository ? [] : missing });
     requireSameProtection(answers);
 
@@ -143,13 +142,11 @@ export class RepositoryTrials {
    * latest state. A failure is only logged, because that repository may no longer exist.
    *
    * @param setup The settings with which the former repository is reached.
-   * @param ended The ID of the archive that has ended.
-   * @param next The new repository, or an empty string if backups were turned off.
    */
-  async endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
+  async endArchive(setup: BackupSetup, notice: EndNotice): Promise<void> {
     const id = archivingMembers(this.#ha.state()).find((candidate) => !this.#isDown(candidate)) ?? this.#ha.node.id;
     try {
-      const { why } = await this.#call.ask(id, { setup, probe: "", step: { ended, next } });
+      const { why } = await this.#call.ask(id, { setup, probe: "", step: notice });
       if (why !== null) throw new Error(why);
     } catch (error) {
       LOG.warning("archive_end_not_recorded", "Could not mark the archive in the previous backup repository as ended", {

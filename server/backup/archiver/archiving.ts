@@ -20,6 +20,7 @@ import { advanceFormerArchiveExpiry } from "./former_archives.ts";
 import { runAssignedJob } from "./job_runner.ts";
 import { manageArchive } from "./lifecycle.ts";
 import { RepositoryMaintenance } from "./maintenance.ts";
+import { moveArchive } from "./move.ts";
 import { Scheduler } from "./scheduler.ts";
 import { StandbyWalSource } from "./standby_wal.ts";
 
@@ -30,6 +31,7 @@ export type RepositoryStepName =
   | "keys"
   | "target"
   | "archive"
+  | "move"
   | "claim"
   | "upload"
   | "cluster"
@@ -82,8 +84,9 @@ export class Archiving {
       // Every node keeps its key file current, and checks that it can use the repository.
       keys: () => this.#storeNewKeys(),
       target: () => monitor.run(),
-      // The primary begins or resumes the archive, claims it, and uploads WAL and the cluster's configuration.
+      // The primary begins, resumes or moves the archive, claims it, and uploads WAL and the cluster's configuration.
       archive: member.step("primary", (serving) => manageArchive(member, serving, backlog.limitBytes)),
+      move: member.step("primary", (serving) => moveArchive(context, serving)),
       claim: member.step("primary", async ({ epoch }) => {
         const { archive } = member.state();
         if (archive?.epoch === epoch) await ownership.renewIfDue(archive);

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { isEncrypting, type Ownership } from "../../../pg/backup/archive/mod.ts";
+import { isEncrypting, type Ownership, tenureOf } from "../../../pg/backup/archive/mod.ts";
 import { TOKENS } from "../../platform/tokens.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
 import { type RecordedState, updateClusterRecords } from "../repository/cluster_records.ts";
@@ -29,7 +29,7 @@ export class ClusterRecorder {
     if (archive?.epoch !== epoch) return;
 
     const { configs, encrypts } = this.#state();
-    const inputs = [archive.id, epoch, keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
+    const inputs = [tenureOf(archive), keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
     const isCheckDue = node.clock.nowMs() >= this.#nextCheckMs;
     const hasChanged = inputs.some((input, index) => input !== this.#lastInputs[index]);
     if (!isCheckDue && !hasChanged) return;

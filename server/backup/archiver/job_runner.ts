@@ -100,7 +100,7 @@ export async function runAssignedJob(
 
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
-    const repository = await monitor.require(archive);
+    const repository = await monitor.requireAnyLocation(archive);
     const outcome = await supervise({ member, job, archive, takeKvSnapshot, repository });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info("backup_job_completed", "Backup job completed", { job: id, detail: outcome.text });
@@ -112,7 +112,7 @@ export async function runAssignedJob(
 
     // The primary removes a failed job's objects, but may have done so before our last uploads arrived.
     if (!isRecordedAsFailed(member, id)) return;
-    const repository = await monitor.require(archive);
+    const repository = await monitor.requireAnyLocation(archive);
     await removeBackupObjects(repository.archive(archive.id), id);
   }
 }

@@ -29,10 +29,10 @@ function timedHistory({ ha }: BackupMember, { history }: ServingInstance): WalHi
 }
 
 /** Begins a new archive at the current segment, generating the first backup key if there is none. */
-async function beginArchive(
+export async function beginArchive(
   member: BackupMember,
   serving: ServingInstance,
-  { target, marker }: Pick<WalArchive, "target" | "marker">,
+  { target, endpoint, marker }: Pick<WalArchive, "target" | "endpoint" | "marker">,
 ): Promise<void> {
   const { epoch, systemId, segmentBytes } = serving;
   if (member.state().keys.length === 0) {
@@ -56,6 +56,7 @@ async function beginArchive(
     id,
     cluster,
     target,
+    endpoint,
     marker,
     systemId,
     major: member.local.binaries.major,
@@ -123,7 +124,7 @@ export async function manageArchive(
     return await member.propose({ type: "end", epoch, isFollowed: isOtherDatabase });
   }
 
-  // Backups were turned on, or moved to another repository.
+  // Backups were turned on, or switched to another repository. `move.ts` handles a copy of the same one.
   const repository = member.readyRepository();
   if (repository && repository.marker !== archive?.marker) return await beginArchive(member, serving, repository);
 

@@ -14,6 +14,7 @@ import {
   type AuditDepth,
   type BackupJob,
   headOfHistory,
+  isUnauditedCopy,
   oldestNeededLsn,
   type ReadWalRange,
   removeBackupObjects,
@@ -74,7 +75,7 @@ export class RepositoryMaintenance {
       // Clean up first: a deletion needs no space, and failing uploads may be waiting for it.
       await this.#removeDeletedBackups(repository, archive);
       await this.#removeExpiredWalAndClaims(repository, archive);
-      await this.#auditIfDue(repository, serving);
+      await this.#auditIfDue(serving);
     } catch (error) {
       // A job that waits for this audit fails with its error, instead of waiting forever.
       const job = this.jobAwaitingAudit(archive);
@@ -115,6 +116,7 @@ export class RepositoryMaintenance {
   }
 
   #dueAudit(archive: WalArchive, nowMs: number): AuditDepth | "none" {
+    if (isUnauditedCopy(archive)) return "full";
     const intervalMs = this.context.member.policy()?.auditIntervalMs ?? 0;
     const hasPeriodicAudits = intervalMs > 0;
     // The absolute value keeps a clock that was set back from postponing audits indefinitely.
@@ -128,8 +130,8 @@ export class RepositoryMaintenance {
     return hasPeriodicAudits ? "quick" : "full";
   }
 
-  async #auditIfDue(repository: BackupRepository, serving: ServingInstance): Promise<void> {
-    const { member, ownership, reader } = this.context;
+  async #auditIfDue(serving: ServingInstance): Promise<void> {
+    const { member, monitor, ownership, reader } = this.context;
     const { epoch } = serving;
     const { archive } = member.state();
     if (archive?.epoch !== epoch) return;
@@ -148,6 +150,7 @@ export class RepositoryMaintenance {
 
     // An audit writes lost objects again. This check also shows that a directory is still mounted.
     const current = await ownership.requireForUpload(archive);
+    const repository = await monitor.require(archive);
     const readWal: ReadWalRange = (range) => reader.read(serving, range);
     const result = await auditArchive(repository.archive(archive.id), current, readWal, depth);
     const existingIds = await listArchives(repository);
@@ -155,7 +158,8 @@ export class RepositoryMaintenance {
 
     // A quick audit does not postpone the next full one.
     const atMs = depth === "quick" ? lastFullAuditMs(archive) : nowMs;
-    await member.propose({ type: "audit", epoch, archive: archive.id, atMs, ...result });
+    const { movedAtClaim } = archive;
+    await member.propose({ type: "audit", epoch, archive: archive.id, movedAtClaim, atMs, ...result });
     // An operator may have deleted a former archive by hand.
     for (const { id } of member.state().former) {
       if (!existingIds.includes(id)) await member.propose({ type: "forget", epoch, archive: id });

@@ -42,7 +42,8 @@ export class PositionCommitter {
   }
 
   async #commit(archive: WalArchive, position: ArchivedPosition): Promise<void> {
-    await this.member.propose({ type: "advance", epoch: archive.epoch, archive: archive.id, to: position });
+    const { id, epoch, movedAtClaim } = archive;
+    await this.member.propose({ type: "advance", epoch, archive: id, movedAtClaim, to: position });
     const wasFailing = archive.trouble !== null;
     if (wasFailing) LOG.info("wal_archiving_resumed", "WAL archiving resumed");
   }

@@ -87,7 +87,7 @@ export class StandbyWalSource {
 
   async #list(archive: WalArchive, epoch: number): Promise<ArchivedWal> {
     const history = historyOfEpoch(this.member.ha.state(), epoch);
-    const repository = await this.monitor.require(archive);
+    const repository = await this.monitor.requireAnyLocation(archive);
     return await openArchivedWal(repository.archive(archive.id), history, archive.segmentBytes);
   }
 }

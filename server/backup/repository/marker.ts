@@ -19,7 +19,7 @@ interface RawRepository {
 export const REPOSITORY_FORMAT = 2;
 export const MARKER_KEY = "pgraft-target.json";
 const END_NOTICES_FOLDER = "ended";
-const MAX_END_NOTICE_BYTES = 500;
+const MAX_END_NOTICE_CHARS = 500;
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -70,19 +70,49 @@ export async function readMarker(access: RawRepository): Promise<v.InferOutput<t
   throw new Error(`${MARKER_KEY} in ${access.name} is corrupted. Replace the file with an intact copy`);
 }
 
-/** Records that the cluster has left an archive. `next` is the new repository, or empty if backups were turned off. */
-export async function writeEndNotice({ raw }: RawRepository, archive: string, next: string): Promise<void> {
-  const where = next === "" ? "without backups" : `in ${next}`;
-  const text = `The cluster stopped writing to this archive at ${new Date().toISOString()}, and continued ${where}`;
-  await raw.create(`${END_NOTICES_FOLDER}/${archive}`, new TextEncoder().encode(text));
+/** Says that the cluster no longer writes to an archive in this location. */
+export interface EndNotice {
+  readonly archive: string;
+  /** The new repository, or empty if backups were turned off. */
+  readonly next: string;
+  /** The first claim with which the archive may continue in a copy. Null if it has ended everywhere. */
+  readonly movedAtClaim: number | null;
 }
 
-/** Reads an archive's end notice, if any. It needs no authentication: a forged one only makes a restore need a flag. */
-export async function readEndNotice({ raw }: RawRepository, archive: string): Promise<string | null> {
-  const bytes = await raw.read(`${END_NOTICES_FOLDER}/${archive}`);
+function endNoticeKey(archive: string): string {
+  return `${END_NOTICES_FOLDER}/${archive}`;
+}
+
+/** Records that the cluster has left an archive. */
+export async function writeEndNotice(
+  { raw }: RawRepository,
+  { archive, next, movedAtClaim }: EndNotice,
+): Promise<void> {
+  const where = next === "" ? "without backups" : `in ${next}`;
+  const text = `The cluster stopped writing to this archive at ${new Date().toISOString()}, and continued ${where}`;
+  const lines = movedAtClaim === null ? [text] : [text, movedAtClaim];
+  // The location may have the notice of an earlier move.
+  await raw.remove(endNoticeKey(archive));
+  await raw.create(endNoticeKey(archive), new TextEncoder().encode(lines.join("\n")));
+}
+
+/**
+ * Reads an archive's end notice, if any. It needs no authentication: a forged one only makes a restore need a flag.
+ *
+ * @param newestClaim The claim of the newest WAL folder. WAL from after a move shows that the archive continues here:
+ * the notice was copied along, or the cluster has come back, or both locations are the same storage.
+ */
+export async function readEndNotice(
+  { raw }: RawRepository,
+  archive: string,
+  newestClaim: number,
+): Promise<string | null> {
+  const bytes = await raw.read(endNoticeKey(archive));
   if (bytes === null) return null;
+  const [text = "", movedAtClaim] = new TextDecoder().decode(bytes).split("\n");
+  if (movedAtClaim && newestClaim >= Number(movedAtClaim)) return null;
   // The text is untrusted and is shown to the operator, so limit it to a short line of printable ASCII.
-  return new TextDecoder().decode(bytes.subarray(0, MAX_END_NOTICE_BYTES)).replace(/[^ -~]/g, "?");
+  return text.slice(0, MAX_END_NOTICE_CHARS).replace(/[^ -~]/g, "?");
 }
 
 /** The error for a repository whose marker has disappeared or changed. */

@@ -11,6 +11,8 @@ import { messageOf, pathExists } from "../../../base/mod.ts";
 import {
   type BackupPolicy,
   isEncrypting,
+  isSameLocation,
+  type RepositoryLocation,
   type RepositoryReport,
   type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
@@ -21,7 +23,7 @@ import { BACKUP_REPOSITORY_SETTING } from "../../platform/config/shared_settings
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { changesForLocalKeys, type LocalKeys, readLocalKeys } from "../key_files.ts";
 import { archivingMembers, type BackupMember } from "../member.ts";
-import { BACKUP_SETUP, formatCredentials, localSetup } from "../setup_state.ts";
+import { BACKUP_SETUP, formatCredentials, localSetup, locationOf } from "../setup_state.ts";
 import { openOrInitRepository } from "./cluster_repository.ts";
 import type { Protection } from "./envelope.ts";
 import { probeRepository, UnsuitableRepository } from "./probe.ts";
@@ -70,6 +72,12 @@ interface Inspection {
   readonly repository: BackupRepository | null;
 }
 
+/** An open repository, and where it is. */
+export interface LocatedRepository {
+  readonly repository: BackupRepository;
+  readonly location: RepositoryLocation;
+}
+
 interface CompletedCheck {
   readonly atMs: number;
   /** The settings that were checked. */
@@ -113,9 +121,29 @@ export class RepositoryMonitor {
 
   /** Returns the repository that holds an archive, even if it is full. Throws if this node can't reach it. */
   async require(archive: WalArchive): Promise<BackupRepository> {
+    const { repository, location } = await this.#requireMarkerOf(archive);
+    if (isSameLocation(location, archive)) return repository;
+    throw new Error(`The archive has not been moved from ${archive.target} to the configured repository yet`);
+  }
+
+  /** Returns the configured repository if it has an archive's marker, but is not where the archive is recorded. */
+  copyOf(archive: WalArchive): LocatedRepository | null {
+    const opened = this.#hasCheckedSettings() ? this.#openedWithMarkerOf(archive) : null;
+    return opened && !isSameLocation(opened.location, archive) ? opened : null;
+  }
+
+  /**
+   * Like {@linkcode require}, but accepts another location, because a standby may mount the repository at another path
+   * than the primary. Use it only to read, or for a job, which a move fails.
+   */
+  async requireAnyLocation(archive: WalArchive): Promise<BackupRepository> {
+    return (await this.#requireMarkerOf(archive)).repository;
+  }
+
+  async #requireMarkerOf(archive: WalArchive): Promise<LocatedRepository> {
     if (this.#report === null || !this.#hasCheckedSettings()) await this.#refreshIfDue();
-    const repository = this.#lastCheck?.inspection?.repository;
-    if (repository?.marker === archive.marker) return repository;
+    const opened = this.#openedWithMarkerOf(archive);
+    if (opened) return opened;
     if (this.#report?.kind === "unusable") throw new Error(this.#report.why);
 
     const name = this.#member.node.nameOf(this.#member.node.id);
@@ -123,6 +151,12 @@ export class RepositoryMonitor {
       `${name} is not using the backup repository ${archive.target}. ` +
         "Configure the same repository on all nodes with pgraft ctl backup setup",
     );
+  }
+
+  #openedWithMarkerOf({ marker }: WalArchive): LocatedRepository | null {
+    const { repository, report } = this.#lastCheck?.inspection ?? {};
+    if (!report || repository?.marker !== marker) return null;
+    return { repository, location: { target: report.target, endpoint: report.endpoint } };
   }
 
   close(): void {
@@ -181,7 +215,11 @@ export class RepositoryMonitor {
     settings: NodeConfig["backup"],
   ): Promise<Inspection> {
     const { config, signal } = this.#member.node;
-    const configured = { policy: policyOf(settings), encrypts: wantsEncryption(settings) };
+    const configured = {
+      ...locationOf(target, settings),
+      policy: policyOf(settings),
+      encrypts: wantsEncryption(settings),
+    };
     let opened: BackupRepository | null = null;
     try {
       this.#localKeys = await readLocalKeys(config);
@@ -189,7 +227,7 @@ export class RepositoryMonitor {
       opened = await openOrInitRepository(this.#member, access, () => protectionOf(this.#member, settings));
       const isKnownWritable = this.#report?.kind === "usable" && this.#report.marker === opened.marker;
       if (!isKnownWritable) await probeRepository(access);
-      return { report: { kind: "usable", target, ...configured, marker: opened.marker }, repository: opened };
+      return { report: { kind: "usable", ...configured, marker: opened.marker }, repository: opened };
     } catch (error) {
       signal.throwIfAborted();
       const why = messageOf(error);
@@ -198,7 +236,7 @@ export class RepositoryMonitor {
       }
       // A full repository fails the probe, but must stay open so that expired backups can be deleted from it.
       const repository = error instanceof UnsuitableRepository ? null : opened;
-      return { report: { kind: "unusable", target, ...configured, why }, repository };
+      return { report: { kind: "unusable", ...configured, why }, repository };
     }
   }
 

@@ -73,6 +73,17 @@ Deno.test("a lost marker is written again only if an object proves that the arch
   }
 });
 
+Deno.test("a copy of the repository can be read, but is not the archive's until the move is committed", () =>
+  withArchive(async (check, archive) => {
+    await check.run();
+    assertEquals(check.copyOf(archive), null);
+    for (const elsewhere of [{ ...archive, target: "/old" }, { ...archive, endpoint: "https://old.example" }]) {
+      assertEquals(check.copyOf(elsewhere)?.location.target, archive.target);
+      await assertRejects(() => check.require(elsewhere), Error, REPOSITORY.notMovedYet);
+      await check.requireAnyLocation(elsewhere);
+    }
+  }));
+
 Deno.test("a target that takes no object is reported, and can still be emptied", () =>
   withArchive(async (check, archive, problems) => {
     const { store } = await openAsWriter(archive.target, KEYS);

@@ -6,6 +6,7 @@
  */
 import { join } from "node:path";
 import { present, removeIfExists, writePrivateFile } from "../../../base/mod.ts";
+import { isSameLocation } from "../../../pg/backup/archive/mod.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import {
@@ -16,10 +17,10 @@ import {
 } from "../../platform/config/shared_settings.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { ARCHIVE } from "../member.ts";
-import { localSetup } from "../setup_state.ts";
+import { localSetup, locationOf } from "../setup_state.ts";
 import { PROBES_FOLDER } from "../storage/object_names.ts";
 import { verifyMarker } from "./cluster_repository.ts";
-import { writeEndNotice } from "./marker.ts";
+import { type EndNotice, writeEndNotice } from "./marker.ts";
 import { probeRepository } from "./probe.ts";
 import { accessRepository, type RepositoryAccess } from "./repository.ts";
 
@@ -28,19 +29,19 @@ import { accessRepository, type RepositoryAccess } from "./repository.ts";
  *
  * - `check` tests that the node can use the repository.
  * - `put`, `find` and `remove` handle a probe object, which shows that all nodes see the same storage.
- * - `{ ended, next }` writes an end notice to the repository that the cluster has just left.
+ * - An end notice is written to the repository that the cluster has just left.
  */
 export interface Trial {
   readonly setup: BackupSetup;
   /** The name of the probe object, which is the same in all steps of one trial. */
   readonly probe: string;
-  readonly step: "check" | "put" | "find" | "remove" | { readonly ended: string; readonly next: string };
+  readonly step: "check" | "put" | "find" | "remove" | EndNotice;
 }
 
 /** What the step `check` has found. */
 export interface TrialResult {
-  /** The repository's ID, or null if the repository is new. */
-  readonly marker: string | null;
+  /** Whether it is the repository of the cluster's archive, rather than a new one or a copy. */
+  readonly isCurrent: boolean;
   /** The node's encryption and retention settings that differ from the defaults. */
   readonly protection: string;
   /** Whether the storage supports an atomic create-if-absent. */
@@ -74,7 +75,7 @@ export async function runTrialStep(
       await access.raw.remove(key);
       return null;
     default:
-      await writeEndNotice(access, step.ended, step.next);
+      await writeEndNotice(access, step);
       return null;
   }
 }
@@ -99,11 +100,14 @@ async function connectForTrial(
 }
 
 async function checkRepository(node: LocalNode, config: NodeConfig, access: RepositoryAccess): Promise<TrialResult> {
-  const marker = await verifyMarker(access, node.clusterName, node.state(ARCHIVE));
+  const state = node.state(ARCHIVE);
+  const marker = await verifyMarker(access, node.clusterName, state);
+  const { archive } = state;
+  const isCurrent = archive?.marker === marker && isSameLocation(archive, locationOf(access.name, access.settings));
   const protection = Object.entries(changedBackupTexts(config))
     .filter(([name]) => protectsBackups(name) && !isRepositorySetting(name))
     .map(([name, text]) => `${name}=${text}`)
     .join(" ");
   const { hasAtomicCreate } = await probeRepository(access);
-  return { marker, protection, hasAtomicCreate };
+  return { isCurrent, protection, hasAtomicCreate };
 }

@@ -9,8 +9,10 @@ import {
   type ArchiveContent,
   ArchiveDamage,
   type BackupKey,
+  claimOfFolder,
   describeAbandoned,
   headOfHistory,
+  listWalFolders,
   type RestorePlan,
   type StoredIdentity,
   timelineEndLsn,
@@ -42,6 +44,12 @@ function findShortfall(content: ArchiveContent, plan: RestorePlan, choice: Resto
   return whyShort({ ...content, wal: plan.wal }, plan);
 }
 
+/** The claim with which the newest WAL folder was started. Folder names sort by that number. */
+async function newestWalClaim({ store }: ArchiveContent): Promise<number> {
+  const newest = (await listWalFolders(store)).at(-1);
+  return newest ? claimOfFolder(newest.name) : 0;
+}
+
 /**
  * Plans a restore from a repository.
  *
@@ -64,7 +72,7 @@ export async function findRestorePlan(
   if (choice.to.kind === "latest") {
     let shortfall = findShortfall(content, plan, choice);
     // Even an intact archive lacks the latest state if the cluster has moved on from it.
-    if (shortfall === null) shortfall = await readEndNotice(access, identity.id);
+    shortfall ??= await readEndNotice(access, identity.id, await newestWalClaim(content));
     if (shortfall !== null && !choice.allowShort) {
       throw new ArchiveDamage(
         `${shortfall}. If the missing data cannot be recovered, add --allow-short to restore only up to ${endTime}`,

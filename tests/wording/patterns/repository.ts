@@ -22,6 +22,7 @@ export const REPOSITORY = {
   notMounted: "mount it",
   notMountedOnNode3: /node3: .*mount it/,
   notMountedOnTwoNodes: /node1, node2: .*mount it/,
+  notMovedYet: "has not been moved",
   notRegularFile: /not a regular file/,
   notS3: "valid S3 response",
   notShared: /node\d: A test object written by another node is not visible/,

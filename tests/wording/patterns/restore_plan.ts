@@ -1,6 +1,7 @@
 /** Notes and errors from choosing the archive and the backup to restore. */
 export const RESTORE_PLAN = {
   archiveMoved: /stopped writing to this archive .* in s3:..new.*--allow-short/,
+  archiveEnded: /stopped writing to this archive .*--allow-short/,
   backupPartMissing: /Cannot restore the latest state[^]*a.base.1.00000000 is missing/,
   backupShowsMoreWal: /although backup 10 shows that WAL was archived.*--allow-short/,
   clusterArchivedMore: /has archived WAL up to 0.305A/,

@@ -1,0 +1,158 @@
+import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { join } from "node:path";
+import { listNames, present } from "../../../base/mod.ts";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { giveToNodes, runAsNodeUser } from "../../kits/nodes/mod.ts";
+import {
+  finishSegments,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  untilBackups,
+  untilRestorable,
+  withPreview,
+} from "../../kits/postgres/backup_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { needing } from "../../kits/programs.ts";
+import { REPOSITORY } from "../../wording/patterns/repository.ts";
+import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
+
+const NOTES = "select string_agg(word, ' ') from notes";
+
+async function copyAsInGuide(block: string, from: string, to: string): Promise<void> {
+  await Deno.mkdir(to, { recursive: true });
+  await giveToNodes(to);
+  const replacements = {
+    "sudo -u postgres": "RCLONE_CONFIG=/dev/null",
+    "/mnt/backups/shop": from,
+    "/mnt/new/shop": to,
+  };
+  await runAsNodeUser("sh", "-ec", docBlock(block, replacements));
+}
+
+function copy(from: string, to: string): Promise<void> {
+  return copyAsInGuide("docs/operate/backup-copies.md#move-copy", from, to);
+}
+
+async function switchTo(cluster: PgCluster, path: string): Promise<void> {
+  const script = docBlock("docs/operate/backup-copies.md#move-switch", { "/mnt/new/shop": `${path} --yes` });
+  await runBesideNode(cluster.node(1).agent, script);
+}
+
+/** Commits a word, and waits until it is archived. */
+async function note(cluster: PgCluster, word: string): Promise<BackupsJson> {
+  await onPrimary(cluster, `insert into notes values ('${word}')`);
+  return await untilRestorable(cluster);
+}
+
+function restoredNotes(cluster: PgCluster, options: string): Promise<unknown> {
+  const line = `pgraft restore --preview ${options}`;
+  return withPreview(cluster.node(1), line, async (session) => (await session.query(NOTES)).rows[0]?.[0]);
+}
+
+async function untilAudited(cluster: PgCluster, path: string): Promise<BackupsJson> {
+  const { archive }: BackupsJson = JSON.parse(await runCtl(cluster, "backup list --json"));
+  assertEquals(archive?.repository, path);
+  return await untilBackups(cluster, "the copy is audited", ({ archive }) => archive?.audited_at_ms);
+}
+
+async function repairsRecentWal(cluster: PgCluster, from: string, to: string): Promise<void> {
+  const before = await note(cluster, "copied");
+  await copy(from, to);
+  await note(cluster, "between");
+  await switchTo(cluster, to);
+  const { archive, backups } = await untilAudited(cluster, to);
+  assertEquals([archive?.id, backups], [before.archive?.id, before.backups]);
+  assertEquals((await note(cluster, "moved")).health?.problems, []);
+  assertEquals(await restoredNotes(cluster, `--to latest --repository ${to}`), "copied between moved");
+}
+
+async function endsOldLocation(cluster: PgCluster, old: string): Promise<void> {
+  const line = `pgraft restore --preview --to latest --repository ${old}`;
+  assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), RESTORE_PLAN.archiveEnded);
+}
+
+async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: string): Promise<void> {
+  await copy(from, to);
+  const { archive: before } = await note(cluster, "late");
+  await runBackupCtl(cluster, "create between");
+  // Each new primary commits a claim, so the copy lacks several.
+  for (let round = 0; round < 2; round++) {
+    await runCtl(cluster, "switchover --yes");
+    await cluster.settled();
+    await finishSegments(cluster, 1);
+    await untilRestorable(cluster);
+  }
+  await switchTo(cluster, to);
+  const { archive, health, warnings } = await untilAudited(cluster, to);
+  assertEquals(archive?.id, before?.id);
+  assertMatch([...health?.problems ?? [], ...warnings].join(), /is missing/);
+
+  await copyAsInGuide("docs/operate/backup-copies.md#move-rest", from, to);
+  await untilRestorable(cluster);
+  await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backup-copies.md#move-verify"));
+  const after = await note(cluster, "back");
+  assertEquals([after.health?.problems, after.warnings, after.backups.filter(({ damage }) => damage)], [[], [], []]);
+  assertEquals(await restoredNotes(cluster, `--to between --repository ${to}`), "copied between moved late");
+  assertEquals(await restoredNotes(cluster, `--to latest --repository ${to}`), "copied between moved late back");
+}
+
+async function refusesEmptyMountPoint(cluster: PgCluster, path: string): Promise<void> {
+  const { archive: before } = await untilRestorable(cluster);
+  await Deno.rename(path, `${path}.unmounted`);
+  await Deno.mkdir(path);
+  await giveToNodes(path);
+  await untilBackups(
+    cluster,
+    "both nodes report the empty directory",
+    ({ health }) =>
+      health?.problems.filter((text) => /^node\d/.test(text) && REPOSITORY.markerLost.test(text)).length === 2,
+  );
+  assertEquals((await listNames(path)).filter((name) => name !== ".drafts"), []);
+  await Deno.remove(path, { recursive: true });
+  await Deno.rename(`${path}.unmounted`, path);
+  assertEquals((await untilRestorable(cluster)).archive?.id, before?.id);
+}
+
+async function beginsBesideIncompleteCopy(cluster: PgCluster, from: string, to: string): Promise<void> {
+  const { id } = present((await untilRestorable(cluster)).archive, "an archive");
+  await copy(from, to);
+  await Deno.remove(join(to, id, "wal"), { recursive: true });
+  await switchTo(cluster, to);
+  const { archive, backups } = await untilRestorable(cluster);
+  assertNotEquals(archive?.id, id);
+  assert(archive?.repository === to && backups.length === 1);
+  assertEquals((await listNames(join(to, id, "base"))).sort(), (await listNames(join(from, id, "base"))).sort());
+}
+
+Deno.test(needing("the archive moves to a copy of its repository", "rclone"), async (t) => {
+  await using target = await makeTestTarget();
+  const [first, second, third] = [target.path, join(target.root, "second"), join(target.root, "third")];
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ size: 2, flags }, async (cluster) => {
+    await onPrimary(cluster, "create table notes (word text)");
+    await runSteps(t, cluster, [
+      [
+        "the location is recorded, and the WAL since the copy is uploaded again",
+        () => repairsRecentWal(cluster, first, second),
+      ],
+      ["the old location no longer passes for the latest state", () => endsOldLocation(cluster, first)],
+      [
+        "what an older copy lacks is reported until it is copied too",
+        () => reportsWhatAnOldCopyLacks(cluster, second, first),
+      ],
+      ["the location that was left for the earlier one has ended too", () => endsOldLocation(cluster, second)],
+      ["nothing is written to an empty mount point at the new location", () => refusesEmptyMountPoint(cluster, first)],
+      [
+        "a copy without a restorable backup gets a new archive",
+        () => beginsBesideIncompleteCopy(cluster, first, third),
+      ],
+    ]);
+  });
+});
