@@ -17,6 +17,7 @@ import {
   removeBackupObjects,
   type RestoreTarget,
   takeInventory,
+  type WalArchive,
   walFolderName,
 } from "../../pg/backup/archive/mod.ts";
 import {
@@ -322,6 +323,25 @@ Deno.test("several archives require --archive, even if one has no backup", () =>
     for (const id of ["1", "2"]) await removeBackupObjects(target.archive("a"), id);
     assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
     assertEquals(await find(LATEST, { archive: "b" }), "12 on 3 to 4096");
+  }));
+
+Deno.test("a restore that needs --archive says where each archive came from", (t) =>
+  withArchive(async ({ target, find }) => {
+    const others: Partial<WalArchive>[] = [
+      { id: "b", host: "staging1", bootstrappedAtMs: backupDay(11) },
+      { id: "c", origin: { id: "a", closedBy: "recovery" } },
+      { id: "d", origin: { id: "c", closedBy: "lost_claim" } },
+      { id: "e", origin: { id: "d", closedBy: null }, follows: ["d"], systemId: "2" },
+      { id: "f", origin: { id: "e", closedBy: null }, systemId: "2" },
+      { id: "f1", systemId: "2" },
+    ];
+    for (const other of others) {
+      const archive = sampleArchive({ host: "db1", beganAtMs: backupDay(12), ...other });
+      await createArchiveMetadata(target.archive(archive.id), archive);
+    }
+    const refusal = await find(LATEST);
+    assertMatch(refusal, RESTORE_PLAN.restoredOnHost("b", "staging1", "a"));
+    await assertWording(t, refusal.split("\n").slice(1).join("\n"));
   }));
 
 Deno.test("a restore that replays no commit still says up to which time it has restored", (t) =>

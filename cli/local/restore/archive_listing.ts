@@ -14,7 +14,7 @@ export function formatArchives(archives: readonly ListedArchive[], paint: Paint)
 }
 
 function archiveLines(
-  { id, cluster, is_readable, restorable, backups, problems }: ListedArchive,
+  { id, cluster, origin, is_readable, restorable, backups, problems }: ListedArchive,
   paint: Paint,
 ): string[] {
   const rows = backups.map((backup) => [
@@ -27,7 +27,7 @@ function archiveLines(
   ]);
 
   const title = cluster === null ? `Archive ${id}` : `Archive ${id} of cluster ${cluster}`;
-  const lines = [paint("bold", escapeLine(title))];
+  const lines = [paint("bold", escapeLine(title)), escapeLine(`It was ${origin}`)];
   if (restorable.length > 0) lines.push("Recovery window:", ...restorable.map((range) => escapeLine(`  ${range}`)));
   else lines.push(is_readable ? "This archive has no restorable backup" : "Could not read this archive");
   lines.push(...problems.map(escapeLine));

@@ -134,10 +134,12 @@ export function findMissingKey({ id, parts }: BaseBackup, existing: ReadonlySet<
 
 /** Selects the immutable fields of an archive that are stored in the repository. */
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
-  const { id, cluster, marker, systemId, major, follows, origin, segmentBytes, bootstrappedAtMs, beganAtMs } = archive;
+  const { id, cluster, host, marker, systemId, major, follows, origin, segmentBytes, bootstrappedAtMs, beganAtMs } =
+    archive;
   return {
     id,
     cluster,
+    host,
     marker,
     systemId,
     major,

@@ -136,6 +136,8 @@ export interface ArchiveIdentity extends RepositoryLocation {
   readonly cluster: string;
   /** The ID in the marker object, which identifies the repository. */
   readonly marker: string;
+  /** The host of the primary that began it. Copies of a cluster have the same cluster and node names. */
+  readonly host?: string | undefined;
   readonly systemId: string;
   readonly major: number;
   /** The IDs of the archives that its cluster has left at major upgrades and their rollbacks. */

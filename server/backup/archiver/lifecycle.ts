@@ -58,6 +58,7 @@ export async function beginArchive(
     target,
     endpoint,
     marker,
+    host: Deno.hostname(),
     systemId,
     major: member.local.binaries.major,
     follows: followed.map(({ id }) => id),

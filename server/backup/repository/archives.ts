@@ -48,6 +48,49 @@ export function readIdentity(repository: BackupRepository, id: string): Promise<
   return readJsonObject<StoredIdentity>(repository.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
 }
 
+/** Says why an archive was started. `earlier` has the archives before it, which reveal a restore. */
+function describeCause(identity: StoredIdentity, earlier: readonly StoredIdentity[]): string {
+  const { origin, follows, systemId, bootstrappedAtMs } = identity;
+  if (origin?.closedBy === "recovery") return `by pgraft recover, in place of archive ${origin.id}`;
+  if (origin?.closedBy === "lost_claim") return `by a cluster that had lost archive ${origin.id} to a copy of itself`;
+  if (origin && follows.includes(origin.id)) return `by a major upgrade or its rollback, after archive ${origin.id}`;
+  if (origin) return `by a change of the repository, in place of archive ${origin.id}`;
+
+  const ofCluster = earlier.findLast((other) => other.bootstrappedAtMs === bootstrappedAtMs);
+  if (ofCluster) return `when the cluster of archive ${ofCluster.id} enabled backups again`;
+  const ofDatabase = earlier.find((other) => other.systemId === systemId);
+  if (ofDatabase) return `by a new cluster that was restored or copied from the database in archive ${ofDatabase.id}`;
+  return "as the first archive of its database in this repository";
+}
+
+/** Where an archive came from. */
+export interface ArchiveOrigin {
+  readonly id: string;
+  /** Null if it can't be read. */
+  readonly identity: StoredIdentity | null;
+  /** A phrase that begins with "started". */
+  readonly text: string;
+}
+
+/** Reads where archives came from. Pass all IDs, oldest first, because one archive may explain another. */
+export async function readOrigins(repository: BackupRepository, ids: readonly string[]): Promise<ArchiveOrigin[]> {
+  const origins: ArchiveOrigin[] = [];
+  const earlier: StoredIdentity[] = [];
+  for (const id of ids) {
+    const identity = await readIdentity(repository, id);
+    if (identity === null) {
+      origins.push({ id, identity, text: "started by an unknown cluster, because its identity cannot be read" });
+      continue;
+    }
+    const where = identity.host === undefined ? "" : ` on host ${identity.host}`;
+    const cause = describeCause(identity, earlier);
+    const text = `started at ${new Date(identity.beganAtMs).toISOString()}${where}, ${cause}`;
+    origins.push({ id, identity, text });
+    earlier.push(identity);
+  }
+  return origins;
+}
+
 /** Describes what an archive can restore. Any error becomes the description, so that it hides no other archive. */
 async function describeArchive(repository: BackupRepository, id: string): Promise<string[]> {
   try {
@@ -64,8 +107,10 @@ async function describeArchive(repository: BackupRepository, id: string): Promis
 /** Describes archives on indented lines, to be appended to an error message. */
 export async function describeArchives(repository: BackupRepository, ids: readonly string[]): Promise<string> {
   let text = "";
-  for (const id of ids) {
-    for (const line of await describeArchive(repository, id)) text += `\n  archive ${id}: ${line}`;
+  for (const origin of await readOrigins(repository, await listArchives(repository))) {
+    const { id } = origin;
+    if (!ids.includes(id)) continue;
+    for (const line of [...await describeArchive(repository, id), origin.text]) text += `\n  archive ${id}: ${line}`;
   }
   return text;
 }

@@ -6,7 +6,9 @@
 import { formatLsn, messageOf } from "../../../base/mod.ts";
 import { type ArchiveContent, describeRestorable, readArchiveContent } from "../../../pg/backup/archive/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
-import { accessSource, type ArchiveChoice, type ArchiveSource, chooseArchives } from "./archive_source.ts";
+import { readOrigins, requireArchives } from "../repository/archives.ts";
+import { openForRestore } from "../repository/repository.ts";
+import { accessSource, type ArchiveChoice, type ArchiveSource, readSourceKeys } from "./archive_source.ts";
 
 /** One archive, as `pgraft archive list --json` prints it. */
 export interface ListedArchive {
@@ -14,6 +16,8 @@ export interface ListedArchive {
   readonly is_readable: boolean;
   /** The name of the cluster that wrote it; null if the archive has no readable backup. */
   readonly cluster: string | null;
+  /** When, where and why it was started, as text. */
+  readonly origin: string;
   /** The times and positions that can be restored, as text. */
   readonly restorable: readonly string[];
   /** The contiguous ranges of WAL on the newest timeline and its ancestors. */
@@ -41,7 +45,7 @@ export interface ListedArchive {
   readonly problems: readonly string[];
 }
 
-function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable"> {
+function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable" | "origin"> {
   const { identity, backups, abandoned, refused } = content;
   const { stretches, segmentBytes } = content.wal;
   return {
@@ -78,11 +82,16 @@ function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "i
 export async function listRepository(source: ArchiveSource, choice: ArchiveChoice): Promise<ListedArchive[]> {
   using access = await accessSource(source);
   const listed: ListedArchive[] = [];
-  for (const { id, store } of await chooseArchives(access, source, choice)) {
+  const repository = openForRestore(access, await readSourceKeys(source), choice);
+  const ids = await requireArchives(access, repository, choice.archive);
+  for (const { id, text } of await readOrigins(repository, ids)) {
+    if (choice.archive !== null && id !== choice.archive) continue;
+    const store = repository.archive(id);
     const empty = {
       id,
       is_readable: true,
       cluster: null,
+      origin: text,
       restorable: [],
       wal: [],
       abandoned_timelines: [],

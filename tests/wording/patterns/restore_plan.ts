@@ -20,6 +20,8 @@ export const RESTORE_PLAN = {
   offersArchives: /Choose one with --archive:[^]*archive b: 2027-01-15/,
   offersOlderBackup: /--from 1 to start from an older backup/,
   offersRange: /Available recovery windows:\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/,
+  restoredOnHost: (id: string, host: string, source: string): RegExp =>
+    new RegExp(`archive ${id}\\b.* on host ${host}, by a new cluster that was restored .* archive ${source}`),
   secondSegmentMissing: /is missing WAL from 0.1000 to 0.2000.*--allow-short/,
   severalArchives: /several archives/,
   skipsForgedBackup: /^Backup 4 .*catalog.5 uses the unknown key/,
