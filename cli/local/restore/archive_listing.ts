@@ -24,6 +24,7 @@ function archiveLines(
     formatRoundedBytes(backup.stored_bytes),
     backup.first_wal_file,
     formatCell(backup.name),
+    backup.is_kept ? "kept" : "",
   ]);
 
   const title = cluster === null ? `Archive ${id}` : `Archive ${id} of cluster ${cluster}`;
@@ -32,7 +33,10 @@ function archiveLines(
   else lines.push(is_readable ? "This archive has no restorable backup" : "Could not read this archive");
   lines.push(...problems.map(escapeLine));
   if (rows.length > 0) {
-    lines.push("", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME"], rows, paint));
+    lines.push(
+      "",
+      ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME", "FLAGS"], rows, paint),
+    );
   }
   return lines;
 }

@@ -8,6 +8,7 @@ import {
   createJsonObject,
   type ObjectStore,
   storedIdentityOf,
+  updateKeptMarks,
   walFolderName,
   type WalHistory,
   WalWriter,
@@ -121,6 +122,7 @@ async function makeSample(encrypts = true): Promise<Sample> {
     ["gone", 0, "x"],
   ]);
   await storeBackup(store, 1, { big: SEGMENT, cut: 3, empty: 0 }, [["big", 2, "bb"]]);
+  await updateKeptMarks(store, { ...ARCHIVE, backups: [sampleBackup(0), sampleBackup(1, { isKept: true })] });
   const env = {
     PGRAFT_CONFIG: join(root, "none.conf"),
     PGRAFT_NODE_DATA_DIR: root,

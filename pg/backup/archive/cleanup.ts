@@ -13,6 +13,7 @@ import {
   CLUSTER_RECORDS_FOLDER,
   HISTORY_FOLDER,
   INDEX_FOLDER,
+  KEPT_FOLDER,
   listCatalog,
   listKeys,
 } from "./layout.ts";
@@ -103,7 +104,7 @@ export async function removeArchive(store: ObjectStore, archive: WalArchive): Pr
   }
   for (const number of numbersBetween(expiredClaims + 1, claim.number + 1)) await removeKeys(store, [claimKey(number)]);
   const walFolders = (await listWalFolders(store)).map(({ name }) => `${WAL_FOLDER}/${name}`);
-  for (const folder of [...walFolders, WAL_INDEX, HISTORY_FOLDER, CLUSTER_RECORDS_FOLDER, INDEX_FOLDER]) {
+  for (const folder of [...walFolders, WAL_INDEX, HISTORY_FOLDER, CLUSTER_RECORDS_FOLDER, KEPT_FOLDER, INDEX_FOLDER]) {
     await removeKeys(store, await listKeys(store, folder));
   }
 }

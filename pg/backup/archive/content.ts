@@ -53,7 +53,8 @@ export interface ArchiveContent extends ListedWal {
   readonly refused: readonly RefusedBackup[];
 }
 
-async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
+/** Reads either copy of a backup's entry. Throws `ArchiveDamage` if neither can be used. */
+export async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
   const entry = await readAnyCopy(backupKeys(id).entries, (key) => readJsonObject<CatalogEntry>(store, key));
   // Entries in the old format lack this field. The repository's marker object also states the format, but a restore
   // must work without the marker.

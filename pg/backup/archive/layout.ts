@@ -7,6 +7,7 @@
  * - `history/TIMELINE`: timeline histories
  * - `wal/` and `wal-index/`: see `wal_index.ts`
  * - `claims/NUMBER`: records of which cluster owns the archive; see `claims.ts`
+ * - `kept/ID`: marks a backup that is kept permanently; see `kept.ts`
  * - `cluster/`: the cluster's configuration over time
  *
  * @module
@@ -27,6 +28,7 @@ export const CATALOG_FOLDER = "catalog";
 export const INDEX_FOLDER = "index";
 export const HISTORY_FOLDER = "history";
 export const CLUSTER_RECORDS_FOLDER = "cluster";
+export const KEPT_FOLDER = "kept";
 const CLAIMS_FOLDER = "claims";
 const IDENTITY_NAME = "identity";
 export const IDENTITY_KEY = `${INDEX_FOLDER}/${IDENTITY_NAME}`;

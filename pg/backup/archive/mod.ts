@@ -21,6 +21,7 @@ export * from "./health.ts";
 export * from "./history.ts";
 export * from "./inventory.ts";
 export * from "./job_reducer.ts";
+export * from "./kept.ts";
 export * from "./key_ring.ts";
 export * from "./layout.ts";
 export * from "./move.ts";

@@ -60,6 +60,9 @@ export interface CatalogEntry extends BaseBackup {
   readonly history: WalHistory;
 }
 
+/** A backup that is kept permanently, as the repository shows it. */
+export type KeptBackup = Pick<BaseBackup, "id" | "name">;
+
 /** A missing or damaged object, classified by what can no longer be restored. */
 export type Defect =
   & { readonly why: string }

@@ -1,9 +1,16 @@
 /**
- * Keeps the archive's records of the configuration and API tokens up to date. Runs on the primary.
+ * Keeps the archive's records of the configuration, API tokens and kept backups up to date. Runs on the primary.
  *
  * @module
  */
-import { isEncrypting, type Ownership, tenureOf } from "../../../pg/backup/archive/mod.ts";
+import {
+  checkClaim,
+  isEncrypting,
+  keptBackupIds,
+  type Ownership,
+  tenureOf,
+  updateKeptMarks,
+} from "../../../pg/backup/archive/mod.ts";
 import { TOKENS } from "../../platform/tokens.ts";
 import { archivingMembers, type BackupMember, type ServingInstance } from "../member.ts";
 import { type RecordedState, updateClusterRecords } from "../repository/cluster_records.ts";
@@ -25,11 +32,12 @@ export class ClusterRecorder {
 
   async run({ epoch }: ServingInstance): Promise<void> {
     const { ha, node } = this.member;
-    const { archive, keys } = this.member.state();
+    const { archive, former, keys } = this.member.state();
     if (archive?.epoch !== epoch) return;
 
     const { configs, encrypts } = this.#state();
-    const inputs = [tenureOf(archive), keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
+    const kept = [...former, archive].flatMap(keptBackupIds).join();
+    const inputs = [tenureOf(archive), keys.at(-1)?.id, configs, node.state(TOKENS), encrypts, kept];
     const isCheckDue = node.clock.nowMs() >= this.#nextCheckMs;
     const hasChanged = inputs.some((input, index) => input !== this.#lastInputs[index]);
     if (!isCheckDue && !hasChanged) return;
@@ -42,6 +50,12 @@ export class ClusterRecorder {
     // Confirming with the Raft leader keeps a deposed primary from recording an outdated state.
     const readState = (): Promise<RecordedState> => ha.confirm().then(() => this.#state());
     await updateClusterRecords(repository.archive(archive.id), readState, { neededFromMs, nowMs: Date.now() });
+    await updateKeptMarks(repository.archive(archive.id), archive);
+    for (const old of former) {
+      // This cluster may be an upgraded clone whose original still writes to that archive.
+      const store = repository.archive(old.id);
+      if (await checkClaim(store, old.claim) !== "lost") await updateKeptMarks(store, old);
+    }
     // The update counts only if the repository is still mounted.
     await repository.confirm();
 

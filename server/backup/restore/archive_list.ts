@@ -4,7 +4,13 @@
  * @module
  */
 import { formatLsn, messageOf } from "../../../base/mod.ts";
-import { type ArchiveContent, describeRestorable, readArchiveContent } from "../../../pg/backup/archive/mod.ts";
+import {
+  type ArchiveContent,
+  describeRestorable,
+  type KeptBackup,
+  readArchiveContent,
+  readKeptBackups,
+} from "../../../pg/backup/archive/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import { readOrigins, requireArchives } from "../repository/archives.ts";
 import { openForRestore } from "../repository/repository.ts";
@@ -40,12 +46,16 @@ export interface ListedArchive {
     readonly database_bytes: number;
     readonly stored_bytes: number;
     readonly first_wal_file: string;
+    readonly is_kept: boolean;
   }[];
   /** Why the archive, or some of its backups, can't be used. */
   readonly problems: readonly string[];
 }
 
-function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable" | "origin"> {
+function describeContent(
+  content: ArchiveContent,
+  kept: readonly KeptBackup[],
+): Omit<ListedArchive, "id" | "is_readable" | "origin"> {
   const { identity, backups, abandoned, refused } = content;
   const { stretches, segmentBytes } = content.wal;
   return {
@@ -73,6 +83,7 @@ function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "i
       database_bytes: backup.databaseBytes,
       stored_bytes: backup.storedBytes,
       first_wal_file: walSegmentName(backup.timeline, segmentOf(backup.startLsn, segmentBytes), segmentBytes),
+      is_kept: kept.some(({ id }) => id === backup.id),
     })),
     problems: refused.map(({ why }) => why),
   };
@@ -100,7 +111,7 @@ export async function listRepository(source: ArchiveSource, choice: ArchiveChoic
     };
     try {
       const content = await readArchiveContent(store);
-      listed.push(content ? { ...empty, ...describeContent(content) } : empty);
+      listed.push(content ? { ...empty, ...describeContent(content, await readKeptBackups(store)) } : empty);
     } catch (error) {
       listed.push({ ...empty, is_readable: false, problems: [messageOf(error)] });
     }
