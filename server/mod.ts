@@ -15,6 +15,7 @@
  */
 
 export { setUpForRestore } from "./backup/restore/empty_host.ts";
+export { deleteArchive } from "./backup/restore/archive_delete.ts";
 export { exportFromRepository } from "./backup/restore/archive_export.ts";
 export { listRepository } from "./backup/restore/archive_list.ts";
 export { readWalFile } from "./backup/restore/archive_wal.ts";

@@ -1,5 +1,5 @@
 /**
- * `pgraft archive`: read-only access to a backup repository, without a cluster. It produces stock PostgreSQL files,
+ * `pgraft archive`: access to a backup repository, without a cluster. It produces stock PostgreSQL files,
  * so that a backup stays usable without pgraft.
  *
  * A repository holds one or more archives, each with the base backups and WAL of one cluster.
@@ -10,14 +10,16 @@
  * @module
  */
 import { resolve } from "node:path";
-import type { ValueType } from "../../../base/mod.ts";
+import { systemClock, type ValueType } from "../../../base/mod.ts";
+import { CONFIRM_OPTIONS } from "../../ctl/options.ts";
 import { formatData } from "../../ctl/output.ts";
 import { type CliCommand, defineCommand, type SettingFlags } from "../../framework/command.ts";
 import { EXIT } from "../../framework/failure.ts";
 import { listenForInterrupt, TERMINAL_SIGNALS } from "../../framework/interrupt.ts";
 import { flagOption, listOption, requiredArgument, restArguments, valueOption } from "../../framework/options.ts";
 import { ProgressPrinter } from "../../framework/progress.ts";
-import { createPaint } from "../../framework/text.ts";
+import { confirmAction } from "../../framework/prompt.ts";
+import { createPaint, escapeLines } from "../../framework/text.ts";
 import { textType, valueType } from "../../framework/value_types.ts";
 import { NODE_FLAGS } from "../node_flags.ts";
 import { formatArchives } from "./archive_listing.ts";
@@ -69,11 +71,11 @@ function pathType(placeholder: string): ValueType<string> {
 export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
   {
     path: "archive",
-    summary: "List or export backups. Use it to read a backup repository without a cluster",
+    summary: "List, export or delete backups. Use it to read a backup repository without a cluster",
     about: [
       "Use these commands to inspect backups, or to extract them for standalone PostgreSQL. " +
       "To create a pgraft cluster from a backup, use pgraft restore instead.",
-      "They require only the backup repository and the backup key, and never modify the repository. No cluster, " +
+      "They require only the backup repository and the backup key, and only delete modifies it. No cluster, " +
       "configuration file or PostgreSQL installation is required. " +
       "On a host with a node, they use its settings and key, and switch from root to its OS user.",
     ],
@@ -99,6 +101,47 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       if (options.json) await io.out(await formatData("json", { archives }));
       else await io.out(formatArchives(archives, createPaint(io.color)));
       return archives.every(({ is_readable }) => is_readable) ? EXIT.ok : EXIT.failure;
+    },
+  }),
+  defineCommand({
+    path: "archive delete",
+    summary: "Delete an old archive with all of its backups and WAL",
+    about: [
+      "The command first names the archive's kept backups and recovery windows, and asks for confirmation. It then " +
+      "watches the archive for 90 s, and fails if a cluster writes to it. It also fails unless another archive in " +
+      "the repository has a restorable backup. If it is interrupted, run it again.",
+    ],
+    examples: {
+      "pgraft archive delete 20270101-051958-4c102402 --dry-run": "Show what an archive's deletion would remove",
+    },
+    options: {
+      repository: REPOSITORY_OPTIONS.repository,
+      oldKeys: RESTORE_OPTIONS.oldKeys,
+      unverified: RESTORE_OPTIONS.unverified,
+      ...CONFIRM_OPTIONS,
+    },
+    args: {
+      archive: requiredArgument(textType("ID"), "The archive, as pgraft archive list shows it"),
+      settings: SETTINGS_ARGUMENT,
+    },
+    settingFlags: BACKUP_FLAGS,
+    run: async ({ options, args: { archive, settings } }, context) => {
+      const { io } = context;
+      const { deleteArchive } = await import("../../../server/mod.ts");
+      const source = await loadArchiveSource(context, settings, options.repository);
+      const progress = new ProgressPrinter(io);
+      const isDeleted = await deleteArchive(source, {
+        ...options,
+        archive,
+        clock: systemClock(),
+        onProgress: progress.print,
+        confirm: async (lines) => {
+          if (options.yes || options.dryRun) await io.out(`${escapeLines(lines.join("\n"))}\n`);
+          else await confirmAction(io, lines);
+          return !options.dryRun;
+        },
+      });
+      await progress.printResult(isDeleted ? `Deleted archive ${archive}` : "Dry run: nothing was deleted");
     },
   }),
   defineCommand({

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { destroy, forEachInParallel, numbersBetween } from "../../../base/mod.ts";
+import { destroy, forEachInParallel } from "../../../base/mod.ts";
 import { oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
 import { headOfHistory } from "./history.ts";
 import {
@@ -15,6 +15,7 @@ import {
   INDEX_FOLDER,
   KEPT_FOLDER,
   listCatalog,
+  listClaims,
   listKeys,
 } from "./layout.ts";
 import type { ObjectStore } from "./object_store.ts";
@@ -94,15 +95,19 @@ export async function removeLateBackups(store: ObjectStore, archive: WalArchive)
   }
 }
 
-/** Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL no longer exists. */
-export async function removeArchive(store: ObjectStore, archive: WalArchive): Promise<void> {
-  const { garbage, jobs, expiredClaims, claim } = archive;
-  // Unfinished and partly deleted backups have no catalog entry, so their IDs come from the state.
-  const backupIds = new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)]);
-  for (const id of backupIds) {
-    await removeBackupObjects(store, id);
+/**
+ * Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL no longer exists.
+ *
+ * @param unlisted The IDs of unfinished and partly deleted backups, which have no catalog entry.
+ */
+export async function removeArchive(store: ObjectStore, unlisted: readonly string[]): Promise<void> {
+  for (const id of new Set([...await listCatalog(store), ...unlisted])) {
+    // The entries go last, because only they lead another attempt to the folder. A restore skips an incomplete backup.
+    const { entries, folder } = backupKeys(id);
+    await removeKeys(store, await listKeys(store, folder));
+    await removeKeys(store, entries);
   }
-  for (const number of numbersBetween(expiredClaims + 1, claim.number + 1)) await removeKeys(store, [claimKey(number)]);
+  for (const number of await listClaims(store)) await removeKeys(store, [claimKey(number)]);
   const walFolders = (await listWalFolders(store)).map(({ name }) => `${WAL_FOLDER}/${name}`);
   for (const folder of [...walFolders, WAL_INDEX, HISTORY_FOLDER, CLUSTER_RECORDS_FOLDER, KEPT_FOLDER, INDEX_FOLDER]) {
     await removeKeys(store, await listKeys(store, folder));

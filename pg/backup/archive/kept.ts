@@ -33,3 +33,8 @@ export async function readKeptBackups(store: ObjectStore): Promise<KeptBackup[]>
   }
   return kept;
 }
+
+/** Names a kept backup for an operator. */
+export function describeKept({ id, name }: KeptBackup): string {
+  return name === null ? id : `${name} (${id})`;
+}

@@ -41,7 +41,7 @@ export async function advanceFormerArchiveExpiry(
   }
 
   invariant(old.id !== archive.id, `the current archive ${old.id} is listed as a former one`);
-  await removeArchive(repository.archive(old.id), old);
+  await removeArchive(repository.archive(old.id), [...old.garbage, ...old.jobs.map(({ id }) => id)]);
   // Deletions in an unmounted directory appear to succeed, so check the mount before forgetting the archive.
   await repository.confirm();
   await member.propose({ type: "forget", epoch, archive: old.id });

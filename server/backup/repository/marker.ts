@@ -83,6 +83,10 @@ function endNoticeKey(archive: string): string {
   return `${END_NOTICES_FOLDER}/${archive}`;
 }
 
+export function removeEndNotice({ raw }: RawRepository, archive: string): Promise<void> {
+  return raw.remove(endNoticeKey(archive));
+}
+
 /** Records that the cluster has left an archive. */
 export async function writeEndNotice(
   { raw }: RawRepository,
