@@ -184,12 +184,12 @@ groups:
           description: "`pgraft ctl backup list` shows the reason. Fix the repository before the unarchived WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
-        expr: max by (job) (pgraft_findings{code=~"backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_unknown_archive|backup_untested",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive is missing WAL, is corrupted or was claimed by another cluster"
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive is missing WAL, is corrupted or shares its repository with another cluster"
           description: "`pgraft ctl backup list` reports the problem and how to fix it."
 
       - alert: PgraftDiskLow
@@ -337,7 +337,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_unknown_archive|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

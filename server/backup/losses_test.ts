@@ -36,6 +36,7 @@ import { REPOSITORY } from "../../tests/wording/patterns/repository.ts";
 import { RESTORE_PLAN } from "../../tests/wording/patterns/restore_plan.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { generateBackupKey } from "./key_files.ts";
+import { listArchives, readOtherArchives } from "./repository/archives.ts";
 import { writeEndNotice } from "./repository/marker.ts";
 import { accessRepository, type BackupRepository, createRepositoryMarker } from "./repository/repository.ts";
 import { findRestorePlan } from "./restore/find_plan.ts";
@@ -342,6 +343,22 @@ Deno.test("a restore that needs --archive says where each archive came from", (t
     const refusal = await find(LATEST);
     assertMatch(refusal, RESTORE_PLAN.restoredOnHost("b", "staging1", "a"));
     await assertWording(t, refusal.split("\n").slice(1).join("\n"));
+  }));
+
+Deno.test("another archive is newer if its ID is later or it succeeds ours, unless it is our predecessor", () =>
+  withArchive(async ({ target }) => {
+    const own = sampleArchive({ id: "c", follows: ["a"], origin: { id: "e", closedBy: null } });
+    const others: Partial<WalArchive>[] = [
+      { id: "b" },
+      { id: "b1", origin: { id: "c", closedBy: "recovery" } },
+      { id: "d" },
+      { id: "e" },
+    ];
+    for (const archive of [own, ...others.map(sampleArchive)]) {
+      await createArchiveMetadata(target.archive(archive.id), archive);
+    }
+    const found = await readOtherArchives(target, await listArchives(target), own);
+    assertEquals(found.map(({ id, isNewer }) => `${id} ${isNewer}`), ["b false", "b1 true", "d true", "e false"]);
   }));
 
 Deno.test("a restore that replays no commit still says up to which time it has restored", (t) =>

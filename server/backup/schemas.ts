@@ -103,6 +103,17 @@ export const BACKUPS_RESPONSE = responseSchema("The WAL archive and base backups
     ),
     "Archives from before a major upgrade or its rollback, oldest first",
   ),
+  other_archives: described(
+    v.array(
+      v.object({
+        id: v.string(),
+        origin: described(v.string(), "When, where and why the archive was started"),
+        is_newer: described(v.boolean(), "Whether another cluster started it after this cluster's archive"),
+        kept_backups: v.array(v.object({ id: v.string(), name: v.nullable(v.string()) })),
+      }),
+    ),
+    "Other archives in the repository at its last check, oldest first. They never expire, and are not verified",
+  ),
   jobs: described(v.array(BACKUP_JOB_RESPONSE), "Recent jobs, oldest first"),
 });
 /** The archive and its backups. */

@@ -170,6 +170,7 @@ type IsolatedNodeCode = "no_leader" | "raft_disk";
  */
 type BackupCode =
   | "backup_claim_lost"
+  | "backup_unknown_archive"
   | "backup_upload"
   | "backup_behind"
   | "backup_unaudited"

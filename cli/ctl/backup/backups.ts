@@ -14,7 +14,7 @@ import { ctlCommand } from "../command.ts";
 import { followOperation } from "../follow.ts";
 import { CONFIRM_OPTIONS, waitTimeoutOption } from "../options.ts";
 import type { CtlSession } from "../session.ts";
-import { archiveSummaryLines, backupLines, backupTableLines, formerArchiveLines } from "./format.ts";
+import { archiveSummaryLines, backupLines, backupTableLines, formerArchiveLines, otherArchiveLines } from "./format.ts";
 
 /** The command that hints recommend for checking on backups and their jobs. */
 export const BACKUP_LIST_LINE = "pgraft ctl backup list";
@@ -59,7 +59,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
       const { backups } = response;
       const lines = [...archiveSummaryLines(session, response)].map(escapeLine);
       if (backups.length > 0) lines.push("", ...backupTableLines(backups, session.paint));
-      lines.push(...formerArchiveLines(response).map(escapeLine));
+      lines.push(...[...formerArchiveLines(response), ...otherArchiveLines(response)].map(escapeLine));
       // CSV can hold only one list.
       await session.print(session.output === "csv" ? { backups } : response, lines);
     },

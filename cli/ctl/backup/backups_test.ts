@@ -14,3 +14,11 @@ Deno.test("only the first line of backup list says whether the backups can be re
   assertEquals(out.split("\n").filter((line) => COMMAND_LINE.mentionsRestorability.test(line)), [text]);
   await assertWording(t, out);
 });
+
+Deno.test("backup list names the kept backups of other archives", async (t) => {
+  const kept = [{ id: "1", name: "end-of-year" }, { id: "2", name: null }];
+  const old = { id: "a", origin: "started on host db1", is_newer: false, kept_backups: kept };
+  const backups = { ...sampleOf(BACKUPS_RESPONSE, {}), other_archives: [old] };
+  const { out } = await ctl(["backup", "list"], fakeRoutes({ "GET /v1/backups": backups, "GET /v1/nodes": {} }));
+  await assertWording(t, out);
+});

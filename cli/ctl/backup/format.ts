@@ -62,6 +62,17 @@ export function* formerArchiveLines(response: BackupsJson): Generator<string> {
   }
 }
 
+/** Describes the archives that the cluster neither writes to nor expires. The lines are not escaped. */
+export function* otherArchiveLines({ other_archives: archives }: BackupsJson): Generator<string> {
+  if (archives.length === 0) return;
+  yield "";
+  yield "The repository has other archives, which never expire and are not verified. See pgraft archive list";
+  for (const { id, origin, kept_backups: kept } of archives) {
+    yield `  Archive ${id} was ${origin}`;
+    yield* kept.map((backup) => `    It contains the kept backup ${backup.name ?? backup.id}`);
+  }
+}
+
 function marksOf(backup: BackupJson): string {
   const marks: string[] = [];
   if (backup.damage) marks.push("CORRUPTED");

@@ -29,6 +29,7 @@ const SECONDS = { ms: 1000, name: "s" };
 /** The codes of the health findings about backups. They are part of `FindingCode`. */
 type BackupProblemCode =
   | "backup_claim_lost"
+  | "backup_unknown_archive"
   | "backup_upload"
   | "backup_behind"
   | "backup_unaudited"
@@ -125,6 +126,20 @@ function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<Backu
     `This cluster lost ownership of archive ${origin.id} ${ago(nowMs - beganAtMs)}, and now writes to archive ` +
       `${id}. This cluster or a copy of it was started from a disk snapshot. ` +
       "Stop the copy, and specify --archive when you run pgraft restore",
+  );
+}
+
+function* unknownArchiveProblems({ others = [] }: WalArchive): Generator<BackupProblem> {
+  const newer = others.filter(({ isNewer }) => isNewer);
+  const newest = newer.at(-1);
+  if (!newest) return;
+  const more = newer.length > 1 ? ` Additional newer archives: ${newer.length - 1}.` : "";
+  yield warning(
+    "backup_unknown_archive",
+    "another cluster has started an archive in the backup repository",
+    `The backup repository contains the newer archive ${newest.id}, which this cluster did not write. ` +
+      `It was ${newest.origin}.${more} While it exists, pgraft restore requires --archive. ` +
+      `If it belongs to a copy that you do not need, stop the copy and run pgraft archive delete ${newest.id}`,
   );
 }
 
@@ -384,6 +399,7 @@ export function backupHealthOf(
     summary,
     problems: [
       ...ownershipProblems(archive, nowMs),
+      ...unknownArchiveProblems(archive),
       ...walProblems(archive, policy, nowMs),
       ...defectProblems(archive),
       ...baseBackupProblems(archive, policy, nowMs),

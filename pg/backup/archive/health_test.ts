@@ -54,6 +54,8 @@ Deno.test("backupHealthOf() names each problem of the archive", async (t) => {
       backups: [sampleBackup(0), sampleBackup(1)],
     }, true],
     ["claim lost", { origin: { id: "z", closedBy: "lost_claim" } }, true],
+    ["a newer archive", { others: [{ id: "b", origin: "started on host staging1", isNewer: true, kept: [] }] }, true],
+    ["an older archive", { others: [{ id: "0", origin: "", isNewer: false, kept: [] }] }, false],
     ["follows a recovery", { origin: { id: "z", closedBy: "recovery" } }, false],
     ["closed by a recovery", { closedBy: "recovery" }, true],
     ["archive is behind", { position: { timeline: 2, folder: "", lsn: 99, atMs: backupDay(0.5) } }, true],

@@ -194,7 +194,7 @@ function applyPrimaryChange(
         defect.kind === "wal" &&
         reuploaded.some(({ fromLsn, toLsn }) => fromLsn === defect.fromLsn && toLsn === defect.toLsn);
       const damaged = archive.damaged.filter((defect) => !isRepaired(defect));
-      return { ...archive, auditedAtMs: change.atMs, missing: change.missing, damaged };
+      return { ...archive, auditedAtMs: change.atMs, missing: change.missing, others: change.others, damaged };
     }
     case "assign":
       return assignBackupJob(archive, change, epoch);

@@ -179,6 +179,16 @@ export interface Claim {
   readonly nonce: string;
 }
 
+/** An archive in the repository that is neither the cluster's current nor a former one. It never expires. */
+export interface OtherArchive {
+  readonly id: string;
+  /** When, where and why it was started, as a phrase that begins with "started". */
+  readonly origin: string;
+  /** It was started after the cluster's own, and so by another cluster. */
+  readonly isNewer: boolean;
+  readonly kept: readonly KeptBackup[];
+}
+
 /** The archive that the cluster writes to. */
 export interface WalArchive extends ArchiveIdentity {
   /** The epoch whose history the position is on. Only its primary may change the archive; 0 once that is closed. */
@@ -206,6 +216,8 @@ export interface WalArchive extends ArchiveIdentity {
   readonly auditedAtMs: number | null;
   /** What that audit found missing and could not repair. */
   readonly missing: readonly Defect[];
+  /** The other archives that it found, oldest first. */
+  readonly others?: readonly OtherArchive[] | undefined;
   /** What the last test could not read. */
   readonly damaged: readonly Defect[];
   /** The last successful full test. If disk space was short, it has only verified the objects. */
@@ -325,6 +337,7 @@ export type PrimaryArchiveChange =
     readonly missing: readonly Defect[];
     /** The WAL that the audit has uploaded again. */
     readonly mended: readonly WalSpan[];
+    readonly others?: readonly OtherArchive[];
   }
   /** Assigns the waiting job to a node. */
   | { readonly type: "assign" } & Pick<BackupJob, "id" | "member">;

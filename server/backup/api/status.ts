@@ -142,6 +142,12 @@ export function backupsToJson(node: LocalNode): BackupsJson {
       archived_at_ms: old.position.atMs,
       backups: old.backups.map(backupSerializer(old)).map((backup) => ({ ...backup, has_complete_wal: false })),
     })),
+    other_archives: (archive?.others ?? []).map(({ id, origin, isNewer, kept }) => ({
+      id,
+      origin,
+      is_newer: isNewer,
+      kept_backups: [...kept],
+    })),
     backup_key: backupKeyToJson(node),
     backups: archive?.backups.map(backupSerializer(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],

@@ -24,7 +24,7 @@ import {
 } from "../../../pg/backup/archive/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { ServingInstance } from "../member.ts";
-import { listArchives } from "../repository/archives.ts";
+import { listArchives, readOtherArchives } from "../repository/archives.ts";
 import type { BackupRepository } from "../repository/repository.ts";
 import type { ArchiverContext } from "./upload_session.ts";
 
@@ -154,12 +154,13 @@ export class RepositoryMaintenance {
     const readWal: ReadWalRange = (range) => reader.read(serving, range);
     const result = await auditArchive(repository.archive(archive.id), current, readWal, depth);
     const existingIds = await listArchives(repository);
+    const others = await readOtherArchives(repository, existingIds, archive);
     await repository.confirm();
 
     // A quick audit does not postpone the next full one.
     const atMs = depth === "quick" ? lastFullAuditMs(archive) : nowMs;
     const { movedAtClaim } = archive;
-    await member.propose({ type: "audit", epoch, archive: archive.id, movedAtClaim, atMs, ...result });
+    await member.propose({ type: "audit", epoch, archive: archive.id, movedAtClaim, atMs, others, ...result });
     // An operator may have deleted a former archive by hand.
     for (const { id } of member.state().former) {
       if (!existingIds.includes(id)) await member.propose({ type: "forget", epoch, archive: id });

@@ -10,14 +10,20 @@ import {
   describeRestorable,
   IDENTITY_KEY,
   nullIfDamaged,
+  type OtherArchive,
   readArchiveContent,
   readJsonObject,
+  readKeptBackups,
   type StoredIdentity,
+  type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
 import { requireKnownFormat } from "./marker.ts";
 import type { BackupRepository, RepositoryAccess } from "./repository.ts";
 
 const LEADING_ARCHIVE_ID = /^[\da-f-]+(?=\.|$)/;
+/** How many other archives the replicated state lists, and how many kept backups of each. The newest are listed. */
+const MAX_OTHER_ARCHIVES = 50;
+const MAX_KEPT_BACKUPS = 100;
 
 /** Returns the IDs of a repository's archives. An ID starts with its creation time, so the oldest comes first. */
 export async function listArchives({ store }: Pick<BackupRepository, "store">): Promise<string[]> {
@@ -89,6 +95,28 @@ export async function readOrigins(repository: BackupRepository, ids: readonly st
     earlier.push(identity);
   }
   return origins;
+}
+
+/** Describes the archives among `ids` that a cluster neither writes to nor expires. */
+export async function readOtherArchives(
+  repository: BackupRepository,
+  ids: readonly string[],
+  archive: WalArchive,
+): Promise<OtherArchive[]> {
+  const own = [...archive.follows, archive.id];
+  const otherIds = ids.filter((id) => !own.includes(id)).slice(-MAX_OTHER_ARCHIVES);
+  if (otherIds.length === 0) return [];
+
+  const others: OtherArchive[] = [];
+  const relevant = ids.filter((id) => own.includes(id) || otherIds.includes(id));
+  for (const { id, identity, text } of await readOrigins(repository, relevant)) {
+    if (own.includes(id)) continue;
+    // An ID begins with a time. A link between the two archives takes precedence, because a clock may have been wrong.
+    const isNewer = identity?.origin?.id === archive.id || (id > archive.id && id !== archive.origin?.id);
+    const kept = await readKeptBackups(repository.archive(id));
+    others.push({ id, origin: text, isNewer, kept: kept.slice(-MAX_KEPT_BACKUPS) });
+  }
+  return others;
 }
 
 /** Describes what an archive can restore. Any error becomes the description, so that it hides no other archive. */

@@ -29,6 +29,7 @@ export const ARCHIVE = {
   stillGrowing: /^1: [^]*The WAL archive is still growing/,
   watching: /Watching the WAL archive/,
   unreadable: /could not be read .*--skip-archive/,
+  unknownNewer: (archive: string): RegExp => new RegExp(`contains the newer archive ${archive}, `),
   walFetched: /code=archive_fetch_started/,
   walFetchedAfterRewind: /code=rewind_completed[^]*code=archive_fetch_started/,
 };

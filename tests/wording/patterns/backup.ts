@@ -16,6 +16,7 @@ export const BACKUP = {
   invalidRetention: /Invalid value "soon" for --keep-for; allowed/,
   keyCopyComplete: /The copy contains all backup keys/,
   keyCopyIncomplete: /is missing from the copy/,
+  keptInOtherArchive: (name: string): RegExp => new RegExp(`other archives[^]*kept backup ${name}`),
   listedAsKept: /end-of-year +kept/,
   listedAsTested: /Restorable to .* ago, tested .* ago[^]* full /,
   listedWithConfirmedKey: /^Restorable to [^]*is confirmed[^]*end-of-year +kept/,

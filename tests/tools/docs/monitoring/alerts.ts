@@ -230,11 +230,12 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "backup_bad_page",
       "backup_unaudited",
       "backup_claim_lost",
+      "backup_unknown_archive",
       "backup_untested",
     ),
     after: "10m",
     summary:
-      "A backup or test restore is missing or has failed, or the archive is missing WAL, is corrupted or was claimed by another cluster",
+      "A backup or test restore is missing or has failed, or the archive is missing WAL, is corrupted or shares its repository with another cluster",
     advice: "`pgraft ctl backup list` reports the problem and how to fix it.",
   },
   {

@@ -1,0 +1,72 @@
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { join } from "node:path";
+import { listNames, present } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import {
+  flagsOfNode,
+  makeTestTarget,
+  runBackupCtl,
+  runWithNodeFlags,
+  untilBackups,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { BACKUP } from "../../wording/patterns/backup.ts";
+import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
+
+const FINDING = /backup_unknown_archive/;
+
+Deno.test("a restored copy with the cluster's name shares its repository", async (t) => {
+  await using target = await makeTestTarget();
+  const flags = {
+    ...LONG_TIMEOUT_FLAGS,
+    ...target.encryptedFlags,
+    "backup-test-interval": "0",
+    "backup-audit-interval": "5s",
+  };
+  await withPgCluster({ size: 1, flags }, async (production) => {
+    const run = (line: string, code = 0): Promise<string> =>
+      runWithNodeFlags(flagsOfNode(production.node(1)), line, code);
+    const health = async (): Promise<string> => (await tryCtl(production, "health --json")).out;
+    const { id: own } = present((await untilRestorable(production)).archive, "an archive");
+    await runBackupCtl(production, "create end-of-year --keep");
+    await untilRestorable(production);
+
+    let other = "";
+    await withRestoredCluster({ size: 1, flags }, "pgraft restore --to latest", async (staging) => {
+      other = present((await untilRestorable(staging)).archive, "an archive").id;
+      await runSteps(t, production, [
+        ["the original's health reports the newer archive, and the copy's does not report the older one", async () => {
+          await until(async () => assertMatch(await health(), FINDING), { what: "the archive is reported" });
+          assertMatch(await runCtl(production, "backup list"), ARCHIVE.unknownNewer(other));
+          assertEquals((await untilRestorable(staging)).warnings, []);
+        }],
+        ["a restore says where each archive came from", async () => {
+          const refusal = await run("pgraft restore --preview --to latest", 1);
+          assertMatch(refusal, RESTORE_PLAN.restoredOnHost(other, Deno.hostname(), own));
+        }],
+        ["the restored cluster lists the kept backup of the old archive", async () => {
+          assertMatch(await runCtl(staging, "backup list"), BACKUP.keptInOtherArchive("end-of-year"));
+          assertMatch(await run("pgraft archive list"), BACKUP.listedAsKept);
+        }],
+        ["a deletion names the kept backup first, and refuses an archive that is in use", async () => {
+          const said = await run(`pgraft archive delete ${own} --yes`, 1);
+          assertMatch(said, ARCHIVE.keptBeforeDeletion("end-of-year"));
+          assertMatch(said, ARCHIVE.inUse);
+        }],
+      ]);
+    });
+
+    await t.step("deleting the stopped copy's archive ends the warning, and a restore needs no choice", async () => {
+      await run(`pgraft archive delete ${other} --yes`);
+      assertEquals((await listNames(join(target.path, "archives"))).filter((name) => !name.startsWith(own)), []);
+      await untilBackups(production, "it is no longer listed", ({ other_archives }) => other_archives.length === 0);
+      assertNotMatch(await health(), FINDING);
+      await run("pgraft archive export /nonexistent --dry-run");
+    });
+  });
+});
