@@ -1,4 +1,5 @@
 import { Buffer } from "node:buffer";
+import { crc32 } from "node:zlib";
 import { hex, type Lsn } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
@@ -14,10 +15,18 @@ import {
   sharedWalEnd,
   timelineEndLsn,
   type WalArchive,
+  type WalStretch,
   whyShort,
 } from "../../../pg/backup/archive/mod.ts";
 import { Violation } from "../raft/mod.ts";
-import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES, trueWal } from "./model.ts";
+import {
+  type ArchiveSim,
+  committedArchive,
+  newestBranch,
+  noteArchiveEvent,
+  SIM_SEGMENT_BYTES,
+  trueWal,
+} from "./model.ts";
 import { faultlessStore } from "./ports.ts";
 
 const MAX_HEALED_LAG_MS = 3000;
@@ -76,6 +85,17 @@ function checkPromise(sim: ArchiveSim, commits: ArchiveSim["commits"], atMs: num
   }
 }
 
+function checkPromiseOfHistory(
+  sim: ArchiveSim,
+  { history }: ArchivedWal,
+  { endLsn, atMs }: Omit<WalStretch, "startLsn">,
+): void {
+  // A former primary can't know of the commits of a successor that has archived nothing.
+  const epoch = history.findLast(({ beginLsn }) => beginLsn < endLsn)?.timeline ?? 0;
+  const known = sim.commits.filter((one) => one.epoch <= epoch && one.lsn <= timelineEndLsn(history, one.epoch));
+  checkPromise(sim, known, atMs, endLsn);
+}
+
 /** If all nodes were lost now, a restore would accept the archive's end, and find it without listing older folders. */
 async function checkLatest(sim: ArchiveSim, content: ArchiveContent): Promise<void> {
   const plan = await planRestore(content, { kind: "latest" });
@@ -104,11 +124,39 @@ export async function checkArchive(sim: ArchiveSim): Promise<void> {
     const firstLsn = Math.ceil(startLsn / SIM_SEGMENT_BYTES) * SIM_SEGMENT_BYTES;
     // A summary that is stored while retention runs may cover expired WAL.
     await checkBytes(sim, wal, Math.max(firstLsn, sim.expiredLsn), endLsn);
-    // A former primary can't know of the commits of a successor that has archived nothing.
-    const epoch = wal.history.findLast(({ beginLsn }) => beginLsn < endLsn)?.timeline ?? 0;
-    const known = sim.commits.filter((one) => one.epoch <= epoch && one.lsn <= timelineEndLsn(wal.history, one.epoch));
-    checkPromise(sim, known, atMs, endLsn);
+    checkPromiseOfHistory(sim, wal, { endLsn, atMs });
   }
+}
+
+/**
+ * Restores from a copy that has read each object at any of these moments, in no particular order. If it yields a plan,
+ * its WAL is true and reaches the time that it promises, or reading it reports the damage.
+ */
+export async function checkCopy(sim: ArchiveSim, moments: readonly ArchiveSim["objects"][]): Promise<void> {
+  const objects: ArchiveSim["objects"] = new Map();
+  for (const key of new Set(moments.flatMap((moment) => [...moment.keys()]))) {
+    // A hash draws no random number, so the check does not change the run.
+    const bytes = moments[crc32(`${key} ${sim.world.nowMs}`) % moments.length]?.get(key);
+    if (bytes) objects.set(key, bytes);
+  }
+  const content = await readArchiveContent(faultlessStore({ ...sim, objects })).catch(nullIfDamaged);
+  const plan = content && await planRestore(content, { kind: "latest" });
+  if (!plan) return noteArchiveEvent(sim, "copy_refused");
+  if (!hasObjects({ ...sim, objects }, plan)) throw new Violation("A restore from a copy uses an incomplete backup");
+
+  const { wal, backup, stretch } = plan;
+  let reached = { endLsn: stretch.endLsn, atMs: stretch.atMs };
+  for (
+    let segment = Math.floor(backup.startLsn / SIM_SEGMENT_BYTES);
+    segment * SIM_SEGMENT_BYTES < reached.endLsn;
+    segment++
+  ) {
+    const read = await wal.readUpToDamage(segment, reached.endLsn);
+    if (read.damage) reached = read;
+  }
+  await checkBytes(sim, wal, backup.startLsn, reached.endLsn);
+  checkPromiseOfHistory(sim, wal, reached);
+  noteArchiveEvent(sim, reached.endLsn < stretch.endLsn || whyShort(content, plan) ? "copy_short" : "copy_restored");
 }
 
 /** Checks that the archive has caught up, and offers no failed backup. */

@@ -1,7 +1,7 @@
 import { setImmediate } from "node:timers/promises";
 import { NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import { chance, createWorld, pickRandom, runNext, Violation, type World } from "../raft/mod.ts";
-import { checkArchive, checkHealedArchive, checkNotSilentlyShort, checkPromisedBackups } from "./checks.ts";
+import { checkArchive, checkCopy, checkHealedArchive, checkNotSilentlyShort, checkPromisedBackups } from "./checks.ts";
 import { loseObject, MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";
 import { IDLE_WRITE_BYTES, keepWriting, startArchiveProcess } from "./member.ts";
 import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
@@ -17,6 +17,8 @@ const SECOND_WRITER_SHARE = 0.5;
 const AUDIT_TIMEOUT_MS = 60_000;
 const AUDIT_POLL_MS = 100;
 const CHECK_INTERVAL_MS = 6000;
+/** How many checks a copy of the repository spans. */
+const COPY_CHECKS = 3;
 
 function createSim(world: World): ArchiveSim {
   const history = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: SIM_SEGMENT_BYTES + 100 }];
@@ -113,7 +115,12 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   startArchiveProcess(sim, newestBranch(sim));
   keepWriting(sim);
   scheduleArchiveFaults(sim, FAULTS_MS);
-  await runFor(sim, FAULTS_MS, CHECK_INTERVAL_MS);
+  let moments: ArchiveSim["objects"][] = [];
+  await runFor(sim, FAULTS_MS, CHECK_INTERVAL_MS, async () => {
+    await checkArchive(sim);
+    moments = [...moments, new Map(sim.objects)].slice(-COPY_CHECKS);
+    await checkCopy(sim, moments);
+  });
   sim.faultRate = sim.outageUntilMs = sim.missingUntilMs = 0;
   sim.maxWriteBytes = IDLE_WRITE_BYTES;
   await runFor(sim, MAX_ARCHIVE_FAULT_MS);
