@@ -10,6 +10,7 @@ const BENCHMARKS = {
   backup: ["the monthly cost of the S3 requests for backups", "./backup/main.ts"],
   compare: ["the same faults on pgraft, Patroni and pg_auto_failover", "./compare/main.ts"],
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
+  files: ["how long Raft stalls during backups of a million files", "./files/main.ts"],
   idle: ["what idle nodes use", "./idle/main.ts"],
   memory: ["whether memory levels off with PostgreSQL, new sessions and backups", "./memory/main.ts"],
   operations: [

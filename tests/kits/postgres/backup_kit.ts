@@ -53,6 +53,16 @@ export async function makeTestTarget(): Promise<TestTarget> {
   };
 }
 
+/**
+ * Returns a node's command line with a copy of Deno in a directory. The nodes' user may be unable to run the original,
+ * as under /root, and a node would then do the work of its backup workers itself.
+ */
+export async function commandWithWorkers(directory: string): Promise<string[]> {
+  const deno = join(directory, "deno");
+  await Deno.copyFile(Deno.execPath(), deno);
+  return [deno, ...RUN_PGRAFT];
+}
+
 /** Waits until the first running node says something of the backups. */
 export function untilBackups(
   cluster: PgCluster,
