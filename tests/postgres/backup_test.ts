@@ -334,9 +334,10 @@ Deno.test("namesToCopy() leaves out what belongs to the running server", () => {
     "pgsql_tmp8.1",
   ];
   const kept = ["1", "1.1", "1_fsm", "2_init", "pg_filenode.map", "PG_VERSION"];
-  assertEquals(namesToCopy("base/5", names), kept);
-  assertEquals(namesToCopy("pg_tblspc/9/PG_15_2/5", names), kept);
-  assertEquals(namesToCopy("", ["backup_label", "postmaster.pid", "pg_hba.conf", "x.pgraft-new"]), ["pg_hba.conf"]);
+  assertEquals([...namesToCopy("base/5", names)], kept);
+  assertEquals([...namesToCopy("pg_tblspc/9/PG_15_2/5", names)], kept);
+  const topLevel = ["backup_label", "postmaster.pid", "pg_hba.conf", "x.pgraft-new"];
+  assertEquals([...namesToCopy("", topLevel)], ["pg_hba.conf"]);
 });
 
 Deno.test("walSegmentName() names WAL files as PostgreSQL does", () => {

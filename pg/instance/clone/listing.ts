@@ -294,44 +294,44 @@ export async function listPartialRestore(dataDir: string): Promise<readonly Back
   return (await listWalked(dataDir, await DataWalk.of(dataDir, []))).files;
 }
 
+/** A node runs this too, so no step between two awaits may do much for each file. */
 async function listWalked(dataDir: string, walk: DataWalk): Promise<BackupListing> {
   const directories: string[] = [];
   const files: BackupFile[] = [];
+  // pg_control is copied last, after all files that it may refer to.
+  const last: BackupFile[] = [];
   for await (const { directory, names } of walk.directories()) {
     if (directory !== "") directories.push(directory);
     for (const name of namesToCopy(directory, names)) {
       const path = join(directory, name);
       // A file may have been dropped since its directory was read.
       const stat = await nullIfMissing(Deno.stat(join(dataDir, path)));
-      if (stat) files.push({ path, bytes: stat.size });
+      if (stat) (path === CONTROL_FILE ? last : files).push({ path, bytes: stat.size });
     }
   }
-  // pg_control is copied last, after all files that it may refer to.
-  files.sort((a, b) => Number(a.path === CONTROL_FILE) - Number(b.path === CONTROL_FILE));
+  files.push(...last);
   return { directories, tablespaces: walk.tablespaces, files };
 }
 
-/** Selects the files to copy: no temporary files, and only the init forks of unlogged relations. */
-export function namesToCopy(directory: string, names: readonly string[]): string[] {
-  const permanent = names.filter((name) => !TEMPORARY.test(name));
-  if (directory === "") return permanent.filter((name) => !EXCLUDED_FILES.has(name));
-
+/** Lazily selects the files to copy: no temporary files, and only the init forks of unlogged relations. */
+export function* namesToCopy(directory: string, names: readonly string[]): Generator<string> {
   const isDatabase = /\/\d+$/.test(directory);
-  if (!isDatabase) return permanent;
-
-  // A relation is unlogged if it has an init fork.
-  const unlogged = new Set<string>();
-  for (const name of permanent) {
+  // A relation is unlogged if it has an init fork. These must be numbers: V8 interns each string that is looked up in a
+  // set, and a million consecutive strings of digits collide in its string table for half a minute.
+  const unlogged = new Set<number>();
+  for (const name of names.filter((name) => isDatabase && name.includes("_init"))) {
     const [, filenode, fork] = RELATION.exec(name) ?? [];
-    if (filenode !== undefined && fork === "init") unlogged.add(filenode);
+    if (filenode !== undefined && fork === "init") unlogged.add(Number(filenode));
   }
-  return permanent.filter((name) => {
-    if (TEMPORARY_RELATION.test(name)) return false;
+
+  for (const name of names) {
+    if (TEMPORARY.test(name) || (directory === "" && EXCLUDED_FILES.has(name))) continue;
+    if (isDatabase && TEMPORARY_RELATION.test(name)) continue;
     const [, filenode, fork] = RELATION.exec(name) ?? [];
-    const isUnlogged = filenode !== undefined && unlogged.has(filenode);
+    const isUnlogged = filenode !== undefined && unlogged.has(Number(filenode));
     // Recovery recreates an unlogged relation from its init fork.
-    return !isUnlogged || fork === "init";
-  });
+    if (!isUnlogged || fork === "init") yield name;
+  }
 }
 
 /** The total size of the files. */
