@@ -6,7 +6,6 @@ import {
   createArchiveMetadata,
   createFolderEntries,
   currentBackups,
-  defectsOfDamage,
   headOfHistory,
   historyUpTo,
   type ObjectStore,
@@ -16,7 +15,6 @@ import {
   readArchiveContent,
   removeBackupObjects,
   type RestoreTarget,
-  takeInventory,
   type WalArchive,
   walFolderName,
 } from "../../pg/backup/archive/mod.ts";
@@ -183,19 +181,11 @@ Deno.test("the shared WAL of an abandoned timeline counts, even if only its succ
 
 Deno.test("reading every object finds any damaged one, and says what it costs", async () => {
   for (const [file, , hasDataDir] of LOSSES) {
-    await withArchive(async ({ root, target, store }) => {
+    await withArchive(async ({ root, target }) => {
       await Deno.writeTextFile(join(root, file), "rot");
-      const found = await takeInventory(store, ARCHIVE, "full");
-      const damage = await target.verify(
-        "a",
-        [...found.keys, ...found.ranges.map(({ key }) => key)],
-        new AbortController().signal,
-      );
-      const [defect, ...more] = defectsOfDamage(
-        ARCHIVE,
-        found,
-        new Map([...damage].map(([key, { message }]) => [key, message])),
-      );
+      const [defect, ...more] = await target.archive("a").run("find_defects", {
+        currentArchive: () => Promise.resolve(ARCHIVE),
+      });
       assert(defect?.why.includes(file) && more.length === 0, file);
       assertEquals(defect?.kind === "copy", hasDataDir && !file.includes("history"), file);
     });

@@ -4,6 +4,9 @@
  * Between the start and the stop of the backup, the data directory is copied into parts of a few megabytes, in
  * parallel. An incremental backup reads all files too, but omits the pages whose LSN precedes its parent's start.
  *
+ * {@linkcode copyBaseBackup} talks to PostgreSQL, and {@linkcode storeBackupFiles} does all that grows with the number of
+ * files, so that it can run in another process.
+ *
  * @module
  */
 import { join } from "node:path";
@@ -12,17 +15,18 @@ import {
   type BackupFile,
   CLOCK,
   type DedicatedConnection,
+  findDamagedDatabase,
   listBackup,
   readControl,
   startBackup,
   totalBytesOf,
 } from "../../instance/mod.ts";
-import { backupKeys, type BaseBackup, type ObjectStore } from "../archive/mod.ts";
+import { backupKeys, type BaseBackup, openArchivedWal, type WalArchive } from "../archive/mod.ts";
 import { type BackupManifest, createManifest, readManifest } from "./manifest.ts";
 import { DATA_PAGE_BYTES, databaseOfMainFork } from "./pages.ts";
-import { type BackupProgress, startProgress } from "./progress.ts";
+import { startProgress } from "./progress.ts";
 import { type FileRange, MAX_PIECES, PART_BYTES } from "./store_part.ts";
-import { concurrencyOf, runDataTask } from "./tasks.ts";
+import { concurrencyOf, runDataTask, type TaskContext } from "./tasks.ts";
 
 /** A task stores few pages of a file that the parent has, so it is given this many times as much to read. */
 const INCREMENTAL_FACTOR = 16;
@@ -38,32 +42,45 @@ from pg_catalog.pg_database
 where pg_catalog.current_setting('block_size') = $1
   and pg_catalog.current_setting('segment_size') = '1GB'`;
 
-/** Options of {@linkcode copyBaseBackup}. */
-interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" | "config"> {
+/** What to back up. */
+interface BackupSource extends Pick<BackupManifest, "major" | "superuser" | "config"> {
   readonly id: string;
-  readonly store: ObjectStore;
   readonly dataDir: string;
   /** What must not be copied through a symbolic link. */
   readonly secretPaths: readonly string[];
-  /** A time before the checkpoint at which the backup starts. */
-  readonly requestedAtMs: number;
-  /** PostgreSQL aborts the backup when this session ends. */
-  readonly session: DedicatedConnection;
   /** A backup on this server's history, whose unchanged pages are left out. */
   readonly parent: BaseBackup | null;
   /** The bytes to read per second at most; 0 for no limit. */
   readonly maxRate: number;
-  readonly signal: AbortSignal;
-  readonly onProgress: BackupProgress;
 }
 
-type CopiedFields = "parent" | "startLsn" | "endLsn" | "endedAtMs" | "databaseBytes" | "manifestDigest" | "badPage";
+/** Options of {@linkcode copyBaseBackup}. */
+interface BaseBackupOptions extends BackupSource {
+  /** A time before the checkpoint at which the backup starts. */
+  readonly requestedAtMs: number;
+  /** PostgreSQL aborts the backup when this session ends. */
+  readonly session: DedicatedConnection;
+  /** Runs {@linkcode storeBackupFiles}. */
+  readonly storeFiles: (backup: RunningBackup) => Promise<CopiedBackup>;
+}
 
-/** A backup whose files are stored, but which is not in the catalog yet. */
-interface CopiedBackup extends Pick<BaseBackup, CopiedFields | "parts"> {
-  /** Whether `pg_database` changed during the backup. If so, check the WAL with `findDamagedDatabase`. */
+/** What is known once PostgreSQL has ended a backup. */
+interface BackupEnd extends Pick<BaseBackup, "endLsn" | "endedAtMs"> {
+  /** Whether `pg_database` changed during the backup. If so, check the WAL with `checkChangedDatabases`. */
   readonly hasChangedDatabases: boolean;
 }
+
+/** A backup that PostgreSQL has started. */
+interface RunningBackup extends BackupSource, Pick<BackupManifest, "hasChecksums" | "databases" | "databaseNames"> {
+  readonly startLsn: Lsn;
+  /** Ends it, once all files are stored. */
+  readonly stop: () => Promise<BackupEnd & Pick<BackupManifest, "label">>;
+}
+
+type CopiedFields = "parent" | "startLsn" | "databaseBytes" | "manifestDigest" | "badPage" | "parts";
+
+/** A backup whose files are stored, but which is not in the catalog yet. */
+interface CopiedBackup extends BackupEnd, Pick<BaseBackup, CopiedFields> {}
 
 /** Divides files into groups of ranges, each of which is expected to fill about one part. */
 function* planTasks(
@@ -114,7 +131,8 @@ function createThrottle(maxRate: number, signal: AbortSignal): (readBytes: numbe
  * @param checkedLsn The backup's start, or null if page checksums can't be verified.
  */
 async function storeParts(
-  { id, store, dataDir, parent, maxRate, signal, onProgress }: BaseBackupOptions,
+  { store, signal, onProgress }: TaskContext,
+  { id, dataDir, parent, maxRate }: BackupSource,
   listed: readonly BackupFile[],
   parentSizes: ReadonlyMap<string, number>,
   checkedLsn: Lsn | null,
@@ -167,7 +185,7 @@ function comparableFiles(parent: BackupManifest, databases: BackupManifest["data
 }
 
 /** Throws if tablespaces changed during the backup. A restore could not replay that, and so never become consistent. */
-async function refuseNewTablespace({ dataDir, requestedAtMs }: BaseBackupOptions): Promise<void> {
+async function refuseNewTablespace(dataDir: string, requestedAtMs: number): Promise<void> {
   const changedAtMs = (await Deno.stat(join(dataDir, "pg_tblspc"))).mtime?.getTime() ?? 0;
   // A time in the future comes from a clock that was set back, and would otherwise fail every backup.
   if (changedAtMs > requestedAtMs && changedAtMs <= Date.now()) {
@@ -181,44 +199,25 @@ async function readDatabaseVersions(session: DedicatedConnection): Promise<strin
   return JSON.stringify(await session.run(sql, [], STATEMENT_TIMEOUT_MS));
 }
 
-/** Copies the primary's files into the archive. The caller enters it in the catalog once its WAL is there. */
-export async function copyBaseBackup(
-  options: BaseBackupOptions,
-): Promise<CopiedBackup> {
-  const { id, store, dataDir, session, major, superuser, config, parent } = options;
-  const control = await readControl(dataDir);
-  if (!control.ok) {
-    throw new Error(`Could not read pg_control in ${dataDir}: ${control.reason}. Check the disk`);
-  }
-  const { hasChecksums } = control.value;
+/** Stores the files of a running backup, stops it, and stores its manifest. */
+export async function storeBackupFiles(context: TaskContext, backup: RunningBackup): Promise<CopiedBackup> {
+  const { store } = context;
+  const { id, dataDir, major, superuser, config, parent, startLsn, hasChecksums, databases, databaseNames } = backup;
   const parentManifest = parent && await readManifest(store, parent);
-  const versions = await readDatabaseVersions(session);
-
-  const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
-  const databaseRows = await session.run<{ oid: string; xmin: string; name: string }>(
-    DATABASES_QUERY,
-    [String(DATA_PAGE_BYTES)],
-    STATEMENT_TIMEOUT_MS,
-  );
-  const databases = Object.fromEntries(databaseRows.map(({ oid, xmin }) => [oid, xmin]));
   // Enabling checksums changes all pages without a WAL record.
   const parentSizes = parentManifest?.hasChecksums === hasChecksums
     ? comparableFiles(parentManifest, databases)
     : new Map();
 
-  const listing = await listBackup(dataDir, options.secretPaths);
-  const hasStandardPages = databaseRows.length > 0;
-  const checkedLsn = hasChecksums && hasStandardPages ? backup.startLsn : null;
-  const { files, parts, badPage } = await storeParts(options, listing.files, parentSizes, checkedLsn);
+  const listing = await listBackup(dataDir, backup.secretPaths);
+  const hasStandardPages = Object.keys(databases).length > 0;
+  const checkedLsn = hasChecksums && hasStandardPages ? startLsn : null;
+  const { files, parts, badPage } = await storeParts(context, backup, listing.files, parentSizes, checkedLsn);
   if ((await store.list(backupKeys(id).folder)).length < parts) {
     throw new Error("Uploaded backup parts are missing from the repository. Check the repository's storage");
   }
 
-  const stopped = await backup.stop();
-  const endedAtMs = Date.now();
-  await refuseNewTablespace(options);
-  const hasChangedDatabases = versions !== await readDatabaseVersions(session);
-
+  const { label, ...end } = await backup.stop();
   const manifest: BackupManifest = {
     ...listing,
     files,
@@ -228,19 +227,63 @@ export async function copyBaseBackup(
     config,
     hasChecksums,
     databases,
-    databaseNames: Object.fromEntries(databaseRows.map(({ oid, name }) => [oid, name])),
-    label: stopped.label,
+    databaseNames,
+    label,
   };
   return {
+    ...end,
     manifestDigest: await createManifest(store, id, manifest),
     // If no file could be compared with the parent, every page was stored, and this is a full backup.
     parent: parent && parentSizes.size > 0 ? parent.id : null,
-    startLsn: backup.startLsn,
-    endLsn: stopped.lsn,
-    endedAtMs,
+    startLsn,
     parts,
     badPage,
-    hasChangedDatabases,
     databaseBytes: totalBytesOf(files),
   };
+}
+
+/** Copies the primary's files into the archive. The caller enters it in the catalog once its WAL is there. */
+export async function copyBaseBackup(
+  { session, requestedAtMs, storeFiles, ...source }: BaseBackupOptions,
+): Promise<CopiedBackup> {
+  const { id, dataDir, major } = source;
+  const control = await readControl(dataDir);
+  if (!control.ok) {
+    throw new Error(`Could not read pg_control in ${dataDir}: ${control.reason}. Check the disk`);
+  }
+  const versions = await readDatabaseVersions(session);
+
+  const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
+  const databaseRows = await session.run<{ oid: string; xmin: string; name: string }>(
+    DATABASES_QUERY,
+    [String(DATA_PAGE_BYTES)],
+    STATEMENT_TIMEOUT_MS,
+  );
+  return await storeFiles({
+    ...source,
+    startLsn: backup.startLsn,
+    hasChecksums: control.value.hasChecksums,
+    databases: Object.fromEntries(databaseRows.map(({ oid, xmin }) => [oid, xmin])),
+    databaseNames: Object.fromEntries(databaseRows.map(({ oid, name }) => [oid, name])),
+    stop: async () => {
+      const { lsn, label } = await backup.stop();
+      const endedAtMs = Date.now();
+      await refuseNewTablespace(dataDir, requestedAtMs);
+      return { endLsn: lsn, endedAtMs, label, hasChangedDatabases: versions !== await readDatabaseVersions(session) };
+    },
+  });
+}
+
+/** Scans a backup's archived WAL, and describes a change to a database that has made it unusable; null if none has. */
+export async function checkChangedDatabases(
+  { store, signal }: TaskContext,
+  { history, segmentBytes, startLsn, endLsn, major }:
+    & Pick<WalArchive, "history" | "segmentBytes">
+    & Pick<BaseBackup, "startLsn" | "endLsn">
+    & Pick<BackupManifest, "major">,
+): Promise<string | null> {
+  const wal = await openArchivedWal(store, history, segmentBytes);
+  const source = async (segment: number): Promise<Uint8Array | null> =>
+    segment * segmentBytes < endLsn ? await wal.readSegment(segment, endLsn) : null;
+  return await findDamagedDatabase({ source, segmentBytes, startLsn, major }, signal);
 }

@@ -24,6 +24,7 @@ export * from "./store_part.ts";
 export * from "./tasks.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";
+export * from "./verify_backup.ts";
 export * from "./verify_pages.ts";
 export * from "./wal_feed.ts";
 export * from "./wal_files.ts";

@@ -6,6 +6,7 @@
  */
 import { type ObjectStore, readObject } from "../archive/mod.ts";
 import { verifyFilePages } from "./pages.ts";
+import type { RetryOptions } from "./retries.ts";
 import { type StoredPart, storePart, type StoreTask } from "./store_part.ts";
 import { unpackPart, type UnpackTask } from "./unpack_part.ts";
 
@@ -35,6 +36,11 @@ export interface DelegatingStore extends ObjectStore {
   readonly concurrency: number;
   /** Runs a task in a worker, and resolves with its result. It must not settle while the worker may still write. */
   delegate(task: DataTask, signal: AbortSignal): Promise<unknown>;
+}
+
+/** What a function that runs many tasks works with. */
+export interface TaskContext extends RetryOptions {
+  readonly store: ObjectStore;
 }
 
 /** Returns how many tasks should run concurrently on a store. */

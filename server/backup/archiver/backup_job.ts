@@ -11,12 +11,10 @@ import {
   type BaseBackup,
   createCatalogEntry,
   headOfHistory,
-  openArchivedWal,
   parentForIncremental,
 } from "../../../pg/backup/archive/mod.ts";
 import { copyBaseBackup } from "../../../pg/backup/postgres/mod.ts";
 import { grantOf, newestConfig } from "../../../pg/cluster/mod.ts";
-import { findDamagedDatabase } from "../../../pg/instance/mod.ts";
 import { saveKvSnapshot } from "../repository/kv_snapshot.ts";
 import type { JobContext, JobOutcome } from "./job_context.ts";
 
@@ -45,18 +43,13 @@ async function waitUntilArchived(
 
 /** Scans the backup's WAL, and throws if a concurrent change to a database has made the backup unusable. */
 async function refuseDamagedDatabase(
-  { member, archive, repository, signal, onProgress }: JobContext,
+  { member, archive, repository, onProgress }: JobContext,
   { startLsn, endLsn }: Pick<BaseBackup, "startLsn" | "endLsn">,
 ): Promise<void> {
   const { id, history, segmentBytes } = archive;
   onProgress("Checking that the backup is usable, because a database was created, altered or dropped while it ran");
-  const wal = await openArchivedWal(repository.archive(id), history, segmentBytes);
-  const source = async (segment: number): Promise<Uint8Array | null> =>
-    segment * segmentBytes < endLsn ? await wal.readSegment(segment, endLsn) : null;
-  const damage = await findDamagedDatabase(
-    { source, segmentBytes, startLsn, major: member.local.binaries.major },
-    signal,
-  );
+  const wal = { history, segmentBytes, startLsn, endLsn, major: member.local.binaries.major };
+  const damage = await repository.archive(id).run("check_changed_databases", wal);
   if (damage !== null) throw new Error(`${damage}. Retry the backup`);
 }
 
@@ -65,7 +58,7 @@ export async function takeBackup(
   context: JobContext,
   { name, isKept }: Exclude<BackupTask, { kind: "test" }>,
 ): Promise<JobOutcome> {
-  const { member, job, archive, repository, signal, onProgress } = context;
+  const { member, job, archive, repository, signal } = context;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
   // The data directory must be the same for an incremental backup and its parent.
@@ -81,14 +74,12 @@ export async function takeBackup(
   signal.addEventListener("abort", () => member.node.background.spawn(() => session.end()));
   const { hasChangedDatabases, ...copied } = await copyBaseBackup({
     id,
-    store,
+    storeFiles: (backup) => store.run("store_backup_files", backup),
     dataDir,
     secretPaths: member.local.instance.data.options.secretPaths ?? [],
     session,
     superuser,
     maxRate,
-    signal,
-    onProgress,
     requestedAtMs: job.createdAtMs,
     major: member.local.binaries.major,
     config: newestConfig(member.ha.state()),

@@ -6,7 +6,7 @@
  * @module
  */
 import { invariant } from "../../../base/mod.ts";
-import { checkClaim, dueFormerArchive, removeArchive } from "../../../pg/backup/archive/mod.ts";
+import { checkClaim, dueFormerArchive } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade } from "../../../pg/cluster/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { ServingInstance } from "../member.ts";
@@ -41,7 +41,8 @@ export async function advanceFormerArchiveExpiry(
   }
 
   invariant(old.id !== archive.id, `the current archive ${old.id} is listed as a former one`);
-  await removeArchive(repository.archive(old.id), [...old.garbage, ...old.jobs.map(({ id }) => id)]);
+  const backupIds = [...old.garbage, ...old.jobs.map(({ id }) => id)];
+  await repository.archive(old.id).run("remove_archive", { backupIds });
   // Deletions in an unmounted directory appear to succeed, so check the mount before forgetting the archive.
   await repository.confirm();
   await member.propose({ type: "forget", epoch, archive: old.id });

@@ -5,7 +5,7 @@
  * @module
  */
 import { endOf, messageOf, withTimeout } from "../../../base/mod.ts";
-import { activeBackupJob, type BackupJob, removeBackupObjects } from "../../../pg/backup/archive/mod.ts";
+import { activeBackupJob, type BackupJob } from "../../../pg/backup/archive/mod.ts";
 import type { RetryOptions } from "../../../pg/backup/postgres/mod.ts";
 import { newestEpoch } from "../../../pg/cluster/mod.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
@@ -113,6 +113,6 @@ export async function runAssignedJob(
     // The primary removes a failed job's objects, but may have done so before our last uploads arrived.
     if (!isRecordedAsFailed(member, id)) return;
     const repository = await monitor.requireAnyLocation(archive);
-    await removeBackupObjects(repository.archive(archive.id), id);
+    await repository.archive(archive.id).run("remove_backup", { id });
   }
 }

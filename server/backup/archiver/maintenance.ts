@@ -10,16 +10,13 @@ import { isDeepStrictEqual } from "node:util";
 import { invariant, type Lsn, messageOf } from "../../../base/mod.ts";
 import {
   activeBackupJob,
-  auditArchive,
   type AuditDepth,
   type BackupJob,
   headOfHistory,
   isUnauditedCopy,
   oldestNeededLsn,
   type ReadWalRange,
-  removeBackupObjects,
   removeExpiredClaims,
-  removeExpiredWal,
   type WalArchive,
 } from "../../../pg/backup/archive/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
@@ -89,7 +86,7 @@ export class RepositoryMaintenance {
     for (const id of archive.garbage) {
       invariant(!archive.backups.some((backup) => backup.id === id), `backup ${id} is both listed and garbage`);
       await ownership.requireForDeletion(archive);
-      await removeBackupObjects(repository.archive(archive.id), id);
+      await repository.archive(archive.id).run("remove_backup", { id });
       await repository.confirm();
       await member.propose({ type: "removed", id });
     }
@@ -103,7 +100,7 @@ export class RepositoryMaintenance {
 
     const store = repository.archive(archive.id);
     await ownership.requireForDeletion(archive);
-    await removeExpiredWal(store, archive);
+    await store.run("remove_expired_wal", { archive });
     const lastExpired = await removeExpiredClaims(store, archive);
     await repository.confirm();
 
@@ -152,7 +149,7 @@ export class RepositoryMaintenance {
     const current = await ownership.requireForUpload(archive);
     const repository = await monitor.require(archive);
     const readWal: ReadWalRange = (range) => reader.read(serving, range);
-    const result = await auditArchive(repository.archive(archive.id), current, readWal, depth);
+    const result = await repository.archive(archive.id).run("audit", { archive: current, readWal, depth });
     const existingIds = await listArchives(repository);
     const others = await readOtherArchives(repository, existingIds, archive);
     await repository.confirm();

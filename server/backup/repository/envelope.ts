@@ -74,16 +74,16 @@ function whyRetired(id: string, waivers: Waivers | null): string {
 
 /** Signs, encrypts and opens the objects of one repository. */
 export class Envelopes {
-  readonly #protection: () => Protection;
+  readonly #protection: () => Protection | Promise<Protection>;
   readonly #derived = new Map<string, CryptoKey>();
 
-  constructor(protection: () => Protection) {
+  constructor(protection: () => Protection | Promise<Protection>) {
     this.#protection = protection;
   }
 
   /** Wraps a body in an envelope, with the active key and a random nonce. */
   async wrap(name: string, body: Bytes): Promise<Bytes> {
-    const { keys, encrypts } = this.#protection();
+    const { keys, encrypts } = await this.#protection();
     const key = present(keys.at(-1), "a backup key");
     // The random bytes that the mode and the key ID do not overwrite are the nonce.
     const header = crypto.getRandomValues(new Uint8Array(HEADER_BYTES));
@@ -98,7 +98,7 @@ export class Envelopes {
 
   /** Returns an object's body, or throws why it is not trusted. */
   async open(name: string, bytes: Bytes): Promise<Bytes> {
-    const { keys, waivers } = this.#protection();
+    const { keys, waivers } = await this.#protection();
     const mode = bytes[0];
     const isPlain = mode === MODES.plain;
     const isKnownMode = isPlain || mode === MODES.encrypted;

@@ -7,31 +7,22 @@
  *
  * @module
  */
-import { forEachInParallel } from "../../../base/mod.ts";
 import {
-  type ArchiveDamage,
   type ArchiveIdentity,
   ARCHIVES_FOLDER,
   type BackupKey,
   createJsonObject,
-  damageOf,
   type ObjectStore,
   storeOfArchive,
 } from "../../../pg/backup/archive/mod.ts";
-import {
-  type BackupProgress,
-  concurrencyOf,
-  type RetryOptions,
-  runDataTask,
-  withRetries,
-} from "../../../pg/backup/postgres/mod.ts";
+import { type BackupProgress, type RetryOptions, withRetries } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { createDirectoryStore } from "../storage/directory.ts";
 import { PROBES_FOLDER, withOwnObjects } from "../storage/object_names.ts";
 import { withEncoding } from "./encoding.ts";
 import { Envelopes, type Protection, type Waivers } from "./envelope.ts";
 import { MARKER_KEY, missingMarkerError, readMarker, REPOSITORY_FORMAT } from "./marker.ts";
-import { WorkerPool } from "./worker_pool.ts";
+import { type ArchiveStore, WorkerPool } from "./worker_pool.ts";
 
 /** A connection to a repository's storage, whose contents have not been checked yet. */
 export interface RepositoryAccess extends Disposable {
@@ -51,9 +42,7 @@ export interface BackupRepository {
   readonly cluster: string;
   readonly store: ObjectStore;
   /** The objects of one archive. `onStored` gets the size of each new one. */
-  archive(id: string, onStored?: (bytes: number) => void): ObjectStore;
-  /** Reads and authenticates objects of an archive. Returns the errors of the damaged or missing ones, by key. */
-  verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, ArchiveDamage>>;
+  archive(id: string, onStored?: (bytes: number) => void): ArchiveStore;
   /** Throws unless the marker is still there. An unmounted directory looks empty. */
   confirm(): Promise<void>;
   /** Returns a view for long operations, whose calls are retried while the repository is unavailable. */
@@ -141,21 +130,9 @@ function repositoryWith(
     marker: id,
     cluster,
     store: withEncoding(raw, { compress, envelopes }),
-    archive(archive, onStored): ObjectStore {
+    archive(archive, onStored): ArchiveStore {
       const inProcess = storeOfArchive(withEncoding(raw, { compress, envelopes }, onStored), archive);
       return access.workers.storeFor(inProcess, { archive, protection, retry, onStored });
-    },
-    async verify(archive, keys, signal): Promise<Map<string, ArchiveDamage>> {
-      const damaged = new Map<string, ArchiveDamage>();
-      // Verification always retries during an outage, until the caller's signal aborts it.
-      const onProgress = retry?.onProgress ?? (() => {});
-      const store = repositoryWith(marker, { ...access, retry: { signal, onProgress } }, protection).archive(archive);
-      await forEachInParallel(keys, concurrencyOf(store), async (key) => {
-        await runDataTask(store, { kind: "check_object", key }, signal).catch((error) =>
-          damaged.set(key, damageOf(error))
-        );
-      });
-      return damaged;
     },
     async confirm(): Promise<void> {
       if ((await readMarker({ name, raw }))?.id !== marker.id) throw missingMarkerError(name);

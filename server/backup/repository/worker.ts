@@ -4,73 +4,107 @@
  *
  * @module
  */
-import { messageOf, Scope, systemClock, withTimeout } from "../../../base/mod.ts";
+import { encodeJson, every, Scope, systemClock, withTimeout } from "../../../base/mod.ts";
 import { type Bytes, storeOfArchive } from "../../../pg/backup/archive/mod.ts";
-import { withRetries } from "../../../pg/backup/postgres/mod.ts";
+import { type DelegatingStore, withRetries } from "../../../pg/backup/postgres/mod.ts";
+import { forwardLogEvents } from "../../platform/observe/logging.ts";
 import { withEncoding } from "./encoding.ts";
-import { Envelopes } from "./envelope.ts";
+import { Envelopes, type Protection } from "./envelope.ts";
 import { accessRepository, type RepositoryAccess } from "./repository.ts";
 import {
+  type Completion,
+  type ParentCall,
   performWorkerTask,
   readFrames,
-  RESULT_IN_PAYLOAD,
+  receiveOutcome,
   sendFrame,
+  sendOutcome,
   type TaskRequest,
   WORKER_VERSION,
   type WorkerRequest,
+  type WorkOutcome,
 } from "./worker_protocol.ts";
 
 /** How long aborted tasks get to clean up after the parent has exited. */
 const EXIT_TIMEOUT_MS = 2000;
+/** A long task has no time limit. Instead, it shows this often that its process is not frozen. */
+const HEARTBEAT_INTERVAL_MS = 60_000;
+
+/** The worker's connection to its parent. */
+class Parent {
+  readonly writer = Deno.stdout.writable.getWriter();
+  readonly #calls = new Map<number, PromiseWithResolvers<Completion>>();
+  #nextCallId = 0;
+
+  /** The signal aborts when the parent has exited, or has closed this worker's input. */
+  constructor(private readonly signal: AbortSignal) {
+    signal.addEventListener("abort", () => this.#calls.forEach(({ reject }) => reject(signal.reason)));
+  }
+
+  /** Makes a call for a task. It waits for the answer even if the task is cancelled, since the call may be writing. */
+  async call(id: number, call: ParentCall, bytes: Bytes | null = null): Promise<unknown> {
+    this.signal.throwIfAborted();
+    const callId = this.#nextCallId;
+    this.#nextCallId += 1;
+    const pending = Promise.withResolvers<Completion>();
+    this.#calls.set(callId, pending);
+    sendFrame(this.writer, { type: "call", id, callId, call }, bytes);
+    return (await pending.promise.finally(() => this.#calls.delete(callId))).result;
+  }
+
+  receive(outcome: WorkOutcome, bytes: Bytes): void {
+    const pending = this.#calls.get(outcome.id);
+    if (pending) receiveOutcome(pending, outcome, bytes);
+  }
+}
 
 /** Runs one task, and sends its progress and then exactly one `done` or `failed` reply. */
 async function runAndReply(
   access: RepositoryAccess,
-  writer: WritableStreamDefaultWriter<Uint8Array>,
-  { id, archive, protection, shouldRetry, task }: TaskRequest,
+  parent: Parent,
+  { id, archive, protection, shouldRetry, task, callbacks }: TaskRequest,
   bytes: Bytes,
   signal: AbortSignal,
 ): Promise<void> {
-  const onProgress = (text: string): void => sendFrame(writer, { type: "progress", id, text });
-  const raw = shouldRetry ? withRetries(access.raw, { signal, onProgress }) : access.raw;
-  const encoding = { compress: access.settings.compress, envelopes: new Envelopes(() => protection) };
+  const { writer } = parent;
+  const control = { signal, onProgress: (text: string): void => sendFrame(writer, { type: "progress", id, text }) };
+  const raw = shouldRetry ? withRetries(access.raw, control) : access.raw;
+  const envelopes = new Envelopes(() =>
+    task.kind === "long" ? parent.call(id, { kind: "protection" }) as Promise<Protection> : protection
+  );
   let storedBytes = 0;
-  const countStored = (size: number): void => {
-    storedBytes += size;
-  };
-  const store = storeOfArchive(withEncoding(raw, encoding, countStored), archive);
+  const encoded = withEncoding(raw, { compress: access.settings.compress, envelopes }, (size) => storedBytes += size);
+  const store = storeOfArchive(encoded, archive);
+  const reply = (work: Promise<unknown>): Promise<void> => sendOutcome(writer, id, work, () => storedBytes);
+  if (task.kind !== "long") return await reply(performWorkerTask(store, task, bytes, control));
 
-  try {
-    const result = await performWorkerTask(store, task, bytes, signal);
-    if (result instanceof Uint8Array) {
-      sendFrame(writer, { type: "done", id, result: RESULT_IN_PAYLOAD, storedBytes }, result);
-    } else {
-      sendFrame(writer, { type: "done", id, result, storedBytes });
-    }
-  } catch (error) {
-    sendFrame(writer, {
-      type: "failed",
-      id,
-      name: error instanceof Error ? error.name : "",
-      message: messageOf(error),
-    });
-  }
+  // The parent owns all workers, so that it can wait for their writes to end even if this process is killed.
+  const delegating: DelegatingStore = {
+    ...store,
+    concurrency: access.workers.concurrency,
+    delegate: (dataTask) => parent.call(id, { kind: "relay" }, encodeJson(dataTask)),
+  };
+  const input: Record<string, unknown> = { ...task.input };
+  for (const name of callbacks) input[name] = (...args: unknown[]) => parent.call(id, { kind: "callback", name, args });
+  const heartbeat = every(systemClock(), HEARTBEAT_INTERVAL_MS, () => sendFrame(writer, { type: "heartbeat", id }));
+  await reply(performWorkerTask(delegating, { ...task, input }, null, control)).finally(() => heartbeat.cancel());
 }
 
 /** Runs tasks for the parent process, until that closes the standard input or dies. */
 export async function runBackupWorker(): Promise<void> {
   // Ctrl-C also reaches the parent, which cancels the tasks in an orderly way.
   Deno.addSignalListener("SIGINT", () => {});
-  const writer = Deno.stdout.writable.getWriter();
   const frames = readFrames<WorkerRequest>(Deno.stdin.readable);
   const first = await frames.next();
   // A parent that is still alive treats an exit before `ready` as a failed start.
   if (first.done || first.value.message.type !== "open") return;
 
   const scope = new Scope();
-  const { name, settings } = first.value.message;
+  const parent = new Parent(scope.signal);
+  const { name, settings, logLevel } = first.value.message;
+  forwardLogEvents(logLevel, (event) => sendFrame(parent.writer, { type: "log", event }));
   using access = await accessRepository(name, settings, scope.signal);
-  sendFrame(writer, { type: "ready", version: WORKER_VERSION });
+  sendFrame(parent.writer, { type: "ready", version: WORKER_VERSION });
   // The tasks that can be cancelled, by ID. A cancellation that arrives after its task has ended is ignored.
   const running = new Map<number, Scope>();
 
@@ -78,7 +112,7 @@ export async function runBackupWorker(): Promise<void> {
     await using taskScope = new Scope(scope.signal);
     running.set(request.id, taskScope);
     try {
-      await runAndReply(access, writer, request, bytes, taskScope.signal);
+      await runAndReply(access, parent, request, bytes, taskScope.signal);
     } finally {
       running.delete(request.id);
     }
@@ -87,6 +121,7 @@ export async function runBackupWorker(): Promise<void> {
   for await (const { message, bytes } of frames) {
     if (message.type === "run") scope.spawn(() => run(message, bytes));
     else if (message.type === "cancel") running.get(message.id)?.abort();
+    else if (message.type !== "open") parent.receive(message, bytes);
   }
   await withTimeout(scope.close(), { clock: systemClock(), timeoutMs: EXIT_TIMEOUT_MS });
 }

@@ -1,21 +1,22 @@
 /**
- * A pool of worker processes that compress, hash and encrypt backup data. They keep that work off the event loop that
- * runs Raft, and spread it over several cores.
+ * A pool of worker processes that compress, hash and encrypt backup data, and run the long tasks of `long_tasks.ts`.
+ * They keep that work off the event loop that runs Raft, and spread it over several cores.
  *
  * @module
  */
-import { backupWorkerCommand, messageOf, systemClock } from "../../../base/mod.ts";
+import { backupWorkerCommand, type Clock, messageOf, present, systemClock } from "../../../base/mod.ts";
 import { type Bytes, type ObjectStore, WAL_FOLDER } from "../../../pg/backup/archive/mod.ts";
 import type { DelegatingStore, RetryOptions } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
-import { logger } from "../../platform/observe/logger.ts";
+import { logger, lowestLogLevel } from "../../platform/observe/logger.ts";
 import type { Protection } from "./envelope.ts";
+import { callbacksOf, type RunLongTask } from "./long_tasks.ts";
 import { type WorkerOpenRequest, type WorkerPriority, WorkerProcess } from "./worker_process.ts";
-import { performWorkerTask, type WorkerTask } from "./worker_protocol.ts";
+import { type ParentCall, performWorkerTask, type WorkerTask } from "./worker_protocol.ts";
 
 /**
- * Backups and restores run at low CPU priority, so that they do not slow PostgreSQL down. WAL archiving has to keep up
- * with PostgreSQL, so it runs at normal priority, and its workers stay alive longer between tasks.
+ * Backups, restores and long tasks run at low CPU priority, so that they do not slow PostgreSQL down. WAL archiving has
+ * to keep up with PostgreSQL, so it runs at normal priority, and its workers stay alive longer between tasks.
  */
 const PRIORITIES = { low: { nice: 10, idleMs: 5000 }, normal: { nice: 0, idleMs: 60_000 } };
 /** One task computes while the other waits for the disk or the repository. */
@@ -35,25 +36,43 @@ interface Delegation {
   readonly onStored: ((bytes: number) => void) | undefined;
 }
 
+/** The objects of one archive, with the means to process them outside this process. */
+export interface ArchiveStore extends DelegatingStore {
+  /** Runs a long task on them. Once the promise has settled, neither it nor its data tasks write any more. */
+  readonly run: RunLongTask;
+}
+
 /**
  * The workers of one repository. They start on demand, and exit when idle. There is no queue, so each caller limits its
  * own concurrency. If no worker can be started, tasks run in this process.
  */
 export class WorkerPool {
-  readonly #openRequest: WorkerOpenRequest;
+  readonly #openRequest: Omit<WorkerOpenRequest, "logLevel">;
   readonly #signal: AbortSignal;
   /** The command that starts a worker, or null to run all tasks in this process. */
   readonly #command: readonly string[] | null;
-  readonly #clock = systemClock();
+  readonly #clock: Clock;
   #workers: WorkerProcess[] = [];
   /** No worker is used before this time. A failed start moves it ahead, and `close` sets it to infinity. */
   #disabledUntilMs = -Infinity;
 
-  constructor(name: string, settings: NodeConfig["backup"], signal: AbortSignal, command = backupWorkerCommand()) {
+  constructor(
+    name: string,
+    settings: NodeConfig["backup"],
+    signal: AbortSignal,
+    command = backupWorkerCommand(),
+    clock = systemClock(),
+  ) {
+    this.#clock = clock;
     this.#openRequest = { type: "open", name, settings };
     this.#signal = signal;
     this.#command = command;
     signal.addEventListener("abort", this.close);
+  }
+
+  /** The number of concurrent tasks that keeps all workers busy. */
+  get concurrency(): number {
+    return TASKS_PER_WORKER * this.#openRequest.settings.workers;
   }
 
   /** Closes all workers. It is an arrow function so that it can serve as an event listener. */
@@ -68,15 +87,16 @@ export class WorkerPool {
     await Promise.all(this.#workers.map(({ ended }) => ended));
   }
 
-  /** Wraps an archive's store so that data tasks, large uploads and WAL reads run in the workers. */
-  storeFor(inProcess: ObjectStore, delegation: Delegation): DelegatingStore {
+  /** Wraps an archive's store so that tasks, large uploads and WAL reads run in the workers. */
+  storeFor(inProcess: ObjectStore, delegation: Delegation): ArchiveStore {
     const storeSignal = delegation.retry?.signal ?? this.#signal;
     const run = (task: WorkerTask, bytes: Bytes | null, signal: AbortSignal): Promise<unknown> =>
       this.#run(inProcess, delegation, task, bytes, signal);
 
     return {
       ...inProcess,
-      concurrency: TASKS_PER_WORKER * this.#openRequest.settings.workers,
+      concurrency: this.concurrency,
+      run: ((name, input) => run({ kind: "long", name, input }, null, storeSignal)) as RunLongTask,
       delegate: (task, signal) => run(task, null, signal),
       create(key, bytes): Promise<"created" | "exists"> {
         if (bytes.length < MIN_DELEGATED_BYTES) return inProcess.create(key, bytes);
@@ -92,16 +112,37 @@ export class WorkerPool {
   /** Runs a task in a worker, or on `inProcess` if none can be started. */
   async #run(
     inProcess: ObjectStore,
-    { archive, protection, retry, onStored }: Delegation,
+    delegation: Delegation,
     task: WorkerTask,
     bytes: Bytes | null,
     signal: AbortSignal,
   ): Promise<unknown> {
-    const worker = this.#acquireWorker(retry ? PRIORITIES.low : PRIORITIES.normal);
-    if (worker === null) return await performWorkerTask(inProcess, task, bytes, signal);
+    const { archive, protection, retry, onStored } = delegation;
+    const control = { signal, onProgress: retry?.onProgress ?? (() => {}) };
+    const worker = this.#acquireWorker(retry || task.kind === "long" ? PRIORITIES.low : PRIORITIES.normal);
+    if (worker === null) return await performWorkerTask(inProcess, task, bytes, control);
 
-    const request = { type: "run", archive, protection: protection(), shouldRetry: retry !== null, task } as const;
-    const outcome = await worker.run(request, bytes, signal, retry?.onProgress).catch((error) => {
+    const callbacks = callbacksOf(task.kind === "long" ? task.input : {});
+    const answer = async (call: ParentCall, payload: Bytes, callSignal: AbortSignal): Promise<unknown> => {
+      callSignal.throwIfAborted();
+      switch (call.kind) {
+        case "callback":
+          return await present(callbacks.get(call.name), `the callback ${call.name}`)(...call.args);
+        case "relay":
+          return await this.#run(inProcess, delegation, { kind: "relayed" }, payload, callSignal);
+        case "protection":
+          return protection();
+      }
+    };
+    const request = {
+      type: "run",
+      archive,
+      protection: protection(),
+      shouldRetry: retry !== null,
+      task,
+      callbacks: [...callbacks.keys()],
+    } as const;
+    const outcome = await worker.run(request, bytes, { ...control, answer }).catch((error) => {
       // The reason for an abort takes precedence over the error that it caused in the worker.
       signal.throwIfAborted();
       throw error;
@@ -110,7 +151,7 @@ export class WorkerPool {
       // The task was never sent to the worker, so running it here does not repeat it.
       worker.kill();
       this.#disableWorkers(outcome.why);
-      return await performWorkerTask(inProcess, task, bytes, signal);
+      return await performWorkerTask(inProcess, task, bytes, control);
     }
 
     onStored?.(outcome.storedBytes);
@@ -131,7 +172,8 @@ export class WorkerPool {
     if (leastLoaded && (leastLoaded.load === 0 || isAtLimit)) return leastLoaded;
 
     try {
-      const worker = new WorkerProcess(this.#command, this.#openRequest, priority);
+      const open = { ...this.#openRequest, logLevel: lowestLogLevel() };
+      const worker = new WorkerProcess(this.#command, open, priority, this.#clock);
       this.#workers.push(worker);
       return worker;
     } catch (error) {

@@ -4,14 +4,26 @@
  * @module
  */
 import { getPriority } from "node:os";
-import { followText, normalNice, queueWrite, systemClock, type Timer, withTimeout } from "../../../base/mod.ts";
-import { ArchiveDamage, type Bytes, ReplacedKey, RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
-import { type BackupProgress, InsufficientSpace } from "../../../pg/backup/postgres/mod.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
 import {
+  type Clock,
+  followText,
+  normalNice,
+  queueWrite,
+  Scope,
+  type Timer,
+  Watchdog,
+  withTimeout,
+} from "../../../base/mod.ts";
+import type { Bytes } from "../../../pg/backup/archive/mod.ts";
+import type { RetryOptions } from "../../../pg/backup/postgres/mod.ts";
+import { logAtDebug, logForwardedEvent } from "../../platform/observe/logger.ts";
+import {
+  type Completion,
+  type ParentCall,
   readFrames,
-  RESULT_IN_PAYLOAD,
+  receiveOutcome,
   sendFrame,
+  sendOutcome,
   type TaskRequest,
   WORKER_COMMAND,
   WORKER_VERSION,
@@ -21,19 +33,15 @@ import {
 
 const START_TIMEOUT_MS = 60_000;
 
-/** A worker is killed if a task takes this long. The repository's own limits end every task sooner. */
-const TASK_TIMEOUT_MS = 2 * 3_600_000;
+/**
+ * A worker is killed if a task sends no message for this long. The repository's own limits end a short task sooner, and
+ * a long task sends heartbeats.
+ */
+const SILENCE_TIMEOUT_MS = 2 * 3_600_000;
 /** A worker is killed if a cancelled task has not ended after this long. */
 const CANCEL_TIMEOUT_MS = 60_000;
 const MAX_STDERR_CHARACTERS = 300;
 const STDERR_TIMEOUT_MS = 1000;
-/** The error classes that callers test for, by name. They are reconstructed from a worker's reply. */
-const ERROR_CLASSES: Readonly<Record<string, new (message: string) => Error>> = {
-  ArchiveDamage,
-  InsufficientSpace,
-  ReplacedKey,
-  RepositoryUnavailable,
-};
 
 export type WorkerOpenRequest = Extract<WorkerRequest, { type: "open" }>;
 
@@ -56,14 +64,16 @@ function notStarted(why: string): StartFailure {
   return { kind: "not_started", why };
 }
 
-interface TaskOutcome {
-  readonly kind: "done";
-  readonly result: unknown;
-  readonly storedBytes: number;
+/** The parent's side of a running task. */
+export interface TaskControl extends RetryOptions {
+  /** Answers a call of a long task. Its signal aborts when the task is cancelled or has ended. */
+  readonly answer: (call: ParentCall, bytes: Bytes, signal: AbortSignal) => Promise<unknown>;
 }
 
-interface PendingTask extends PromiseWithResolvers<TaskOutcome> {
-  readonly onProgress: BackupProgress | undefined;
+interface PendingTask extends PromiseWithResolvers<Completion>, TaskControl {
+  /** The calls that are being answered. */
+  readonly calls: Scope;
+  readonly silence: Watchdog;
 }
 
 /** One worker process. It exits when its standard input closes, so it never outlives this process. */
@@ -72,7 +82,7 @@ export class WorkerProcess {
   /** Resolves when it has exited, with its exit status and last error output. */
   readonly ended: Promise<string>;
   readonly #started: Promise<StartResult>;
-  readonly #clock = systemClock();
+  readonly #clock: Clock;
   readonly #child: Deno.ChildProcess;
   readonly #writer: WritableStreamDefaultWriter<Uint8Array>;
   readonly #tasks = new Map<number, PendingTask>();
@@ -83,7 +93,8 @@ export class WorkerProcess {
   /** Only an open worker gets new tasks. A closing one has had its input closed, and has yet to exit. */
   #state: "open" | "closing" | "exited" = "open";
 
-  constructor(command: readonly string[], open: WorkerOpenRequest, priority: WorkerPriority) {
+  constructor(command: readonly string[], open: WorkerOpenRequest, priority: WorkerPriority, clock: Clock) {
+    this.#clock = clock;
     this.priority = priority;
     // nice(1) takes an increment to this process's own value.
     const increment = Math.max(0, normalNice() + priority.nice - getPriority(0));
@@ -112,19 +123,19 @@ export class WorkerProcess {
   }
 
   /**
-   * Runs a task. After an abort it still waits for the worker's reply or exit, so that the task no longer writes
-   * once the promise has settled.
+   * Runs a task. After an abort it still waits for the worker's reply or exit, and in any case for the calls that the
+   * task has made. So nothing writes on its behalf once the promise has settled.
    */
   async run(
     request: Omit<TaskRequest, "id">,
     bytes: Bytes | null,
-    signal: AbortSignal,
-    onProgress?: BackupProgress,
-  ): Promise<TaskOutcome | StartFailure> {
+    control: TaskControl,
+  ): Promise<Completion | StartFailure> {
+    const { signal } = control;
     const id = this.#nextId;
     this.#nextId += 1;
     const kill = (): void => this.kill();
-    const timers = [this.#clock.after(TASK_TIMEOUT_MS, kill)];
+    const timers: Timer[] = [];
     const cancel = (): void => {
       sendFrame(this.#writer, { type: "cancel", id });
       timers.push(this.#clock.after(CANCEL_TIMEOUT_MS, kill));
@@ -136,7 +147,11 @@ export class WorkerProcess {
       const start = await this.#started;
       if (start.kind === "not_started") return start;
       signal.throwIfAborted();
-      const task = { ...Promise.withResolvers<TaskOutcome>(), onProgress };
+      await using calls = new Scope(signal);
+      using silence = new Watchdog(this.#clock, undefined);
+      silence.signal.addEventListener("abort", kill);
+      silence.arm(SILENCE_TIMEOUT_MS);
+      const task = { ...Promise.withResolvers<Completion>(), ...control, calls, silence };
       this.#tasks.set(id, task);
       signal.addEventListener("abort", cancel);
       sendFrame(this.#writer, { ...request, id }, bytes);
@@ -186,7 +201,8 @@ export class WorkerProcess {
     await using stderr = followText(this.#child.stderr, (text) => text.slice(-MAX_STDERR_CHARACTERS));
     try {
       for await (const { message, bytes } of readFrames<WorkerReply>(this.#child.stdout)) {
-        if (message.type !== "ready") this.#handleReply(message, bytes);
+        if (message.type === "log") logForwardedEvent(message.event);
+        else if (message.type !== "ready") this.#handleReply(message, bytes);
         else if (message.version === WORKER_VERSION) onStarted({ kind: "ready" });
         else onStarted(notStarted(`the installed pgraft version has changed to ${message.version}`));
       }
@@ -207,22 +223,24 @@ export class WorkerProcess {
     return why;
   }
 
-  #handleReply(reply: Exclude<WorkerReply, { type: "ready" }>, bytes: Bytes): void {
+  #handleReply(reply: Extract<WorkerReply, { id: number }>, bytes: Bytes): void {
     const task = this.#tasks.get(reply.id);
     if (!task) return;
+    task.silence.arm(SILENCE_TIMEOUT_MS);
     switch (reply.type) {
+      case "heartbeat":
+        return;
       case "progress":
-        return task.onProgress?.(reply.text);
+        return task.onProgress(reply.text);
+      case "call":
+        return task.calls.spawn((signal) =>
+          sendOutcome(this.#writer, reply.callId, task.answer(reply.call, bytes, signal))
+        );
       case "done":
-        return task.resolve({
-          kind: "done",
-          result: reply.result === RESULT_IN_PAYLOAD ? bytes : reply.result,
-          storedBytes: reply.storedBytes,
-        });
-      case "failed": {
-        const ErrorClass = ERROR_CLASSES[reply.name] ?? Error;
-        return task.reject(new ErrorClass(reply.message));
-      }
+      case "failed":
+        // No later message may restart the watchdog or make a call.
+        this.#tasks.delete(reply.id);
+        return receiveOutcome(task, reply, bytes);
     }
   }
 

@@ -7,13 +7,23 @@
  * Tasks run concurrently, so their replies may arrive in any order, each after any number of `progress` messages. A
  * `cancel` has no reply of its own: the cancelled task still ends with `done` or `failed`.
  *
+ * A long task (`long_tasks.ts`) also sends `call` messages, each of which the parent answers with a `done` or `failed`.
+ *
  * @module
  */
-import { decodeJson, encodeJson, present, queueWrite } from "../../../base/mod.ts";
-import type { Bytes, ObjectStore } from "../../../pg/backup/archive/mod.ts";
-import { type DataTask, runDataTask } from "../../../pg/backup/postgres/mod.ts";
+import { decodeJson, encodeJson, messageOf, present, queueWrite } from "../../../base/mod.ts";
+import {
+  ArchiveDamage,
+  type Bytes,
+  type ObjectStore,
+  ReplacedKey,
+  RepositoryUnavailable,
+} from "../../../pg/backup/archive/mod.ts";
+import { type DataTask, InsufficientSpace, type RetryOptions, runDataTask } from "../../../pg/backup/postgres/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import type { ForwardedLogEvent, LogLevel } from "../../platform/observe/logger.ts";
 import type { Protection } from "./envelope.ts";
+import { type LongTask, performLongTask } from "./long_tasks.ts";
 import manifest from "../../../deno.json" with { type: "json" };
 
 /** The hidden command that runs a worker. */
@@ -21,12 +31,22 @@ export const WORKER_COMMAND = "backup-worker";
 /** Parent and worker must have the same version. An upgrade may replace the program under a running node. */
 export const WORKER_VERSION: string = manifest.version;
 /** In a `done` reply, this result stands for the frame's payload. */
-export const RESULT_IN_PAYLOAD = "bytes";
+const RESULT_IN_PAYLOAD = "bytes";
 const PREFIX_BYTES = 8;
+/** The error classes that callers test for, by name. They are reconstructed from a `failed` reply. */
+const ERROR_CLASSES: Readonly<Record<string, new (message: string) => Error>> = {
+  ArchiveDamage,
+  InsufficientSpace,
+  ReplacedKey,
+  RepositoryUnavailable,
+};
 
 /** The work that a worker does. An object's bytes are the payload of a `create` request, or of a `read` reply. */
 export type WorkerTask =
   | DataTask
+  | LongTask
+  /** The payload is a data task of a long task, as JSON. It may be large, so the parent passes it on unread. */
+  | { readonly kind: "relayed" }
   | { readonly kind: "create"; readonly key: string }
   | { readonly kind: "read"; readonly key: string };
 
@@ -39,18 +59,42 @@ export interface TaskRequest {
   /** Whether to retry calls while the repository is unavailable. */
   readonly shouldRetry: boolean;
   readonly task: WorkerTask;
+  /** The names of the functions in a long task's input, which JSON omits. */
+  readonly callbacks: readonly string[];
 }
 
+/** What a long task asks of the parent. */
+export type ParentCall =
+  /** Calls a function in the task's input. */
+  | { readonly kind: "callback"; readonly name: string; readonly args: readonly unknown[] }
+  /** Runs the data task in the payload, in any worker. */
+  | { readonly kind: "relay" }
+  /** Returns the current `Protection`. A key may be rotated while the task runs. */
+  | { readonly kind: "protection" };
+
+/** The end of a task or of a call, which has that ID. Only a task has `storedBytes`. */
+export type WorkOutcome =
+  | { readonly type: "done"; readonly id: number; readonly result: unknown; readonly storedBytes: number }
+  | { readonly type: "failed"; readonly id: number; readonly name: string; readonly message: string };
+
 export type WorkerRequest =
-  | { readonly type: "open"; readonly name: string; readonly settings: NodeConfig["backup"] }
+  | {
+    readonly type: "open";
+    readonly name: string;
+    readonly settings: NodeConfig["backup"];
+    readonly logLevel: LogLevel;
+  }
   | TaskRequest
-  | { readonly type: "cancel"; readonly id: number };
+  | { readonly type: "cancel"; readonly id: number }
+  | WorkOutcome;
 
 export type WorkerReply =
   | { readonly type: "ready"; readonly version: string }
+  | { readonly type: "log"; readonly event: ForwardedLogEvent }
   | { readonly type: "progress"; readonly id: number; readonly text: string }
-  | { readonly type: "done"; readonly id: number; readonly result: unknown; readonly storedBytes: number }
-  | { readonly type: "failed"; readonly id: number; readonly name: string; readonly message: string };
+  | { readonly type: "heartbeat"; readonly id: number }
+  | { readonly type: "call"; readonly id: number; readonly callId: number; readonly call: ParentCall }
+  | WorkOutcome;
 
 /** Queues a frame. Write errors are not reported: the reader notices when the other side has exited. */
 export function sendFrame(
@@ -63,6 +107,45 @@ export function sendFrame(
   for (const chunk of [prefix, json, bytes]) {
     if (chunk?.length) queueWrite(writer, chunk);
   }
+}
+
+/** Awaits a task or a call, and sends exactly one `done` or `failed`. Never rejects. */
+export async function sendOutcome(
+  writer: WritableStreamDefaultWriter<Uint8Array>,
+  id: number,
+  work: Promise<unknown>,
+  countStoredBytes = (): number => 0,
+): Promise<void> {
+  try {
+    const result = await work;
+    const done = { type: "done", id, storedBytes: countStoredBytes() } as const;
+    if (result instanceof Uint8Array) sendFrame(writer, { ...done, result: RESULT_IN_PAYLOAD }, result);
+    else sendFrame(writer, { ...done, result });
+  } catch (error) {
+    sendFrame(writer, {
+      type: "failed",
+      id,
+      name: error instanceof Error ? error.name : "",
+      message: messageOf(error),
+    });
+  }
+}
+
+/** The result of a task or a call that has succeeded. */
+export interface Completion {
+  readonly kind: "done";
+  readonly result: unknown;
+  readonly storedBytes: number;
+}
+
+/** Settles a promise with what {@linkcode sendOutcome} has sent. */
+export function receiveOutcome(pending: PromiseWithResolvers<Completion>, outcome: WorkOutcome, bytes: Bytes): void {
+  if (outcome.type === "failed") {
+    const ErrorClass = ERROR_CLASSES[outcome.name] ?? Error;
+    return pending.reject(new ErrorClass(outcome.message));
+  }
+  const result = outcome.result === RESULT_IN_PAYLOAD ? bytes : outcome.result;
+  pending.resolve({ kind: "done", result, storedBytes: outcome.storedBytes });
 }
 
 /**
@@ -100,13 +183,17 @@ export async function performWorkerTask(
   store: ObjectStore,
   task: WorkerTask,
   bytes: Bytes | null,
-  signal: AbortSignal,
+  { signal, onProgress }: RetryOptions,
 ): Promise<unknown> {
   switch (task.kind) {
     case "create":
       return await store.create(task.key, present(bytes, "an object's bytes"));
     case "read":
       return await store.read(task.key);
+    case "long":
+      return await performLongTask({ store, signal, onProgress }, task);
+    case "relayed":
+      return await runDataTask(store, decodeJson<DataTask>(present(bytes, "a relayed task")), signal);
     default:
       return await runDataTask(store, task, signal);
   }

@@ -50,6 +50,24 @@ export function logAtDebug(message: string): (error: unknown) => void {
   return (error) => logger("node").debug(message, { reason: messageOf(error) });
 }
 
+/** An event that a child process has logged. */
+export interface ForwardedLogEvent {
+  readonly category: readonly string[];
+  readonly level: LogLevel;
+  readonly message: string;
+  readonly fields: Record<string, unknown>;
+}
+
+/** Writes a child process's event to this process's log. */
+export function logForwardedEvent({ category, level, message, fields }: ForwardedLogEvent): void {
+  getLogger(category)[level](message, fields);
+}
+
+/** The level from which a child process should forward its events. */
+export function lowestLogLevel(): LogLevel {
+  return getLogger(ROOT_CATEGORY).isEnabledFor("debug") ? "debug" : "info";
+}
+
 /** The log level of a process: the configured one, unless it is temporarily overridden. */
 export class LogLevelControl {
   #configured: LogLevel;

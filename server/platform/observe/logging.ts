@@ -7,7 +7,7 @@
 import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/logtape";
 import { escapeCodeUnit, logDestructionTo, systemClock } from "../../../base/mod.ts";
 import { LineWriter, type LogDestination } from "./line_writer.ts";
-import { logger, type LogLevel, ROOT_CATEGORY } from "./logger.ts";
+import { type ForwardedLogEvent, logger, type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
 /** How many events are remembered. */
@@ -89,6 +89,14 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
       removeEventListener("unload", flush);
     },
   };
+}
+
+/** Configures the logging of a child process, whose parent passes each event to `logForwardedEvent()`. */
+export function forwardLogEvents(lowestLevel: LogLevel, send: (event: ForwardedLogEvent) => void): void {
+  routeEventsTo(({ category, level, rawMessage, properties }) => {
+    send({ category, level: level === "trace" ? "debug" : level, message: String(rawMessage), fields: properties });
+  }, lowestLevel);
+  logDestructionTo(logger("data").log);
 }
 
 /** Replaces LogTape's configuration, so that events of at least `lowestLevel` reach `sink`. */

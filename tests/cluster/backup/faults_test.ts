@@ -38,6 +38,26 @@ async function previewValue(cluster: PgCluster, words: string, query: string): P
   );
 }
 
+/** Starts a backup, interrupts it once it has stored a part, and waits until it has failed and its parts are removed. */
+async function interruptBackup(
+  cluster: PgCluster,
+  target: TestTarget,
+  interrupt: () => Promise<unknown>,
+): Promise<void> {
+  const base = await folderOf(cluster, target, "base");
+  const { primary } = await cluster.settled();
+  await post(primary, "/v1/backup-job", { kind: "full" });
+  const { id, node_id } = present(
+    (await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running")).jobs.at(-1),
+    "a job",
+  );
+  assertEquals(node_id, primary.id);
+  await until(async () => (await listNames(join(base, id)))[0] ?? null, { what: "a part is stored" });
+  await interrupt();
+  await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
+  await until(async () => (await listNames(join(base, id))).length === 0 || null, { what: "its parts are removed" });
+}
+
 const STEPS: Readonly<Record<string, Step>> = {
   "stop at a backup's name, a restore point and an LSN": async (cluster) => {
     await onPrimary(cluster, "create table marks as select 1 as mark");
@@ -104,20 +124,12 @@ const STEPS: Readonly<Record<string, Step>> = {
       BACKUP.newestRestorable,
     );
   },
+  "are cleared when the primary changes": (cluster, target) =>
+    interruptBackup(cluster, target, () => runCtl(cluster, "switchover --yes")),
   "are cleared when their node dies": async (cluster, target) => {
-    const base = await folderOf(cluster, target, "base");
     const { primary } = await cluster.settled();
-    await post(primary, "/v1/backup-job", { kind: "full" });
-    const { id, node_id } = present(
-      (await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running")).jobs.at(-1),
-      "a job",
-    );
-    assertEquals(node_id, primary.id);
-    await until(async () => (await listNames(join(base, id)))[0] ?? null, { what: "a part is stored" });
-    await cluster.node(node_id).kill();
-    await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
-    await until(async () => (await listNames(join(base, id))).length === 0 || null, { what: "its parts are removed" });
-    cluster.node(node_id).restart();
+    await interruptBackup(cluster, target, () => primary.kill());
+    primary.restart();
   },
   "fail their test with a damaged page, and with a damaged object": async (cluster, target) => {
     const file = await onPrimary(

@@ -14,6 +14,7 @@ export const BACKUP = {
   incrementalListed: /Recovery window:[^]* full .* whole\n.* incr .* changes\n/,
   invalidKey: /must be a backup key/,
   invalidRetention: /Invalid value "soon" for --keep-for; allowed/,
+  jobCanceled: /The job was canceled/,
   keyCopyComplete: /The copy contains all backup keys/,
   keyCopyIncomplete: /is missing from the copy/,
   keptInOtherArchive: (name: string): RegExp => new RegExp(`other archives[^]*kept backup ${name}`),
