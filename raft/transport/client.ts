@@ -81,17 +81,18 @@ export class PeerClient {
   }
 
   /**
-   * Opens a stream or a download. The peer's identity is authenticated, but the body is not. The chunks of a stream
-   * share one buffer, so the caller must copy what it keeps.
+   * Opens a stream or a download. The peer's identity is authenticated, but the body is not. With `reusesBuffer`,
+   * the chunks share one buffer, so the caller must copy what it keeps.
    */
   async open(
     peer: CalledPeer,
     path: string,
     signal: AbortSignal,
+    { reusesBuffer = path === STREAM_PATH } = {},
   ): Promise<{ readonly bootId: string; readonly chunks: AsyncIterable<Uint8Array<ArrayBuffer>> }> {
     const { request, response } = await this.#request(peer, path, new Uint8Array(), signal);
     const { bootId } = await this.#verify(request, response, null);
-    const read = path === STREAM_PATH ? transientChunksOf : chunksOf;
+    const read = reusesBuffer ? transientChunksOf : chunksOf;
     return { bootId, chunks: read(response, signal) };
   }
 

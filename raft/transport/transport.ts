@@ -228,19 +228,24 @@ export class HttpTransport implements RaftTransport {
   /**
    * Downloads a named resource that is too large for a call. The sender is authenticated, the content is not, and the
    * consumer must check that it is complete. `idleTimeoutMs` limits the wait for the response and for each chunk.
+   * With `reusesBuffer`, which is much cheaper, a chunk is valid only until the next is requested.
    *
    * @throws {HandshakeRefusedError} If the peer refused the request or failed authentication.
    */
   async *download(
     peer: CalledPeer,
     name: string,
-    { idleTimeoutMs, signal }: { readonly idleTimeoutMs: number; readonly signal?: AbortSignal },
+    { idleTimeoutMs, signal, reusesBuffer = false }: {
+      readonly idleTimeoutMs: number;
+      readonly signal?: AbortSignal | undefined;
+      readonly reusesBuffer?: boolean;
+    },
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     using watchdog = new Watchdog(this.#context.clock, signal);
     const why = `${peer.address} sent no data for ${idleTimeoutMs} ms`;
     watchdog.arm(idleTimeoutMs, why);
     const path = DOWNLOAD_PATH + name;
-    const { chunks } = await this.#client.open(peer, path, watchdog.signal);
+    const { chunks } = await this.#client.open(peer, path, watchdog.signal, { reusesBuffer });
     watchdog.arm(idleTimeoutMs, why);
     for await (const chunk of chunks) {
       // The time that the consumer spends on a chunk is not idle time.

@@ -344,9 +344,9 @@ export class LocalNode {
   }
 
   /** Streams a file that another member serves. */
-  download(from: NodeId, name: string, signal?: AbortSignal): AsyncIterable<Uint8Array> {
+  download(from: NodeId, name: string, signal?: AbortSignal, { reusesBuffer = false } = {}): AsyncIterable<Uint8Array> {
     const member = this.raft.status().members.find(({ id }) => id === from);
-    if (member) return this.peers.download(member, name, signal);
+    if (member) return this.peers.download(member, name, signal, { reusesBuffer });
     throw new Error(`Node ${from} is not a member of the cluster`);
   }
 

@@ -17,6 +17,7 @@ import { dirname, join } from "node:path";
 import {
   budgetFileDescriptors,
   type Clock,
+  freeNow,
   type HostPort,
   nullIfMissing,
   openFileLimit,
@@ -50,6 +51,8 @@ const FILES_PER_CONNECTION = 4;
 const MIN_CONNECTIONS = 32;
 /** This directory is in memory, so a full or stalled disk can't block peer connections. */
 const SOCKET_PARENT = "/dev/shm";
+/** Larger than Node's shared buffer pool. */
+const LARGE_CHUNK_BYTES = 16 << 10;
 /** How long a stop waits for peers to read the last frames of their streams and hang up. */
 const DRAIN_TIMEOUT_MS = 100;
 
@@ -112,7 +115,8 @@ async function listen(
       const startPiping = (): void => {
         socket.off("data", keep);
         for (const bytes of earlyInput.splice(0)) inner.write(bytes);
-        socket.pipe(inner, { end: false }).pipe(socket);
+        socket.pipe(inner, { end: false });
+        pipeAndFree(inner, socket);
       };
 
       // Any failure costs only this connection, and the peer reconnects.
@@ -129,6 +133,20 @@ async function listen(
       await servers.close();
     },
   };
+}
+
+/**
+ * Like `from.pipe(to)`, but frees each large chunk once it is written. V8 would otherwise run a full garbage collection
+ * for every few megabytes of a download, on the thread that runs Raft.
+ */
+function pipeAndFree(from: net.Socket, to: net.Socket): void {
+  from.on("data", (chunk: Uint8Array<ArrayBuffer>) => {
+    const isOwnBuffer = chunk.length >= LARGE_CHUNK_BYTES && chunk.length === chunk.buffer.byteLength;
+    const hasSpace = isOwnBuffer ? to.write(chunk, (error) => error || freeNow(chunk)) : to.write(chunk);
+    if (!hasSpace) from.pause();
+  });
+  to.on("drain", () => from.resume());
+  from.once("end", () => to.end());
 }
 
 /** Returns {@linkcode SOCKET_PARENT} if a directory can be created there, else the system's temporary directory. */

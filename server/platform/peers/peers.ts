@@ -229,9 +229,9 @@ export class Peers {
     { id, address }: CalledPeer & { readonly id: NodeId },
     name: string,
     signal?: AbortSignal,
+    { reusesBuffer = false } = {},
   ): AsyncIterable<Uint8Array> {
-    const limits = { idleTimeoutMs: DOWNLOAD_IDLE_TIMEOUT_MS };
-    return this.http.download({ id, address }, name, signal ? { ...limits, signal } : limits);
+    return this.http.download({ id, address }, name, { idleTimeoutMs: DOWNLOAD_IDLE_TIMEOUT_MS, signal, reusesBuffer });
   }
 
   /** Returns only a committed member list: a returning member must not rely on one that may be rolled back. */
