@@ -32,6 +32,9 @@ export const SIDE_MODULES = {
   "router.js": "server/router/data_path/loop/worker.ts",
   // A backup worker would need half a second to load the whole program.
   "worker.js": "server/backup/repository/worker_main.ts",
+  // These threads are short-lived, so they must load quickly.
+  "clone.js": "pg/instance/clone/thread_main.ts",
+  "upgrade.js": "pg/upgrade/thread_main.ts",
   // AWS's credential library is large, and few nodes need it.
   "aws.js": "server/backup/storage/aws_library.ts",
 } as const;

@@ -30,7 +30,7 @@ export function stateCell(member: MemberJson): TableCell {
 
 /**
  * Formats a member's state, with the progress of a clone or catch-up. A step above 1 % rounds the progress down and
- * omits the remaining time, so that the text changes less often.
+ * omits the sizes and the remaining time, so that the text changes less often.
  */
 export function formatMemberState(
   member: Pick<MemberJson, "state" | "transfer_progress">,
@@ -42,8 +42,17 @@ export function formatMemberState(
   const percent = Math.min(100, Math.floor(share * 100 / stepPercent) * stepPercent);
   const activity = state === "cloning" ? state : "catching up";
   const text = `${activity} ${percent} % from ${progress.source}`;
-  if (stepPercent !== 1 || progress.remaining_ms === null) return text;
-  return `${text}, ${formatTimeLeft(progress.remaining_ms)} left`;
+  if (stepPercent !== 1) return text;
+
+  const parts = [text];
+  if (state === "cloning") {
+    parts.push(
+      `${formatRoundedBytes(progress.done_bytes)} compared`,
+      `${formatRoundedBytes(progress.sent_bytes)} sent`,
+    );
+  }
+  if (progress.remaining_ms !== null) parts.push(`${formatTimeLeft(progress.remaining_ms)} left`);
+  return parts.join(", ");
 }
 
 function lagText(member: MemberJson): string {

@@ -98,6 +98,7 @@ Deno.test("formatMemberState() says how far a copy is, as soon as that is known"
   ): MemberJson["transfer_progress"] => ({
     source: "node2",
     done_bytes,
+    sent_bytes: Math.floor(done_bytes / 10),
     total_bytes,
     remaining_ms,
   });

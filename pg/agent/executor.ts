@@ -106,7 +106,8 @@ export async function executeStep(components: Components, step: AgentStep, view:
     case "barrier":
       return await barrier.commit(step);
     case "announce_opening":
-      return await announceOpening(components, step, barrier.passedAtMs);
+      await announceOpening(components, step, barrier.passedAtMs);
+      return components.rebuild.dropUnfinishedClone();
     case "retire_rules":
       // Unlike `ctx.commit()`, this ignores a refusal. That is safe: a sync rule that is not retired only makes a
       // failover wait for more members.

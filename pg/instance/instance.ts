@@ -12,7 +12,7 @@
  */
 import { type Lsn, removeIfExists, sendSignal } from "../../base/mod.ts";
 import { Bootstrap } from "./bootstrap.ts";
-import { streamBackup } from "./clone/backup_stream.ts";
+import { type OutgoingBackup, sendBackup, type SendOptions } from "./clone/backup_sender.ts";
 import { Rejoin } from "./clone/rejoin.ts";
 import { findUnparsableLines } from "./config/bad_lines.ts";
 import { ConfigFiles } from "./config/files.ts";
@@ -144,9 +144,9 @@ export class Instance {
     return this.connections.drop();
   }
 
-  /** Streams a base backup for another node's clone. Cancelling the stream aborts it. */
-  backup(): ReadableStream<Uint8Array<ArrayBuffer>> {
-    return streamBackup(this.data, this.connections);
+  /** Sends a base backup for another node's clone. */
+  backup(options: SendOptions): OutgoingBackup {
+    return sendBackup(this.data, this.connections, options);
   }
 
   /**

@@ -6,7 +6,6 @@
 import { quoteIdentifier } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { type Connections, sqlStateOf } from "../instance/mod.ts";
-import { relationOf } from "./relation_links.ts";
 
 export const CATALOG_TIMEOUT = { timeoutMs: 60_000 };
 /** The databases that accept connections. A connection limit of -2 marks an interrupted DROP DATABASE. */
@@ -135,10 +134,4 @@ async function readInventoryRows(connections: Connections, database: string): Pr
       { cause },
     );
   }
-}
-
-/** Whether a file belongs to a user relation, which pg_upgrade links instead of recreating. */
-export function isUserRelationFile({ relations }: DatabaseInventory, path: string): boolean {
-  const relation = relationOf(path);
-  return relation !== null && relations.has(relation);
 }

@@ -18,7 +18,7 @@ import {
   runUpgradeProgram,
   SCRATCH_SETTINGS,
 } from "./programs.ts";
-import { findChangedRelation } from "./verify.ts";
+import { runInThread } from "./threads.ts";
 
 const MAX_JOBS = 8;
 /** Captures the text after a check whose result is "warning". */
@@ -74,7 +74,7 @@ export async function runPgUpgrade(
 
   // Standbys do not run pg_upgrade. They hard-link their own relation files as of the shutdown checkpoint, so they
   // would miss any change that the old server has made since.
-  const changedPath = await findChangedRelation(oldDir, newDir, checkpointLsn);
+  const changedPath = await runInThread("findChangedRelation", { oldDir, newDir, fromLsn: checkpointLsn });
   if (changedPath === null) return output;
   const relation = relationNames.get(changedPath) ?? `The relation in ${changedPath}`;
   throw new Error(

@@ -18,22 +18,20 @@ import {
   type Binaries,
   CLOCK,
   inspectFiles,
-  listBackup,
   parseMountPoints,
   syncRaceFixedIn,
   tablespaceLocations,
-  totalBytesOf,
 } from "../instance/mod.ts";
 import {
   CATALOG_TIMEOUT,
   type DatabaseInventory,
-  isUserRelationFile,
   LOGICAL_SLOTS,
   queryCatalog,
   queryNames,
   SETTING_NAMES,
 } from "./catalog.ts";
 import type { UpgradeContext } from "./pg_upgrade.ts";
+import { runInThread } from "./threads.ts";
 
 /** The oldest version from which pg_upgrade migrates logical slots and the state of subscriptions. */
 const MIGRATES_REPLICATION_MAJOR = SLOT_SYNC_MAJOR;
@@ -97,9 +95,9 @@ export async function checkTablespaces({ data, newBinaries }: UpgradeContext): P
 
 /** Checks that copies of the catalogs fit on the disk. User relations are linked, and need no space. */
 export async function checkDiskSpace({ data }: UpgradeContext, inventory: DatabaseInventory): Promise<void> {
-  const { files } = await listBackup(data.path);
-  const catalogs = files.filter(({ path }) => !isUserRelationFile(inventory, path));
-  const neededBytes = SPARE_BYTES + CATALOG_COPIES * totalBytesOf(catalogs);
+  const userRelations = new Set(inventory.relations.keys());
+  const catalogBytes = await runInThread("measureUnlinkedFiles", { dataDir: data.path, userRelations });
+  const neededBytes = SPARE_BYTES + CATALOG_COPIES * catalogBytes;
   // If the free space is unknown, the check fails rather than risk a full disk during the downtime.
   const freeBytes = await data.diskFreeBytes() ?? 0;
   if (freeBytes >= neededBytes) return;

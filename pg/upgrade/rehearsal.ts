@@ -6,18 +6,18 @@
  * @module
  */
 import { join } from "node:path";
-import { messageOf, present, quoteLiteral } from "../../base/mod.ts";
+import { chunksOf, messageOf, present, quoteLiteral, Scope } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
 import {
   ACTIVE_HBA_FILE,
-  backupFrames,
   type Binaries,
   checkHbaRules,
   CLOCK,
-  createPrivateDir,
-  writeBackup,
+  markFinished,
+  receiveBackup,
+  sendBackup,
 } from "../instance/mod.ts";
-import { type DatabaseInventory, isUserRelationFile, LOGICAL_SLOTS, queryCatalog } from "./catalog.ts";
+import { type DatabaseInventory, LOGICAL_SLOTS, queryCatalog } from "./catalog.ts";
 import { readUpgradeWarnings, runPgUpgrade, type UpgradeContext } from "./pg_upgrade.ts";
 import { asFlags, pathSettings, runUpgradeProgram, SCRATCH_SETTINGS } from "./programs.ts";
 
@@ -136,6 +136,30 @@ export async function tryHbaRules({ data, directories, newBinaries }: UpgradeCon
   );
 }
 
+/** Clones the running server into the rehearsal's directory, with sparse files in place of user relations. */
+async function copyCatalogs(
+  { data, connections, directories, signal }: UpgradeContext,
+  { relations }: DatabaseInventory,
+): Promise<void> {
+  await using senders = new Scope();
+  await receiveBackup(data, {
+    target: directories.rehearsalDir,
+    seed: null,
+    sourceName: "this node",
+    systemId: null,
+    signal,
+    openBackup: (requests, attempt) => {
+      const { frames, ended } = sendBackup(data, connections, {
+        openRequests: (sending) => chunksOf({ body: requests }, sending),
+        sparseRelations: new Set(relations.keys()),
+      });
+      senders.spawn(() => ended);
+      return chunksOf({ body: frames }, attempt);
+    },
+  });
+  await markFinished(directories.rehearsalDir);
+}
+
 /**
  * Runs pg_upgrade on a base backup that has the real catalogs, and sparse files in place of user relations. This uses
  * up the new directory, which is removed afterwards.
@@ -144,15 +168,9 @@ export async function rehearse(
   context: UpgradeContext,
   inventory: DatabaseInventory,
 ): Promise<{ rehearsalMs: number; warnings: string[] }> {
-  const { data, connections, directories, newBinaries, signal } = context;
+  const { data, directories, newBinaries } = context;
   const { rehearsalDir } = directories;
-  await createPrivateDir(rehearsalDir);
-  const frames = backupFrames(data, connections, (path) => isUserRelationFile(inventory, path));
-  await writeBackup(data, rehearsalDir, frames, {
-    systemId: null,
-    from: data.path,
-    onProgress: () => signal.throwIfAborted(),
-  });
+  await copyCatalogs(context, inventory);
 
   // Recover the backup and shut it down cleanly, as pg_upgrade requires.
   await runInStaging(context, {

@@ -9,20 +9,22 @@
  */
 import { basename, dirname, join } from "node:path";
 import { forEachInParallel, listNames } from "../../base/mod.ts";
-import { dataMajor, RELATION } from "../instance/mod.ts";
+import { type BackupListing, dataMajor, listBackup, relationOf, totalBytesOf } from "../instance/mod.ts";
 
 /** How many file operations an upgrade runs concurrently. */
 export const MAX_OPEN_FILES = 16;
+const RELATIONS_PER_LIST = 10_000;
 /** A tablespace has a directory for each major version. */
 const VERSION_DIRECTORY = /^(pg_tblspc\/\d+)\/PG_[^/]+/;
 
-/** The path of a table's or an index's first file, given any of its files that hold data; null for other files. */
-export function relationOf(path: string): string | null {
-  if (!/^(?:base|pg_tblspc)\//.test(path)) return null;
-  const [, filenode, fork] = RELATION.exec(basename(path)) ?? [];
-  if (filenode === undefined || fork === "init") return null;
-  return join(dirname(path), filenode);
+/** The two data directories of an upgrade. */
+export interface UpgradeDirectoryPair {
+  readonly oldDir: string;
+  readonly newDir: string;
 }
+
+/** Some relations, one on each line. Unlike an array, one string passes between threads quickly. */
+export type RelationList = string;
 
 /** Maps a subdirectory of the new data directory to the old one. Only a tablespace's version directory differs. */
 async function findOldSubdirectory(oldDir: string, directory: string): Promise<string> {
@@ -55,11 +57,34 @@ export async function findLinked(oldDir: string, newDir: string, paths: readonly
   return linked;
 }
 
+/** Divides the new directory into the relations that a standby links, and the files that it must receive. */
+export async function listTransfer(
+  { oldDir, newDir }: UpgradeDirectoryPair,
+): Promise<BackupListing & { readonly linked: readonly RelationList[] }> {
+  const { files, ...layout } = await listBackup(newDir);
+  const relations = await findLinked(oldDir, newDir, files.map(({ path }) => path));
+  const unlisted = [...relations];
+  const linked: RelationList[] = [];
+  while (unlisted.length > 0) linked.push(unlisted.splice(-RELATIONS_PER_LIST).join("\n"));
+  return { ...layout, linked, files: files.filter(({ path }) => !relations.has(relationOf(path) ?? "")) };
+}
+
+/** The size of the files that do not belong to user relations, and that pg_upgrade therefore recreates. */
+export async function measureUnlinkedFiles(
+  { dataDir, userRelations }: { readonly dataDir: string; readonly userRelations: ReadonlySet<string> },
+): Promise<number> {
+  const { files } = await listBackup(dataDir);
+  return totalBytesOf(files.filter(({ path }) => !userRelations.has(relationOf(path) ?? "")));
+}
+
 /**
  * Hard-links every local file of the relations. A standby's free space maps, visibility maps and number of segment
  * files may differ from the primary's.
  */
-export async function linkRelations(oldDir: string, newDir: string, relations: readonly string[]): Promise<void> {
+export async function linkRelations(
+  { oldDir, newDir, linked }: UpgradeDirectoryPair & { readonly linked: readonly RelationList[] },
+): Promise<void> {
+  const relations = linked.flatMap((list) => list.split("\n"));
   for (const [directory, wanted] of Map.groupBy(relations, dirname)) {
     const oldSubdir = await findOldSubdirectory(oldDir, directory);
     const filesByRelation = Map.groupBy(await listNames(oldSubdir), (name) => relationOf(join(directory, name)));

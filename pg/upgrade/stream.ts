@@ -1,7 +1,7 @@
 /**
  * Transfers an upgraded data directory from the primary to a standby. The standby hard-links its own relation
  * files, and receives only the files that pg_upgrade created. Files are never compared, because equal rows need not
- * have equal bytes. The frames are those of a clone's backup stream.
+ * have equal bytes. These are the frames:
  *
  * ```text
  * begin    the system identifier and the directory layout
@@ -19,50 +19,45 @@ import { join } from "node:path";
 import {
   type BackupFile,
   BackupFormatError,
+  type BackupListing,
   type ControlData,
-  dataMajor,
-  decodeBackup,
-  encodeBackup,
+  decodeDataFrames,
+  encodeDataFrame,
   type FilePieces,
-  listBackup,
   listWalFiles,
   makeDirectories,
-  MAX_PIECE_BYTES,
   readControl,
   readPieces,
   SEGMENT_FILE_NAME,
   segmentOf,
-  totalBytesOf,
   walSegmentName,
   writePieces,
 } from "../instance/mod.ts";
-import { findLinked, linkRelations, MAX_OPEN_FILES, relationOf } from "./relation_links.ts";
+import { MAX_OPEN_FILES, type RelationList } from "./relation_links.ts";
+import { runInThread } from "./threads.ts";
 
-const RELATIONS_PER_FRAME = 10_000;
+/** How many bytes of a file a piece holds at most. */
+const MAX_PIECE_BYTES = 256 * 1024;
 /** An upper bound on the size of a checkpoint record. */
 const MAX_CHECKPOINT_BYTES = 1024;
+
+/** The header of a frame. Only a `piece` has data, and an empty one creates an empty file. */
+export type UpgradeMessage =
+  | Omit<BackupListing, "files"> & { readonly type: "begin"; readonly systemId: string }
+  | { readonly type: "links"; readonly relations: RelationList }
+  | { readonly type: "piece"; readonly path: string; readonly offset: number }
+  | { readonly type: "end"; readonly pieces: number };
+
+const encodeMessage = encodeDataFrame<UpgradeMessage>;
 
 /** Streams a directory that pg_upgrade has created. No server may have started in it since. */
 export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const control = await readControl(newDir);
   if (!control.ok) throw new Error(`Could not read the new pg_control: ${control.reason}`);
 
-  const { files, ...layout } = await listBackup(newDir);
-  const linked = await findLinked(oldDir, newDir, files.map(({ path }) => path));
-  const filesToSend = files.filter(({ path }) => {
-    const relation = relationOf(path);
-    return relation === null || !linked.has(relation);
-  });
-  yield encodeBackup({
-    type: "begin",
-    systemId: control.value.systemId,
-    // The frame format requires this field, but `receiveUpgrade()` does not read it.
-    major: await dataMajor(newDir) ?? 0,
-    totalBytes: totalBytesOf(filesToSend),
-    ...layout,
-  });
-  const relations = [...linked];
-  while (relations.length > 0) yield encodeBackup({ type: "links", relations: relations.splice(-RELATIONS_PER_FRAME) });
+  const { files: filesToSend, linked, ...layout } = await runInThread("listTransfer", { oldDir, newDir });
+  yield encodeMessage({ type: "begin", systemId: control.value.systemId, ...layout });
+  for (const relations of linked) yield encodeMessage({ type: "links", relations });
 
   const small = filesToSend.filter(({ bytes }) => bytes <= MAX_PIECE_BYTES);
   const large = filesToSend.filter(({ bytes }) => bytes > MAX_PIECE_BYTES);
@@ -70,7 +65,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
   // Most files are a few pages. Reading them one by one would take longer than sending them.
   while (small.length > 0) {
     const batch = small.splice(-MAX_OPEN_FILES).map(async ({ path }) =>
-      encodeBackup({ type: "piece", path, offset: 0 }, await Deno.readFile(join(newDir, path)))
+      encodeMessage({ type: "piece", path, offset: 0 }, await Deno.readFile(join(newDir, path)))
     );
     yield new Uint8Array(Buffer.concat(await Promise.all(batch)));
   }
@@ -81,7 +76,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
     const piecesBefore = pieces;
     for await (const { offset, data } of readPieces(newDir, path, buffer, bytes)) {
       pieces += 1;
-      yield encodeBackup({ type: "piece", path, offset }, data);
+      yield encodeMessage({ type: "piece", path, offset }, data);
     }
     // The segment after the checkpoint's need not exist, but every listed file must.
     const isMissing = pieces === piecesBefore;
@@ -93,7 +88,7 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
   // Check that the directory still exists. It is renamed before its server starts, so this proves that no file was
   // modified while it was read.
   await Deno.stat(newDir);
-  yield encodeBackup({ type: "end", label: "", pieces });
+  yield encodeMessage({ type: "end", pieces });
 }
 
 /** The one or two WAL segments that may hold the last checkpoint record, each cut off after that record. */
@@ -117,10 +112,10 @@ export async function receiveUpgrade(
   bytes: AsyncIterable<Uint8Array>,
 ): Promise<void> {
   // Filled by `receive()`, and complete only once `writePieces()` has consumed the stream.
-  const relations: string[] = [];
+  const linked: RelationList[] = [];
   async function* receive(): AsyncGenerator<FilePieces> {
     let pieces = 0;
-    for await (const { frame, data } of decodeBackup(bytes)) {
+    for await (const { header: frame, data } of decodeDataFrames<UpgradeMessage>(bytes)) {
       switch (frame.type) {
         case "begin":
           if (frame.systemId !== systemId) {
@@ -130,7 +125,7 @@ export async function receiveUpgrade(
           await makeDirectories(newDir, frame, ({ path }) => Deno.readLink(join(oldDir, path)));
           break;
         case "links":
-          relations.push(...frame.relations);
+          linked.push(frame.relations);
           break;
         case "piece":
           pieces += 1;
@@ -160,5 +155,5 @@ export async function receiveUpgrade(
   for (const name of await listWalFiles(newDir, SEGMENT_FILE_NAME)) {
     await Deno.truncate(join(newDir, "pg_wal", name), control.value.segmentBytes);
   }
-  await linkRelations(oldDir, newDir, relations);
+  await runInThread("linkRelations", { oldDir, newDir, linked });
 }

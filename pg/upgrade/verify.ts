@@ -24,10 +24,11 @@ import {
   listBackup,
   readControl,
   RECORD_HEADER_BYTES,
+  relationOf,
   WalReader,
   type WalRecord,
 } from "../instance/mod.ts";
-import { findLinked, relationOf } from "./relation_links.ts";
+import { findLinked, type UpgradeDirectoryPair } from "./relation_links.ts";
 
 /** Enough of a record for its header and all of its block headers. */
 const HEAD_BYTES = 1024;
@@ -103,7 +104,9 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
 }
 
 /** The path, in the old directory, of a linked relation that was changed after a checkpoint; null if none was. */
-export async function findChangedRelation(oldDir: string, newDir: string, fromLsn: Lsn): Promise<string | null> {
+export async function findChangedRelation(
+  { oldDir, newDir, fromLsn }: UpgradeDirectoryPair & { readonly fromLsn: Lsn },
+): Promise<string | null> {
   const changed = await readChangedRelations(oldDir, fromLsn);
   if (changed.size === 0) return null;
   // Changes to the old catalogs are harmless, because those files are not linked.

@@ -28,11 +28,10 @@ import type { DatabaseCheck } from "../postgres/database_check.ts";
 import { type LocalPostgres, readBootstrapContent } from "../postgres/local_postgres.ts";
 import { RoleHook } from "../postgres/role_hook.ts";
 import { describeMachine, measureMachine, tuneUnsetParameters } from "../postgres/tuning.ts";
-import { createBackupSource, readMemberWal, serveWalFile } from "./downloads.ts";
+import { CloneTransfers } from "./clone_transfers.ts";
+import { readMemberWal, serveWalFile } from "./member_wal.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
-/** The name of the download that a node without pg_basebackup requests from a peer. */
-const BACKUP_DOWNLOAD = "backup";
 /** The name of the download that a standby requests during a major upgrade. */
 const UPGRADE_DOWNLOAD = "upgrade";
 
@@ -65,6 +64,7 @@ type AgentServices =
 
 /** Connects the agent of this node's PostgreSQL to Raft and to the other agents. */
 export class LocalAgent {
+  readonly #clones: CloneTransfers;
   readonly #sendReport: SendNote<AgentReport>;
   /** Null on a witness, and until the node is a member. */
   #running: { readonly agent: Agent; readonly hook: RoleHook } | null = null;
@@ -76,7 +76,8 @@ export class LocalAgent {
     private readonly reports: AgentReports,
     readonly databases: DatabaseCheck,
   ) {
-    registerDownloads(node, local, reports);
+    this.#clones = new CloneTransfers(node, local?.instance ?? null);
+    if (local) this.#registerDownloads(local);
     this.#sendReport = node.peers.defineNote(
       "report",
       (report) => reports.record(report),
@@ -182,7 +183,8 @@ export class LocalAgent {
       },
       hasLeader: () => raft.leadership().leaderId !== 0,
       isRemoved: () => node.stage === "removed",
-      openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
+      openBackup: (from, requests, signal) => this.#clones.receive(from, requests, signal),
+      allowsBaseBackup: (from) => this.#clones.allowsBaseBackup(from),
       openUpgrade: (from, signal) => node.download(from, UPGRADE_DOWNLOAD, signal),
       readMemberWal: (catchUp, fromLsn) => readMemberWal(node, instance, catchUp, fromLsn),
       wallMs: () => Date.now(),
@@ -210,18 +212,15 @@ export class LocalAgent {
     this.#reportSentAtMs = nowMs;
     this.#sendReport(this.node.otherMembers(), report);
   }
-}
 
-/** Serves what other agents fetch from this node. A handler returns null for a download that it does not provide. */
-function registerDownloads({ peers }: LocalNode, local: LocalPostgres | null, reports: AgentReports): void {
-  if (!local) return;
-
-  const openBackup = createBackupSource(local.instance);
-  peers.downloads.push(
-    (name) => Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null),
-    (name) => Promise.resolve(name === UPGRADE_DOWNLOAD ? local.upgrade.send() : null),
-    (name) => serveWalFile(local.instance, name),
-  );
+  /** Serves what other agents fetch from this node. A handler returns null for a download that it does not provide. */
+  #registerDownloads({ instance, upgrade }: LocalPostgres): void {
+    this.node.peers.downloads.push(
+      (name) => Promise.resolve(this.reports.isStarted ? this.#clones.serve(name) : null),
+      (name) => Promise.resolve(name === UPGRADE_DOWNLOAD ? upgrade.send() : null),
+      (name) => serveWalFile(instance, name),
+    );
+  }
 }
 
 /** Keeps the DNS cache filled. Any node may become the upstream, so its address must be known before DNS fails. */

@@ -97,10 +97,11 @@ function cloneProgressToJson(
 ): MemberPostgresJson["transfer_progress"] {
   if (!progress) return null;
 
-  const { source, doneBytes, totalBytes, leftMs } = progress;
+  const { source, doneBytes, sentBytes = doneBytes, totalBytes, leftMs } = progress;
   return {
     source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
     done_bytes: doneBytes,
+    sent_bytes: sentBytes,
     total_bytes: totalBytes,
     remaining_ms: leftMs,
   };

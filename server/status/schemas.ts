@@ -43,7 +43,15 @@ const MEMBER_POSTGRES = v.object({
     "The category of `status_message`; `unreachable` means that pgraft on the node is not responding",
   ),
   transfer_progress: described(
-    v.nullable(v.object({ source: v.string(), done_bytes: UINT, total_bytes: UINT, remaining_ms: v.nullable(UINT) })),
+    v.nullable(
+      v.object({
+        source: v.string(),
+        done_bytes: described(UINT, "Data that has been compared with the source, or fetched"),
+        sent_bytes: described(UINT, "Data that had to be transferred, including WAL"),
+        total_bytes: UINT,
+        remaining_ms: v.nullable(UINT),
+      }),
+    ),
     "The progress of a running clone or WAL fetch from the archive",
   ),
   maintenance: v.boolean(),

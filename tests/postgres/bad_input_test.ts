@@ -1,13 +1,10 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import {
-  allProcessTitles,
+  cloneFrom,
   type InstanceKit,
   LIMIT_MS,
-  LOGIN,
-  PROGRAMS,
   STANDALONE,
   type TestInstance,
-  untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { findBinaries } from "../../pg/instance/host/binaries.ts";
@@ -176,38 +173,34 @@ Deno.test("initialize() that fails at the role says why, without the password", 
 
 Deno.test("clone() ends at once when the copy cannot fit, and leaves the former data", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, {
-      pg_basebackup: `echo "0/99999999999999 kB (0%), 0/1 tablespace" >&2; sleep 1001 & wait`,
-    });
-    const binaries = { ...PROGRAMS, dir, hasBaseBackup: true };
-    const { instance } = await kit.initialized("a", { binaries });
-    const options = { source: { host: "127.0.0.1", port: 9 }, ...LOGIN, systemId: null };
-    await refuses("disk_full", INSTANCE.tooLittleSpace, () => instance.rejoin.clone(options));
+    const source = await kit.primary("a");
+    const { instance } = await kit.initialized("b");
+    // A sparse file, larger than the disk.
+    await Deno.writeTextFile(source.instance.data.file("huge"), "");
+    await Deno.truncate(source.instance.data.file("huge"), (await instance.data.diskFreeBytes() ?? 0) + 2 ** 32);
+    await refuses("disk_full", INSTANCE.tooLittleSpace, () => instance.rejoin.clone(cloneFrom(source)));
     assertEquals((await instance.data.inspect()).kind, "present");
-    await untilInstance("its children are gone", () => !allProcessTitles().includes("sleep 1001"));
   }));
 
-Deno.test({
-  name: "clone() refuses a source that is not there, is of another cluster, or when running",
-  ignore: !PROGRAMS.hasBaseBackup,
-  fn: () =>
-    withKit(async (kit) => {
-      const a = await kit.primary("a");
-      const b = await kit.make("b");
-      const from = (port: number, systemId: string | null = null): Parameters<typeof b.instance.rejoin.clone>[0] => ({
-        source: { host: "127.0.0.1", port },
-        ...LOGIN,
-        systemId,
-      });
-      await refuses("not_stopped", INSTANCE.cloneWhileRunning, () => a.instance.rejoin.clone(from(a.port)));
-      await refuses("command_failed", INSTANCE.cloneSourceRefuses, () => b.instance.rejoin.clone(from(9)));
-      await refuses("foreign_data", INSTANCE.wrongSystemId, () => b.instance.rejoin.clone(from(a.port, "42")));
-      const abort = AbortSignal.abort();
-      await refuses("aborted", INSTANCE.aborted, () => b.instance.rejoin.clone({ ...from(a.port), signal: abort }));
-      assertEquals(await b.instance.data.inspect(), { kind: "empty" });
-      await refuses("bad_setting", INSTANCE.timelineTooLow, () => a.instance.wal.createFillerHistory(2));
-    }),
-});
+Deno.test("clone() refuses a source of another cluster, a running server and an aborted signal", () =>
+  withKit(async (kit) => {
+    const a = await kit.primary("a");
+    const b = await kit.make("b");
+    const options = cloneFrom(a);
+    await refuses("not_stopped", INSTANCE.cloneWhileRunning, () => a.instance.rejoin.clone(options));
+    await refuses(
+      "foreign_data",
+      INSTANCE.wrongSystemId,
+      () => b.instance.rejoin.clone({ ...options, systemId: "42" }),
+    );
+    await refuses(
+      "aborted",
+      INSTANCE.aborted,
+      () => b.instance.rejoin.clone({ ...options, signal: AbortSignal.abort() }),
+    );
+    assertEquals(await b.instance.data.inspect(), { kind: "empty" });
+    await refuses("bad_setting", INSTANCE.timelineTooLow, () => a.instance.wal.createFillerHistory(2));
+  }));
 
 Deno.test("a data directory that could not be replaced is refused, and an unreadable one is unusable", () =>
   withKit(async (kit) => {

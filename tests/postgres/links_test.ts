@@ -1,10 +1,10 @@
-import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists, present } from "../../base/mod.ts";
-import { type CloneOptions, inspectFiles, InstanceError, listBackup } from "../../pg/instance/mod.ts";
+import { inspectFiles, InstanceError, listBackup } from "../../pg/instance/mod.ts";
 import { checkLinkedStorage } from "../../pg/upgrade/preflight.ts";
 import {
-  backupSentBy,
+  cloneFrom,
   following,
   hasReplayedAll,
   type InstanceKit,
@@ -44,39 +44,30 @@ async function createTablespace(kit: InstanceKit, { instance }: TestInstance): P
   await instance.query("create table public.t (id int) tablespace space");
 }
 
-function cloneOptions(source: TestInstance): CloneOptions {
-  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null };
-}
-
 /** The first components of a path. */
 function prefixOf(path: string, components: number): string {
   return path.split("/").slice(0, components).join("/");
 }
 
-for (const hasBaseBackup of new Set([false, PROGRAMS.hasBaseBackup])) {
-  const binaries = { ...PROGRAMS, hasBaseBackup };
-  const method = hasBaseBackup ? "with pg_basebackup" : "without pg_basebackup";
+Deno.test("a clone has the files and directories that PostgreSQL reaches through links", () =>
+  withKit(async (kit) => {
+    const source = await kit.primary("a");
+    await writeRow(source, 1);
+    const table = await tableFile(source);
+    const file = (path: string): string => join(source.dataDir, path);
+    for (const directory of ["tuning", "log"]) await Deno.mkdir(file(directory));
+    await Deno.writeTextFile(file("tuning/memory.conf"), "maintenance_work_mem = 77MB\n");
+    await Deno.writeTextFile(file("postgresql.conf"), "include_dir 'tuning'\n", { append: true });
+    const linked = [table, prefixOf(table, 2), "base", "global", "pg_xact", "postgresql.conf", "tuning", "log"];
+    for (const path of linked) await moveAndLink(kit, source, path);
+    await runTool(["mkfifo", file("pipe")]);
 
-  Deno.test(`a clone ${method} has the files and directories that PostgreSQL reaches through links`, () =>
-    withKit(async (kit) => {
-      const source = await kit.primary("a");
-      await writeRow(source, 1);
-      const table = await tableFile(source);
-      const file = (path: string): string => join(source.dataDir, path);
-      for (const directory of ["tuning", "log"]) await Deno.mkdir(file(directory));
-      await Deno.writeTextFile(file("tuning/memory.conf"), "maintenance_work_mem = 77MB\n");
-      await Deno.writeTextFile(file("postgresql.conf"), "include_dir 'tuning'\n", { append: true });
-      const linked = [table, prefixOf(table, 2), "base", "global", "pg_xact", "postgresql.conf", "tuning", "log"];
-      for (const path of linked) await moveAndLink(kit, source, path);
-      await runTool(["mkfifo", file("pipe")]);
-
-      const clone = await kit.standby("b", source, { binaries });
-      assertEquals(await readRows(clone), [1]);
-      assertEquals(await clone.instance.query("show maintenance_work_mem"), [{ maintenance_work_mem: "77MB" }]);
-      assertEquals((await inspectFiles(clone.instance.data)).linkedStorage, null);
-      for (const name of ["log", "pipe"]) assert(!await pathExists(join(clone.dataDir, name)), name);
-    }));
-}
+    const clone = await kit.standby("b", source);
+    assertEquals(await readRows(clone), [1]);
+    assertEquals(await clone.instance.query("show maintenance_work_mem"), [{ maintenance_work_mem: "77MB" }]);
+    assertEquals((await inspectFiles(clone.instance.data)).linkedStorage, null);
+    for (const name of ["log", "pipe"]) assert(!await pathExists(join(clone.dataDir, name)), name);
+  }));
 
 for (const [what, components] of [["database", 4], ["table", 5]] as const) {
   Deno.test(`a clone has the linked ${what} of a tablespace`, () =>
@@ -98,37 +89,6 @@ Deno.test("a linked pg_control or version directory of a tablespace is an obstac
     const { obstacles } = await inspectFiles(source.instance.data);
     assertEquals(new Set(obstacles.map(({ path }) => path)), new Set(paths.map((path) => join(source.dataDir, path))));
   }));
-
-Deno.test({
-  name: "a clone that only pg_basebackup could make fails at a link, and names it",
-  ignore: !PROGRAMS.hasBaseBackup,
-  fn: () =>
-    withKit(async (kit) => {
-      const source = await kit.primary("a");
-      await moveAndLink(kit, source, "base/1");
-      const { instance } = await kit.make("b");
-      const error = await assertRejects(() => instance.rejoin.clone(cloneOptions(source)), InstanceError);
-      assertStringIncludes(error.message, "base/1");
-      assertEquals((await instance.data.inspect()).kind, "empty");
-    }),
-});
-
-Deno.test({
-  name: "a checksum warning fails a clone, and is not mistaken for the warning about a skipped link",
-  ignore: !PROGRAMS.hasBaseBackup,
-  fn: () =>
-    withKit(async (kit) => {
-      const source = await kit.primary("a");
-      await writeRow(source, 1);
-      const table = join(source.dataDir, await tableFile(source));
-      await Deno.writeFile(table, (await Deno.readFile(table)).fill(0xff, 4000, 4100));
-
-      const { instance } = await kit.make("b");
-      const options = { ...cloneOptions(source), openBackup: () => backupSentBy(source) };
-      await assertRejects(() => instance.rejoin.clone(options), InstanceError, "checksum");
-      assertEquals(await instance.data.inspect(), { kind: "empty" });
-    }),
-});
 
 Deno.test("what cannot be copied is found in advance, and fails a listing and a clone by name", () =>
   withKit(async (kit) => {
@@ -159,12 +119,7 @@ Deno.test("what cannot be copied is found in advance, and fails a listing and a 
       await create(path);
       assertEquals((await inspectFiles(data)).obstacles.map((obstacle) => obstacle.path), [path]);
       await assertRejects(() => listBackup(dataDir, [secret]), InstanceError, path);
-      // pg_basebackup hands over to the agent only after a warning, and words its other failures itself.
-      const { instance } = name.startsWith("base/9")
-        ? clone
-        : await kit.make("c", { binaries: { ...PROGRAMS, hasBaseBackup: false } });
-      const options = { ...cloneOptions(source), openBackup: () => backupSentBy(source) };
-      await assertRejects(() => instance.rejoin.clone(options), InstanceError, path);
+      await assertRejects(() => clone.instance.rejoin.clone(cloneFrom(source)), InstanceError, path);
       await Deno.remove(path);
     }
     assertEquals((await inspectFiles(data)).obstacles, []);
@@ -234,7 +189,7 @@ for (const side of ["source", "target"] as const) {
         await moveAndLink(kit, { source, target }[side], database);
 
         const result = await target.instance.rejoin.rewind({
-          source: cloneOptions(source).source,
+          source: { host: "127.0.0.1", port: source.port },
           ...LOGIN,
           ...LIMIT,
           reason: { kind: "scratch" },

@@ -1,6 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { listNames } from "../../base/mod.ts";
 import {
+  cloneFrom,
   following,
   hasReplayedAll,
   type InstanceKit,
@@ -188,7 +189,7 @@ testRewind("a killed rewind leaves a marker, and a clone mends it (R29)", () =>
     assertEquals((await running).kind, "failed");
     const state = await old.instance.data.inspect();
     assert(state.kind === "unusable" && INSTANCE.rewindUnfinished.test(state.reason));
-    await old.instance.rejoin.clone({ source: sourceOf(next), ...LOGIN, systemId: null });
+    await old.instance.rejoin.clone(cloneFrom(next));
     await follow(pair);
     assertEquals(await readRows(old), [1, 2]);
     await old.instance.data.dropOld({ kind: "scratch" });

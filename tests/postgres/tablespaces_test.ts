@@ -1,22 +1,25 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
 import {
-  backupSentBy,
+  cloneFrom,
+  cutBefore,
   following,
   hasReplayedAll,
   type InstanceKit,
   isStreaming,
+  type Link,
   LOGIN,
   PROGRAMS,
   readRows,
+  rewriting,
   STANDALONE,
   type TestInstance,
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { tablespaceLocations } from "../../pg/instance/host/tablespaces.ts";
-import type { CloneOptions } from "../../pg/instance/clone/fetch_clone.ts";
+import { runTool } from "../kits/programs.ts";
 import { INSTANCE } from "../wording/patterns/instance.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
@@ -29,22 +32,6 @@ async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; loca
   await source.instance.query("insert into public.t values (7)");
   await source.instance.slots.setSlots(["pgraft_b"]);
   return { source, location };
-}
-
-async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
-  return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });
-}
-
-function cloneFrom(
-  source: TestInstance,
-  openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source),
-): CloneOptions {
-  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, openBackup };
-}
-
-async function* half(source: TestInstance): AsyncGenerator<Uint8Array> {
-  const pieces = await Array.fromAsync(backupSentBy(source));
-  yield* pieces.slice(0, pieces.length / 2);
 }
 
 async function namesIn(path: string): Promise<string[]> {
@@ -87,7 +74,7 @@ Deno.test(
     withKit(async (kit) => {
       const { source, location } = await withSpace(kit);
       const before = await namesIn(location);
-      const copy = await bare(kit, "b");
+      const copy = await kit.make("b");
       await copy.instance.rejoin.clone(cloneFrom(source));
       const [first = ""] = await tablespaceLocations(copy.dataDir);
       assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
@@ -104,10 +91,11 @@ Deno.test(
       assertEquals(await readRows(copy), [7, 8]);
       await copy.instance.stop("fast");
       // One that is torn leaves what was there.
-      await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, () => half(source))));
+      await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, cutBefore("wal"))));
       assertEquals(await tablespaceLocations(copy.dataDir), [second]);
       await streams(copy, source);
       assertEquals(await readRows(copy), [7, 8]);
+      await copy.instance.data.dropOld({ kind: "clone_streams", upstream: 1 });
       const own = (await namesIn(location)).filter((name) => !before.includes(name));
       assertEquals(own.map((name) => join(location, name)), [second]);
       assertEquals(await readRows(source), [7, 8]);
@@ -115,8 +103,8 @@ Deno.test(
 );
 
 Deno.test({
-  name: "a clone falls back from pg_basebackup if a tablespace's location is in use, and no rewind deletes that copy",
-  ignore: !PROGRAMS.hasBaseBackup,
+  name: "no rewind deletes the clone in a subdirectory of its tablespace",
+  ignore: !PROGRAMS.hasRewind,
   fn: () =>
     withKit(async (kit) => {
       const { source } = await withSpace(kit);
@@ -135,23 +123,30 @@ Deno.test({
     }),
 });
 
+/** A link that gives each tablespace another location, as if the source were on another host. */
+function relocating(from: string, to: string): Link {
+  return rewriting(({ header, data }) => {
+    if (header.type !== "begin") return { header, data };
+    // The length must stay, because it determines the numbers of the batches.
+    assertEquals(from.length, to.length);
+    return { header, data: new TextEncoder().encode(new TextDecoder().decode(data).replace(from, to)) };
+  });
+}
+
 Deno.test("a free location is used, and this node's own unfinished copy is removed", () =>
   withKit(async (kit) => {
-    const { source, location } = await withSpace(kit);
-    const frames = await Array.fromAsync(backupSentBy(source));
-    await source.instance.stop("fast");
-    await Deno.rename(location, `${location}.a`);
-    const copy = await bare(kit, "b");
-    async function* again(): AsyncGenerator<Uint8Array> {
-      for (const frame of frames) yield await Promise.resolve(frame);
-    }
+    const { source, location: original } = await withSpace(kit);
+    const location = join(kit.root, "other");
+    const again = cloneFrom(source, relocating(original, location));
+    const copy = await kit.make("b");
     const left = async (staging: string): Promise<void> => {
-      await Deno.mkdir(location, { recursive: true });
+      await Deno.mkdir(join(location, "PG_9_1"), { recursive: true });
       await Deno.writeTextFile(join(location, "pgraft_unfinished_copy"), staging);
     };
     await left(`${copy.dataDir}.pgraft-new`);
-    await copy.instance.rejoin.clone(cloneFrom(source, again));
+    await copy.instance.rejoin.clone(again);
     assertEquals(await tablespaceLocations(copy.dataDir), [location]);
+    assertEquals(await namesIn(location), await namesIn(original));
     await copy.instance.files.render(STANDALONE);
     await copy.instance.start();
     assertEquals(await readRows(copy), [7]);
@@ -159,10 +154,63 @@ Deno.test("a free location is used, and this node's own unfinished copy is remov
     await Deno.remove(location, { recursive: true });
     // Another node's is that node's.
     await left("/elsewhere/pg.pgraft-new");
-    await copy.instance.rejoin.clone(cloneFrom(source, again));
+    await copy.instance.rejoin.clone(again);
     const [own = ""] = await tablespaceLocations(copy.dataDir);
-    assertMatch(own, /\/space\/pgraft-[0-9a-f]{8}$/);
+    assertMatch(own, /\/other\/pgraft-[0-9a-f]{8}$/);
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));
+  }));
+
+Deno.test("an interrupted clone and a discarded data directory keep their tablespaces for the next clone", () =>
+  withKit(async (kit) => {
+    const { source, location: original } = await withSpace(kit);
+    const location = join(kit.root, "other");
+    const copy = await kit.make("b");
+    const { data, rejoin } = copy.instance;
+    const moved = relocating(original, location);
+    await assertRejects(() => rejoin.clone(cloneFrom(source, (bytes) => cutBefore("end")(moved(bytes)))));
+    const [version = ""] = await namesIn(original);
+    using directory = await Deno.open(join(location, version));
+
+    await rejoin.clone(cloneFrom(source, moved));
+    await data.recycle({ kind: "scratch" });
+    await source.instance.query("insert into public.t values (8)");
+    await rejoin.clone(cloneFrom(source, moved));
+
+    assertEquals(await tablespaceLocations(copy.dataDir), [location]);
+    assertEquals(await namesIn(location), [version]);
+    assertEquals((await Deno.stat(join(location, version))).ino, (await directory.stat()).ino);
+    await streams(copy, source);
+    assertEquals(await readRows(copy), [7, 8]);
+  }));
+
+Deno.test("an abandoned clone leaves no files where the old data will create a tablespace", () =>
+  withKit(async (kit) => {
+    const { source, location: original } = await withSpace(kit);
+    const location = join(kit.root, "other");
+    const { instance: { rejoin } } = await kit.initialized("b");
+    const moved = relocating(original, location);
+    await assertRejects(() => rejoin.clone(cloneFrom(source, (bytes) => cutBefore("end")(moved(bytes)))));
+    assertMatch((await namesIn(location)).join(), /^pgraft-[0-9a-f]{8}$/);
+  }));
+
+Deno.test("a discarded data directory does not take another version's tablespace files with it", () =>
+  withKit(async (kit) => {
+    const { source: { instance }, location } = await withSpace(kit);
+    await instance.stop("fast");
+    await Deno.mkdir(join(location, "PG_9_1"));
+    await instance.data.recycle({ kind: "scratch" });
+    await instance.data.clearStaging();
+    assert(await pathExists(join(location, "PG_9_1")));
+  }));
+
+Deno.test("a clone never writes to a tablespace that a copied directory links to", () =>
+  withKit(async (kit) => {
+    const { source, location } = await withSpace(kit);
+    const copy = await kit.make("b");
+    await runTool(["cp", "-a", source.dataDir, copy.instance.data.staging]);
+    await copy.instance.rejoin.clone(cloneFrom(source));
+    assertNotEquals(await tablespaceLocations(copy.dataDir), [location]);
+    assertEquals(await readRows(source), [7]);
   }));
 
 Deno.test(
@@ -171,14 +219,11 @@ Deno.test(
     withKit(async (kit) => {
       const { source } = await withSpace(kit);
       await source.instance.query("create database shop");
-      async function* withMove(): AsyncGenerator<Uint8Array> {
-        let frames = 0;
-        for await (const frame of backupSentBy(source)) {
-          yield frame;
-          if (++frames === 20) await source.instance.query("alter database shop set tablespace space");
-        }
-      }
-      const copy = await bare(kit, "b");
+      const withMove = rewriting(async (frame) => {
+        if (frame.header.type === "begin") await source.instance.query("alter database shop set tablespace space");
+        return frame;
+      });
+      const copy = await kit.make("b");
       await assertRejects(
         () => copy.instance.rejoin.clone(cloneFrom(source, withMove)),
         Error,

@@ -2,9 +2,11 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
 import {
+  cloneFrom,
   following,
   hasReplayedAll,
   type InstanceKit,
+  isStreaming,
   LIMIT_MS,
   LOGIN,
   PASSWORD,
@@ -71,7 +73,16 @@ async function replicationOf(made: TestInstance): Promise<string[]> {
   return rows.map(({ seen }) => seen);
 }
 
-Deno.test("with certificates replication, clone and rewind go over TLS, to servers of the authority only", () =>
+/** Starts a standby, and waits until its log has the reason why it does not stream. */
+async function assertCannotStream(standby: TestInstance, primary: TestInstance, why: string): Promise<void> {
+  await standby.instance.files.render(following(primary, "refused"));
+  await standby.instance.start();
+  const log = join(standby.options.runDir, "server.log");
+  await untilInstance(why, async () => (await Deno.readTextFile(log)).includes(why));
+  assertEquals(await isStreaming(standby), false);
+}
+
+Deno.test("with certificates replication and rewind go over TLS, to servers of the authority only", () =>
   withKit(async (kit) => {
     const tls = await certificates(kit, "ours");
     const other = await certificates(kit, "theirs");
@@ -84,13 +95,9 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     assertEquals(mode & 0o777, 0o600);
 
     const source = { host: "127.0.0.1", port: a.port };
-    // Without pg_basebackup a clone goes through the agents.
-    if (PROGRAMS.hasBaseBackup) {
-      const clone = { source, ...LOGIN, systemId: null };
-      const untrusted = await kit.make("c", { tls: other });
-      const refused = await assertRejects(() => untrusted.instance.rejoin.clone(clone), InstanceError);
-      assertMatch(refused.message, /certificate verify failed/);
-    }
+    const untrusted = await kit.make("c", { tls: other });
+    await untrusted.instance.rejoin.clone(cloneFrom(a));
+    await assertCannotStream(untrusted, a, "certificate verify failed");
 
     // Who does not ask for TLS is not let in, whatever the users' rules say.
     await a.instance.files.render({ ...STANDALONE, hba: "open" });
@@ -129,13 +136,13 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     await untilInstance("b streams over TLS again", async () => (await replicationOf(a)).includes("b true"));
   }));
 
-Deno.test("a standby refuses a certificate of the authority that names another host", {
-  ignore: !PROGRAMS.hasBaseBackup,
-}, () =>
+Deno.test("a standby refuses a certificate of the authority that names another host", () =>
   withKit(async (kit) => {
     const tls = await certificates(kit, "ours", "DNS:unrelated.example");
     const primary = await kit.primary("a", { tls });
-    await assertRejects(() => kit.standby("b", primary, { tls }), InstanceError, "does not match host name");
+    const standby = await kit.make("b", { tls });
+    await standby.instance.rejoin.clone(cloneFrom(primary));
+    await assertCannotStream(standby, primary, "does not match host name");
   }));
 
 Deno.test("a renewed certificate is taken without a restart", () =>

@@ -1,6 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { decodeBackup } from "../../pg/instance/mod.ts";
-import { upgradeFrames } from "../../pg/upgrade/stream.ts";
+import { decodeDataFrames } from "../../pg/instance/mod.ts";
+import { upgradeFrames, type UpgradeMessage } from "../../pg/upgrade/stream.ts";
 import { withKit } from "../kits/pg/instance/instance_kit.ts";
 
 Deno.test("the transfer of an upgraded directory fails if the primary swaps it before the last frame (R44)", () =>
@@ -9,8 +9,8 @@ Deno.test("the transfer of an upgraded directory fails if the primary swaps it b
     await instance.stop("fast");
     // No file is hard-linked, so the directory can serve as both the old and the new one.
     const chunks = await Array.fromAsync(upgradeFrames(dataDir, dataDir));
-    const frames = await Array.fromAsync(decodeBackup(ReadableStream.from(chunks)));
-    assertEquals(frames.at(-1)?.frame.type, "end");
+    const frames = await Array.fromAsync(decodeDataFrames<UpgradeMessage>(ReadableStream.from(chunks)));
+    assertEquals(frames.at(-1)?.header.type, "end");
 
     const swappedDir = `${dataDir}-swapped`;
     for (const chunksBeforeSwap of [1, chunks.length - 2, chunks.length - 1]) {

@@ -3,12 +3,12 @@ import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { listNames, removeIfExists } from "../../base/mod.ts";
 import {
-  backupSentBy,
+  cloneFrom,
+  cutBefore,
   following,
   type InstanceKit,
   isStreaming,
-  LOGIN,
-  PROGRAMS,
+  type Link,
   STANDALONE,
   untilInstance,
   withKit,
@@ -33,21 +33,15 @@ function walOf(dataDir: string): Promise<string> {
 }
 
 Deno.test(
-  "each copy from an agent's stream has its own WAL directory, which goes with it",
+  "each clone has its own WAL directory, which goes with it",
   () =>
     withKitOnDisk(async (kit) => {
       const walDir = await otherDisk(kit);
       const source = await kit.primary("a");
       await source.instance.slots.setSlots(["pgraft_b"]);
-      const copy = await kit.make("b", { walDir, binaries: { ...PROGRAMS, hasBaseBackup: false } });
+      const copy = await kit.make("b", { walDir });
       const { data, rejoin } = copy.instance;
-      const clone = (openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source)): Promise<void> =>
-        rejoin.clone({
-          source: { host: "127.0.0.1", port: source.port },
-          ...LOGIN,
-          systemId: null,
-          openBackup,
-        });
+      const clone = (link?: Link): Promise<void> => rejoin.clone(cloneFrom(source, link));
       const names = (...paths: string[]): string[] => paths.map((path) => basename(path)).sort();
 
       // What a crash in the middle of a clone leaves.
@@ -55,11 +49,7 @@ Deno.test(
       await data.walDisk.place(data.staging);
       await clone();
       const first = await walOf(data.path);
-      await assertRejects(() =>
-        clone(async function* (): AsyncGenerator<Uint8Array> {
-          yield* (await Array.fromAsync(backupSentBy(source))).slice(0, -1);
-        })
-      );
+      await assertRejects(() => clone(cutBefore("end")));
       assertEquals(await listNames(walDir), names(first));
       await clone();
       const second = await walOf(data.path);

@@ -155,7 +155,8 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl replica rebuild"],
     summary: "Replace a standby's data directory with a new clone",
     about: [
-      "The old data directory is kept until the new clone is streaming. If commits depend on this standby, " +
+      "Only the blocks that differ from the old data directory are transferred. That directory is kept until the " +
+      "new clone is streaming. If commits depend on this standby, " +
       "pgraft first waits for other standbys to acknowledge them. The request is rejected if too few other " +
       "standbys are streaming.",
       "Use --discard if there is not enough disk space for both data directories. This requires a primary that " +
@@ -166,7 +167,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl node reinit 3 --discard": "Rebuild node 3, whose disk is full",
     },
     options: {
-      discard: flagOption("Delete the old data directory before cloning"),
+      discard: flagOption("Overwrite the old data directory in place"),
       allowDowntime: ALLOW_DOWNTIME_OPTION,
       ...CONFIRM_OPTIONS,
       wait: ALWAYS_WAIT_OPTION,

@@ -86,9 +86,18 @@ Deno.test("reload, reinit and maintenance ask the node that is named", async () 
 
 Deno.test("reinit tells how far the copy is until the node streams again", async (t) => {
   const states = [
-    { state: "cloning", transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 1, total_bytes: 4 } },
-    { state: "cloning", transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 26, total_bytes: 100 } },
-    { state: "cloning", transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 3, total_bytes: 4 } },
+    {
+      state: "cloning",
+      transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 1, sent_bytes: 1, total_bytes: 4 },
+    },
+    {
+      state: "cloning",
+      transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 26, sent_bytes: 26, total_bytes: 100 },
+    },
+    {
+      state: "cloning",
+      transfer_progress: { source: "node1", remaining_ms: null, done_bytes: 3, sent_bytes: 3, total_bytes: 4 },
+    },
     { state: "streaming", transfer_progress: null },
   ];
   let looks = 0;

@@ -27,6 +27,7 @@ import type {
   Instance,
   InstanceLog,
   MemberLogins,
+  OpenBackup,
   Processes,
   Rejoin,
   ReplicationSlots,
@@ -71,8 +72,10 @@ export interface AgentPorts {
   /** Whether a member streams and has free disk space. */
   hasRoom(id: MemberId): boolean;
 
-  /** Requests a backup from another member's agent, in place of pg_basebackup. */
-  openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
+  /** Requests a base backup from another member's agent, for a clone. */
+  openBackup(from: MemberId, ...exchange: Parameters<OpenBackup>): AsyncIterable<Uint8Array>;
+  /** Asks another member whether pg_basebackup may make a first copy of its data. */
+  allowsBaseBackup(from: MemberId): Promise<boolean>;
   /** Requests the upgraded directory from the primary's agent (R44). */
   openUpgrade(from: MemberId, signal: AbortSignal): AsyncIterable<Uint8Array>;
   /** Saves the WAL that is not archived yet, before a clone replaces the data directory. Logs a failure. */
@@ -143,7 +146,8 @@ export interface Postgres extends
     | "listNonEmptyUnlogged"
     | "dropOld"
     | "moveAside"
-    | "vacate"
+    | "recycle"
+    | "clearStaging"
     | "clearDropped"
   >;
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch" | "copyTo">;

@@ -9,6 +9,7 @@
  */
 import { messageOf, Mutex } from "../../../base/mod.ts";
 import { argumentFor, type Epoch, type MemberId, newestEpoch, slotName } from "../../cluster/mod.ts";
+import type { FirstCopySource } from "../../instance/mod.ts";
 import {
   chooseCloneSource,
   type DivergedWal,
@@ -53,9 +54,8 @@ export class Rebuild {
   async clone(step: StepOf<"clone">, signal: AbortSignal): Promise<void> {
     const { epoch, lost, discards } = step;
     const primary = step.source;
-    const { pg, ports, state, store, log, options } = this.ctx;
+    const { pg, ports, state, store, log } = this.ctx;
     const source = this.#chooseSource(epoch, primary);
-    const address = this.ctx.addressOf(source);
     const requested = this.rejoin.state.request;
     const data = this.ctx.view?.data;
     const sourceName = this.ctx.nameOf(source);
@@ -66,7 +66,7 @@ export class Rebuild {
     this.parts.server.forget();
     // A half-rewound directory can never start, and the clone may need its disk space. The incarnation stays, so that a
     // failover can still establish that this node confirmed no newer commits (R2).
-    if (data?.kind === "unusable" && data.isHalfRewound) await pg.data.vacate({ kind: "half_rewound" });
+    if (data?.kind === "unusable" && data.isHalfRewound) await pg.data.recycle({ kind: "half_rewound" });
     if (discards) await this.#discard(epoch, primary);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
 
@@ -79,26 +79,37 @@ export class Rebuild {
 
     log("info", "clone_started", `Cloning from ${sourceName}`);
     this.rejoin.apply({ kind: "clone_began", standby: source === primary ? null : source });
+    let transferred = { doneBytes: 0, sentBytes: 0 };
     await pg.rejoin.clone({
-      source: address,
-      ...this.ctx.login,
+      sourceName,
+      firstCopySource: () => this.#firstCopySource(source),
       systemId: state.systemId,
-      slotName: slotName(options.id),
       // The new data must not be credited with the commits that the old data confirmed (R3).
       beforeReplacing: () => store.update(NO_INCARNATION),
       signal,
-      onProgress: (doneBytes, totalBytes) =>
+      onProgress: (progress) => {
+        transferred = progress;
         this.rejoin.apply({
           kind: "clone_progressed",
-          sample: { source: { kind: "member", id: source }, doneBytes, totalBytes },
-        }),
-      openBackup: (signal) => ports.openBackup(source, signal),
+          sample: { source: { kind: "member", id: source }, ...progress },
+        });
+      },
+      openBackup: (requests, signal) => ports.openBackup(source, requests, signal),
     });
 
     const progress = reinitProgress(requested, { isCloned: true });
     await assignIncarnation(this.ctx, { epoch, rewound: 0, bootstrapAttempt: 0, ...progress });
     this.parts.starts.forgetCrashes();
-    log("info", "clone_completed", `Cloned from ${sourceName}`);
+    log("info", "clone_completed", `Cloned from ${sourceName}`, {
+      compared_bytes: transferred.doneBytes,
+      sent_bytes: transferred.sentBytes,
+    });
+  }
+
+  async #firstCopySource(source: MemberId): Promise<FirstCopySource | null> {
+    const { ctx } = this;
+    if (!await ctx.ports.allowsBaseBackup(source)) return null;
+    return { ...ctx.login, address: ctx.addressOf(source), slotName: slotName(ctx.options.id) };
   }
 
   /** Chooses the node to clone from. Each failure moves on to the next, in case the source is at fault (R29). */
@@ -113,7 +124,7 @@ export class Rebuild {
   }
 
   /**
-   * Deletes the data directory to free space for its clone (R4). The disk may be too full to save anything, so
+   * Gives up the data directory, so that its clone overwrites it in place (R4). The disk may be too full to save anything, so
    * the directory is renamed first, which leaves the node without a position even after a crash.
    */
   async #discard(epoch: Epoch, primary: MemberId): Promise<void> {
@@ -127,7 +138,7 @@ export class Rebuild {
     }
 
     const reason = { kind: "held_by_primary", primary, epoch } as const;
-    await pg.data.vacate(reason);
+    await pg.data.recycle(reason);
     await pg.data.dropOld(reason);
     await store.update(NO_INCARNATION);
   }
@@ -137,6 +148,12 @@ export class Rebuild {
     const { pg, warn, scope } = this.ctx;
     this.rejoin.apply({ kind: "old_data_dropped" });
     scope.spawn(() => this.#deleting.run(() => pg.data.dropOld({ kind: "clone_streams", upstream })).catch(warn));
+  }
+
+  /** Removes an interrupted clone in the background. A node that has become the primary instead has no use for it. */
+  dropUnfinishedClone(): void {
+    const { pg, warn, scope } = this.ctx;
+    scope.spawn(() => this.#deleting.run(() => pg.data.clearStaging()).catch(warn));
   }
 
   /**

@@ -14,6 +14,8 @@ import { forEachInParallel, type Lsn, pause } from "../../../base/mod.ts";
 import {
   type BackupFile,
   CLOCK,
+  DATA_PAGE_BYTES,
+  databaseOfMainFork,
   type DedicatedConnection,
   findDamagedDatabase,
   listBackup,
@@ -23,7 +25,6 @@ import {
 } from "../../instance/mod.ts";
 import { backupKeys, type BaseBackup, openArchivedWal, type WalArchive } from "../archive/mod.ts";
 import { type BackupManifest, createManifest, readManifest } from "./manifest.ts";
-import { DATA_PAGE_BYTES, databaseOfMainFork } from "./pages.ts";
 import { startProgress } from "./progress.ts";
 import { type FileRange, MAX_PIECES, PART_BYTES } from "./store_part.ts";
 import { concurrencyOf, runDataTask, type TaskContext } from "./tasks.ts";

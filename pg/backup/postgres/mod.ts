@@ -14,7 +14,6 @@ export * from "./base_backup.ts";
 export * from "./destination.ts";
 export * from "./export.ts";
 export * from "./manifest.ts";
-export * from "./pages.ts";
 export * from "./part.ts";
 export * from "./progress.ts";
 export * from "./recovery.ts";

@@ -7,9 +7,15 @@
  * @module
  */
 import type { Lsn } from "../../../base/mod.ts";
-import { type BackupFile, type Piece, readPieces } from "../../instance/mod.ts";
+import {
+  type BackupFile,
+  DATA_PAGE_BYTES,
+  findBadPage,
+  isPageUnchanged,
+  type Piece,
+  readPieces,
+} from "../../instance/mod.ts";
 import type { Bytes, ObjectStore } from "../archive/mod.ts";
-import { DATA_PAGE_BYTES, findBadPage, isPageUnchanged } from "./pages.ts";
 import { encodePart, type PartPiece } from "./part.ts";
 
 /** A part is about this large. No range of a task may be planned larger. */

@@ -5,7 +5,7 @@
  * @module
  */
 import { type ObjectStore, readObject } from "../archive/mod.ts";
-import { verifyFilePages } from "./pages.ts";
+import { verifyFilePages } from "./file_pages.ts";
 import type { RetryOptions } from "./retries.ts";
 import { type StoredPart, storePart, type StoreTask } from "./store_part.ts";
 import { unpackPart, type UnpackTask } from "./unpack_part.ts";

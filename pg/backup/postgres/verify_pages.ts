@@ -4,10 +4,9 @@
  * @module
  */
 import { forEachInParallel } from "../../../base/mod.ts";
-import { listBackup, totalBytesOf } from "../../instance/mod.ts";
+import { firstCheckedBlock, listBackup, totalBytesOf } from "../../instance/mod.ts";
 import type { RestorePlan } from "../archive/mod.ts";
 import { requireRestoreSpace, type RestoreDestination } from "./destination.ts";
-import { firstCheckedBlock } from "./pages.ts";
 import { startProgress } from "./progress.ts";
 import { concurrencyOf, runDataTask } from "./tasks.ts";
 

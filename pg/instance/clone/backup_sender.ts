@@ -1,209 +1,281 @@
 /**
- * Takes a base backup with PostgreSQL's low-level API, and encodes it as frames. Completed WAL segments are interleaved
- * with the data files, so the source does not have to retain all WAL until a long clone ends.
- *
- * The frames are `begin`, any number of `piece`, and `end`. A `wait` frame is a keepalive while the backup starts or
- * stops.
+ * The source's side of a clone (protocol.ts). It takes a base backup with PostgreSQL's low-level API. Completed WAL
+ * segments are interleaved with the data, so the source does not have to retain all WAL until a long clone ends.
  *
  * @module
  */
-import { formatLsn, randomId } from "../../../base/mod.ts";
+import {
+  endOf,
+  forEachInParallel,
+  messageOf,
+  Mutex,
+  pathExists,
+  randomId,
+  type RateLimiter,
+  Scope,
+  WorkerThreads,
+} from "../../../base/mod.ts";
 import { type ControlData, readControl } from "../host/control_file.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
-import { settleWithin } from "../host/polling.ts";
-import type { DedicatedConnection } from "../server/connection.ts";
+import { CLOCK } from "../host/polling.ts";
+import type { Connections, DedicatedConnection } from "../server/connection.ts";
+import { ReplicationSlots } from "../server/slots.ts";
 import { HISTORY_FILE_NAME, listWalFiles, segmentOf, walSegmentName } from "../wal/file_names.ts";
 import { startBackup, type StartedBackup } from "./backup_mode.ts";
-import { type Piece, readPieces } from "./file_pieces.ts";
-import { encodeBackup, MAX_PIECE_BYTES } from "./frames.ts";
-import { listBackup, totalBytesOf } from "./listing.ts";
+import { BackupFormatError, readControlFile, readPieces } from "./file_pieces.ts";
+import { decodeDataFrames, FrameWriter } from "./frames.ts";
+import { DATA_PAGE_BYTES } from "./pages.ts";
+import {
+  BATCH_BYTES,
+  type CheckedLsn,
+  MAX_OPEN_BATCHES,
+  plannedBytes,
+  rangesOf,
+  type ReceiverMessage,
+  type SourceMessage,
+  threadCountFor,
+} from "./protocol.ts";
+import type { CloneFunctions } from "./thread_main.ts";
 
 /** Starting a backup runs a checkpoint, which can take long on a slow disk. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 /** The timeout of a backup's queries, except for its start and stop. */
-export const STATEMENT_TIMEOUT_MS = 30_000;
-const KEEPALIVE_INTERVAL_MS = 5_000;
-/** After this many bytes, completed WAL segments are sent so that they can be recycled. */
-const WAL_INTERVAL_BYTES = 64 * 1024 * 1024;
+const STATEMENT_TIMEOUT_MS = 30_000;
+/** How often completed WAL segments are sent, so that they can be recycled. */
+const WAL_INTERVAL_MS = 1000;
 
-/** Whether the source is a standby, and the timeline it streams. One that is not streaming may have diverged. */
+/** A standby that is not streaming may have diverged. Checksums can be verified only with the usual sizes. */
 const SOURCE_STATE = `
-select pg_catalog.pg_is_in_recovery() as standby,
-  (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as received`;
+select pg_catalog.pg_is_in_recovery() as "isStandby",
+  (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as "streamedTimeline",
+  pg_catalog.current_setting('block_size') = $1 and pg_catalog.current_setting('segment_size') = '1GB'
+    as "hasStandardPages"`;
 
-/** A sequence of encoded frames. */
-export type BackupFrames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
+interface SourceState {
+  readonly isStandby: boolean;
+  readonly streamedTimeline: number | null;
+  readonly hasStandardPages: boolean;
+}
+
+/** Options of {@linkcode sendBackup}. */
+export interface SendOptions {
+  /** Opens the stream of the receiver's requests. It must end when the signal aborts. */
+  readonly openRequests: (signal: AbortSignal) => AsyncIterable<Uint8Array>;
+  /** The receiver's slot, which retains the WAL that has not been sent. Without one, a temporary slot is used. */
+  readonly slotName?: string;
+  /** Aborts the backup. */
+  readonly signal?: AbortSignal;
+  /** Limits the reads of data files. */
+  readonly limiter?: RateLimiter;
+  /** The relations of which only the file sizes are copied. */
+  readonly sparseRelations?: ReadonlySet<string>;
+}
+
+/** A backup that is being sent. */
+export interface OutgoingBackup {
+  /** Cancelling it aborts the backup. */
+  readonly frames: ReadableStream<Uint8Array<ArrayBuffer>>;
+  /** Resolves when the source has released all resources. It never rejects: the receiver gets any error. */
+  readonly ended: Promise<void>;
+}
 
 /** A started backup, with the server's pg_control as of its checkpoint. */
 interface RunningBackup extends ControlData, StartedBackup {
-  /** The temporary slot that retains the WAL which has not been sent yet. */
-  readonly slot: string;
+  readonly checkedLsn: CheckedLsn;
 }
 
 /**
- * Generates all frames of one backup. The caller must close the session, which releases the backup and its slot.
- *
- * @param isSparse Selects files to send as a hole of the same size, without their content.
+ * Sends a base backup. A streaming standby is a valid source: it has the WAL up to the minimum recovery point in
+ * pg_control, which is read last.
  */
-export async function* sendBackup(
-  data: DataDir,
-  session: DedicatedConnection,
-  isSparse: (path: string) => boolean,
-): BackupFrames {
-  const backup = yield* keepAlive(beginBackup(data, session));
-  const sender = new BackupSender(data, session, backup);
-
-  const { files, ...layout } = await listBackup(data.path, data.options.secretPaths);
-  yield encodeBackup({
-    type: "begin",
-    systemId: backup.systemId,
-    major: data.options.binaries.major,
-    totalBytes: totalBytesOf(files.filter(({ path }) => !isSparse(path))),
-    ...layout,
-  });
-  for (const { path, bytes } of files) {
-    if (bytes > 0 && isSparse(path)) yield sender.encodeSparseFile(path, bytes);
-    else yield* sender.sendDataFile(path);
-  }
-  yield* sender.finish();
+export function sendBackup(data: DataDir, connections: Connections, options: SendOptions): OutgoingBackup {
+  const sender = new BackupSender(data, connections, options);
+  return { frames: sender.output.readable, ended: sender.run() };
 }
 
-/** Sends the files of a running backup, and tracks how much of its WAL has been sent. */
+/** The state of one outgoing backup. */
 class BackupSender {
-  readonly #buffer = new Uint8Array(MAX_PIECE_BYTES);
+  readonly output = new FrameWriter<SourceMessage>();
+  readonly #scope: Scope;
+  readonly #threads = new WorkerThreads<CloneFunctions>("clone.js");
+  /** Held while WAL is sent. Batches wait for it, so that the WAL does not fall behind. */
+  readonly #sendingWal = new Mutex();
   /** The first WAL segment that has not been sent. */
-  #nextSegment: number;
-  /** The number of `piece` frames so far, which the `end` frame reports. */
-  #pieces = 0;
-  /** The bytes sent since the last check for completed WAL segments. */
-  #bytesSinceWal = 0;
+  #nextSegment = 0;
+  #walCheckedAtMs = CLOCK.nowMs();
 
   constructor(
     private readonly data: DataDir,
-    private readonly session: DedicatedConnection,
-    private readonly backup: RunningBackup,
+    private readonly connections: Connections,
+    private readonly options: SendOptions,
   ) {
-    this.#nextSegment = segmentOf(backup.startLsn, backup.segmentBytes);
+    this.#scope = new Scope(options.signal);
   }
 
-  /** Encodes only a file's last byte, from which the receiver creates a sparse file of that size. */
-  encodeSparseFile(path: string, bytes: number): Uint8Array<ArrayBuffer> {
-    return this.#encodePiece({ path, offset: bytes - 1, data: Uint8Array.of(0) });
-  }
-
-  /** Sends a file, and at intervals the WAL segments that the server has completed meanwhile. */
-  async *sendDataFile(path: string): BackupFrames {
-    for await (const frame of this.#sendFile(path)) {
-      yield frame;
-      if (this.#bytesSinceWal < WAL_INTERVAL_BYTES) continue;
-      const currentLsn = await this.backup.walEnd(STATEMENT_TIMEOUT_MS);
-      yield* this.#sendWalBefore(segmentOf(currentLsn, this.backup.segmentBytes));
+  async run(): Promise<void> {
+    const { output } = this;
+    await using scope = this.#scope;
+    scope.onAbort(() => this.#threads.terminate());
+    scope.onAbort(() => output[Symbol.dispose]());
+    const { closed } = output;
+    endOf(closed).then(() => scope.abort());
+    try {
+      // The session may be idle for the entire backup. The agent's sessions have no idle timeout.
+      const session = await this.connections.open({ timeoutMs: STATEMENT_TIMEOUT_MS });
+      // The server ends a backup, and drops a temporary slot, with the session that began it.
+      scope.onAbort(() => session.end());
+      await this.#send(await this.#begin(session));
+    } catch (error) {
+      this.#fail(error);
     }
   }
 
+  /** Reports the first failure at once, since the receiver may be waiting for a batch, and ends all other work. */
+  #fail(error: unknown): void {
+    if (this.#scope.signal.aborted) return;
+    const why = messageOf(error);
+    this.data.options.log("warning", "clone_send_failed", "Could not send a base backup to another node", {
+      reason: why,
+    });
+    this.output.queue({ type: "failed", why });
+    this.#scope.abort();
+  }
+
+  /** Checks that this server is a primary or a streaming standby, and starts the backup. */
+  async #begin(session: DedicatedConnection): Promise<RunningBackup> {
+    const { data } = this;
+    const [source] = await session.run<SourceState>(SOURCE_STATE, [String(DATA_PAGE_BYTES)], STATEMENT_TIMEOUT_MS);
+    if (!source || (source.isStandby && source.streamedTimeline === null)) {
+      throw new InstanceError(
+        "query_failed",
+        "The source node is neither a primary nor a streaming standby. Clone from the primary",
+      );
+    }
+
+    if (this.options.slotName === undefined) {
+      // It reserves WAL at once, and is created first, so that it retains all of the backup's WAL.
+      await session.run(
+        "select pg_catalog.pg_create_physical_replication_slot($1, true, true)",
+        [`pgraft_backup_${randomId()}`],
+        STATEMENT_TIMEOUT_MS,
+      );
+    }
+    const backup = await startBackup(session, data.options.binaries.major, "pgraft", CHECKPOINT_TIMEOUT_MS);
+    const control = await readControl(data.path);
+    if (!control.ok) {
+      throw new InstanceError(
+        "unreadable_data",
+        `Invalid pg_control in "${data.path}": ${control.reason}. Check the disk`,
+      );
+    }
+    // WAL segments are read from the checkpoint's timeline only, so a standby must still be streaming that one.
+    if (source.isStandby && source.streamedTimeline !== control.value.timeline) throw timelineMismatch(data);
+
+    this.#nextSegment = segmentOf(backup.startLsn, control.value.segmentBytes);
+    const checkedLsn = control.value.hasChecksums && source.hasStandardPages ? backup.startLsn : null;
+    return { ...control.value, ...backup, checkedLsn };
+  }
+
+  async #send(backup: RunningBackup): Promise<void> {
+    const { path: dataDir, options: { binaries, secretPaths = [] } } = this.data;
+    const { sparseRelations = new Set<string>() } = this.options;
+    const { data: plan, totalBytes } = await this.#threads.call("planClone", { dataDir, secretPaths, sparseRelations });
+    this.#threads.maxThreads = threadCountFor(totalBytes);
+    await this.output.send({ type: "begin", systemId: backup.systemId, major: binaries.major }, plan.slice());
+
+    await forEachInParallel(
+      this.#comparisons(),
+      MAX_OPEN_BATCHES,
+      ({ batch, digests }) => this.#sendBatch(backup, plan, batch, digests).catch((error) => this.#fail(error)),
+    );
+    this.#scope.signal.throwIfAborted();
+    await this.#finish(backup);
+  }
+
+  /** Yields the receiver's requests, until it is done. */
+  async *#comparisons(): AsyncGenerator<{ batch: number; digests: Uint8Array }> {
+    try {
+      const requests = this.options.openRequests(this.#scope.signal);
+      for await (const { header, data } of decodeDataFrames<ReceiverMessage>(requests)) {
+        if (header.type === "done") return;
+        if (header.type === "compare") yield { batch: header.batch, digests: data };
+      }
+      throw new BackupFormatError("The receiving node has ended the clone");
+    } catch (error) {
+      // The running batches may be waiting for that node to read.
+      this.#fail(error);
+    }
+  }
+
+  async #sendBatch(backup: RunningBackup, plan: Uint8Array, batch: number, digests: Uint8Array): Promise<void> {
+    const ranges = rangesOf(plan, batch);
+    await this.options.limiter?.admit(plannedBytes(ranges), this.#scope.signal);
+    await this.#sendingWal.run(() => this.#sendCompletedWal(backup));
+    const { checkedLsn } = backup;
+    const read = await this.#threads.call("readBatch", { dataDir: this.data.path, ranges, checkedLsn, data: digests });
+    await this.output.send({ type: "blocks", batch, ranges: read.ranges }, read.data);
+  }
+
+  /** Sends the WAL segments that the server has completed, and advances the receiver's slot past them. */
+  async #sendCompletedWal(backup: RunningBackup): Promise<void> {
+    if (CLOCK.nowMs() - this.#walCheckedAtMs < WAL_INTERVAL_MS) return;
+    const endSegment = segmentOf(await backup.walEnd(STATEMENT_TIMEOUT_MS), backup.segmentBytes);
+    const hasNewSegments = endSegment > this.#nextSegment;
+    await this.#sendWalBefore(backup, endSegment);
+    this.#walCheckedAtMs = CLOCK.nowMs();
+
+    const { slotName } = this.options;
+    if (slotName === undefined || !hasNewSegments) return;
+    // A failure only retains more WAL until the next time.
+    await new ReplicationSlots(this.connections).advanceSlots(new Map([[slotName, endSegment * backup.segmentBytes]]))
+      .catch((error) =>
+        this.data.options.log("debug", "wal_retention_failed", "Could not advance a slot", { reason: messageOf(error) })
+      );
+  }
+
   /** Stops the backup, and sends the remaining WAL that the copy needs to become consistent. */
-  async *finish(): BackupFrames {
-    const { data, backup } = this;
-    const { lsn, label } = yield* keepAlive(backup.stop());
+  async #finish(backup: RunningBackup): Promise<void> {
+    const { data } = this;
+    const control = await readControlFile(data.path);
+    const { lsn, label } = await backup.stop();
     // A standby may have switched timelines meanwhile, in which case the backup would end on the new one. A primary has
     // no minimum recovery point, so its value is 0.
     const endTimeline = (await data.control())?.minRecoveryTimeline;
     if (endTimeline && endTimeline !== backup.timeline) throw timelineMismatch(data);
 
     // `lsn` is exclusive: at a segment boundary, the next segment is not needed.
-    const lastSegment = segmentOf(lsn - 1, backup.segmentBytes);
-    yield* this.#sendWalBefore(lastSegment + 1);
+    await this.#sendWalBefore(backup, segmentOf(lsn - 1, backup.segmentBytes) + 1);
     // Recovery probes timeline IDs consecutively, so also send the placeholder history files of IDs that were skipped.
-    for (const name of await listWalFiles(data.path, HISTORY_FILE_NAME)) yield* this.#sendFile(`pg_wal/${name}`);
-    yield encodeBackup({ type: "end", label, pieces: this.#pieces });
+    for (const name of await listWalFiles(data.path, HISTORY_FILE_NAME)) await this.#sendWalFile(name);
+    await this.output.send({ type: "end", label }, control);
   }
 
-  /** Sends the WAL segments before `endSegment`, which must be complete, and advances the slot past them. */
-  async *#sendWalBefore(endSegment: number): BackupFrames {
-    const { timeline, segmentBytes, slot } = this.backup;
-    this.#bytesSinceWal = 0;
-    if (this.#nextSegment >= endSegment) return;
-
+  /** Sends the WAL segments before `endSegment`. */
+  async #sendWalBefore({ timeline, segmentBytes }: RunningBackup, endSegment: number): Promise<void> {
     for (; this.#nextSegment < endSegment; this.#nextSegment++) {
       const name = walSegmentName(timeline, this.#nextSegment, segmentBytes);
-      const piecesBefore = this.#pieces;
-      yield* this.#sendFile(`pg_wal/${name}`);
-      const isMissing = this.#pieces === piecesBefore;
-      if (isMissing) {
-        throw new InstanceError(
-          "command_failed",
-          `WAL segment ${name} in "${this.data.path}" has already been removed: the WAL written during the clone ` +
-            "exceeded max_slot_wal_keep_size. Increase that parameter, or install pg_basebackup",
-        );
-      }
-    }
-    await this.session.run(
-      "select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)",
-      [slot, formatLsn(endSegment * segmentBytes)],
-      STATEMENT_TIMEOUT_MS,
-    );
-  }
-
-  /**
-   * Sends a file in pieces, or nothing if it is gone. A data file may be dropped meanwhile, as WAL replay will show.
-   */
-  async *#sendFile(path: string): BackupFrames {
-    for await (const piece of readPieces(this.data.path, path, this.#buffer)) {
-      yield this.#encodePiece(piece);
-      this.#bytesSinceWal += piece.data.length;
+      const sentBytes = await this.#sendWalFile(name);
+      // A segment is recycled by renaming it, after which an open file may have been read with newer content.
+      if (sentBytes === segmentBytes && await pathExists(this.data.file(`pg_wal/${name}`))) continue;
+      throw new InstanceError(
+        "command_failed",
+        `WAL segment ${name} in "${this.data.path}" has already been removed: the WAL written during the clone ` +
+          "exceeded max_slot_wal_keep_size. Increase that parameter",
+      );
     }
   }
 
-  #encodePiece({ path, offset, data }: Piece): Uint8Array<ArrayBuffer> {
-    this.#pieces += 1;
-    return encodeBackup({ type: "piece", path, offset }, data);
+  /** Sends a file of `pg_wal`, or nothing if it is gone. Returns the number of bytes. */
+  async #sendWalFile(name: string): Promise<number> {
+    let sentBytes = 0;
+    for await (const { offset, data } of readPieces(this.data.path, `pg_wal/${name}`, new Uint8Array(BATCH_BYTES))) {
+      this.#scope.signal.throwIfAborted();
+      await this.output.send({ type: "wal", name, offset }, data.slice());
+      sentBytes += data.length;
+    }
+    return sentBytes;
   }
-}
-
-/** Checks that this server is a primary or a streaming standby, and starts the backup. */
-async function beginBackup(
-  data: DataDir,
-  session: DedicatedConnection,
-): Promise<RunningBackup> {
-  const [source] = await session.run<{ standby: boolean; received: number | null }>(
-    SOURCE_STATE,
-    [],
-    STATEMENT_TIMEOUT_MS,
-  );
-  const isPrimary = source?.standby === false;
-  const streamedTimeline = source?.received ?? null;
-  if (!isPrimary && streamedTimeline === null) {
-    throw new InstanceError(
-      "query_failed",
-      "The source node is neither a primary nor a streaming standby. Clone from the primary",
-    );
-  }
-
-  // The slot is temporary and reserves WAL at once. It is created first, so that it retains all of the backup's WAL.
-  const slot = `pgraft_backup_${randomId()}`;
-  await session.run(
-    "select pg_catalog.pg_create_physical_replication_slot($1, true, true)",
-    [slot],
-    STATEMENT_TIMEOUT_MS,
-  );
-  const backup = await startBackup(session, data.options.binaries.major, "pgraft", CHECKPOINT_TIMEOUT_MS);
-  const control = await readControl(data.path);
-  if (!control.ok) {
-    throw new InstanceError(
-      "unreadable_data",
-      `Invalid pg_control in "${data.path}": ${control.reason}. Check the disk`,
-    );
-  }
-  // WAL segments are read from the checkpoint's timeline only, so a standby must still be streaming that one.
-  if (streamedTimeline !== null && streamedTimeline !== control.value.timeline) throw timelineMismatch(data);
-  return { ...control.value, ...backup, slot };
-}
-
-/** Sends keepalives until `work` settles, and returns its result. */
-async function* keepAlive<T>(work: Promise<T>): AsyncGenerator<Uint8Array<ArrayBuffer>, T> {
-  while (!await settleWithin(KEEPALIVE_INTERVAL_MS, work)) yield encodeBackup({ type: "wait" });
-  return await work;
 }
 
 /** The error for a backup whose WAL would span two timelines. */

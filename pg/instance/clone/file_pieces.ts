@@ -1,5 +1,5 @@
 /**
- * Reads the files of a running server in pieces, and writes such pieces into another directory. A clone sends them to
+ * Reads the files of a running server in pieces, and writes such pieces into another directory. An upgrade sends them to
  * another node; a backup stores them in a repository.
  *
  * @module
@@ -36,7 +36,7 @@ export async function* readPieces(
   start = 0,
 ): AsyncGenerator<Piece> {
   if (path === CONTROL_FILE) {
-    yield { path, offset: 0, data: await readControlFile(join(dataDir, path)) };
+    yield { path, offset: 0, data: await readControlFile(dataDir) };
     return;
   }
 
@@ -59,7 +59,8 @@ export async function* readPieces(
 }
 
 /** Reads pg_control until its checksum is valid. A read can be torn, and WAL replay does not repair that file. */
-async function readControlFile(path: string): Promise<Uint8Array> {
+export async function readControlFile(dataDir: string): Promise<Uint8Array<ArrayBuffer>> {
+  const path = join(dataDir, CONTROL_FILE);
   for (let reads = 0; reads < MAX_CONTROL_READS; reads++) {
     const bytes = await Deno.readFile(path);
     if (parseControl(bytes).ok) return bytes;
@@ -72,13 +73,17 @@ export class BackupFormatError extends Error {
   override readonly name = "BackupFormatError";
 }
 
-/** Resolves a received path, and rejects one that would escape the destination. */
-function resolveWithin(destination: string, path: string): string {
+/** Rejects a received path that would escape its destination. */
+export function requirePlainPath(path: string): void {
   const parts = path.split("/");
   const isPlain = !isAbsolute(path) && !path.includes("\0") &&
     parts.every((part) => part !== "" && part !== "." && part !== "..");
-  if (isPlain) return join(destination, path);
-  throw new BackupFormatError(`Path "${path}" is not within the data directory`);
+  if (!isPlain) throw new BackupFormatError(`Path "${path}" is not within the data directory`);
+}
+
+function resolveWithin(destination: string, path: string): string {
+  requirePlainPath(path);
+  return join(destination, path);
 }
 
 /** Creates a backup's directories. `createTablespace` returns the directory that a tablespace's symlink points to. */
@@ -119,4 +124,32 @@ export function writePieces(
       if (isDurable && reachesSyncPoint) await file.syncData();
     }
   });
+}
+
+/** Opens a file for reading; null if it does not exist. Like the next two, this blocks, and is for worker threads. */
+export function openIfExistsSync(path: string): Deno.FsFile | null {
+  try {
+    return Deno.openSync(path);
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return null;
+    throw error;
+  }
+}
+
+/** Reads until the buffer is full or the file ends. Returns the part of the buffer that was filled. */
+export function readAtSync(file: Deno.FsFile, offset: number, into: Uint8Array): Uint8Array {
+  file.seekSync(offset, Deno.SeekMode.Start);
+  let length = 0;
+  while (length < into.length) {
+    const count = file.readSync(into.subarray(length));
+    if (count === null) break;
+    length += count;
+  }
+  return into.subarray(0, length);
+}
+
+/** Writes all of the content. On a nearly full disk, a single call may write only a part. */
+export function writeAtSync(file: Deno.FsFile, offset: number, content: Uint8Array): void {
+  file.seekSync(offset, Deno.SeekMode.Start);
+  for (let written = 0; written < content.length;) written += file.writeSync(content.subarray(written));
 }

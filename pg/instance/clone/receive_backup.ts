@@ -1,161 +1,251 @@
 /**
- * The receiving side of a clone between agents. It writes the frames of backup_stream.ts into a staging directory.
+ * The receiver's side of a clone (protocol.ts). It turns a directory with any content into a base backup of the source.
+ * A failed attempt leaves its files for the next one, but never a directory that PostgreSQL could start.
  *
  * @module
  */
 import { isAbsolute, join } from "node:path";
-import { destroyPath, forEachInParallel, removeIfExists, syncPath } from "../../../base/mod.ts";
+import { forEachInParallel, formatRoundedBytes, messageOf, present, Scope, WorkerThreads } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
-import { asDiskFull, writeDurably } from "../host/disk.ts";
+import type { DataState } from "../host/data_state.ts";
+import { createPrivateDir, isDiskFull, writeDurably } from "../host/disk.ts";
 import { InstanceError } from "../host/errors.ts";
-import { makeLocation, UNFINISHED } from "../host/tablespaces.ts";
-import { BackupFormatError, type FilePieces, makeDirectories, writePieces } from "./file_pieces.ts";
-import { type BackupFrame, decodeBackup } from "./frames.ts";
-import type { Tablespace } from "./listing.ts";
+import { CONTROL_FILE } from "../host/layout.ts";
+import { BackupFormatError } from "./file_pieces.ts";
+import { type DataFrame, decodeDataFrames, FrameWriter } from "./frames.ts";
+import {
+  batchesIn,
+  layoutOf,
+  MAX_OPEN_BATCHES,
+  plannedBytes,
+  rangesOf,
+  type ReceiverMessage,
+  type SourceMessage,
+  threadCountFor,
+} from "./protocol.ts";
+import type { ShortenedFile } from "./target_files.ts";
+import type { CloneFunctions } from "./thread_main.ts";
 
-/** The limit on concurrent fsyncs. */
-const MAX_SYNCING = 16;
+const TABLESPACE_LINK = /^pg_tblspc\/\d+$/;
 
-/** The receiver's expectations of a backup. */
-interface BackupExpectations {
-  /** The expected system identifier; null accepts any. */
-  readonly systemId: string | null;
-  /** Where it comes from, for errors. */
-  readonly from: string;
-  /** Called with the progress. */
-  readonly onProgress?: ((doneBytes: number, totalBytes: number) => void) | undefined;
+/** How far an attempt has come. */
+export interface CloneProgress {
+  /** The data that has been compared, and replaced where it differed. */
+  readonly doneBytes: number;
+  readonly totalBytes: number;
+  /** What the source has had to send, including WAL. */
+  readonly sentBytes: number;
 }
 
+/** Asks the source for a backup, and passes it the receiver's requests. The result must end when the signal aborts. */
+export type OpenBackup = (
+  requests: ReadableStream<Uint8Array<ArrayBuffer>>,
+  signal: AbortSignal,
+) => AsyncIterable<Uint8Array>;
+
+/** Options of {@linkcode receiveBackup}. */
+export interface ReceiveOptions {
+  /** The directory to overwrite. It need not exist. */
+  readonly target: string;
+  /** A directory from which the blocks that the target lacks are copied before the comparison. It is only read. */
+  readonly seed: string | null;
+  /** Names the source in errors. */
+  readonly sourceName: string;
+  /** The expected system identifier; null accepts any. */
+  readonly systemId: string | null;
+  readonly openBackup: OpenBackup;
+  readonly signal?: AbortSignal | undefined;
+  readonly onProgress?: ((progress: CloneProgress) => void) | undefined;
+}
+
+type SourceFrame<Type> = DataFrame<Extract<SourceMessage, { type: Type }>>;
+
 /**
- * Writes a streamed backup into a staging directory. The label comes last, after all else is synced; without it the
- * directory must not be started.
+ * Makes `target` a complete and durable base backup. Once this has settled, nothing writes to it anymore.
  *
- * @throws {InstanceError} If the cluster or version is wrong, or the disk is too small.
- * @throws {BackupFormatError} If the stream is truncated.
+ * @throws {InstanceError} For any failure.
  */
-export async function writeBackup(
-  dataDir: DataDir,
-  staging: string,
-  bytes: AsyncIterable<Uint8Array>,
-  expected: BackupExpectations,
-): Promise<void> {
-  await new BackupReceiver(dataDir, staging, expected).write(bytes);
+export async function receiveBackup(data: DataDir, options: ReceiveOptions): Promise<void> {
+  const { target, sourceName, signal } = options;
+  const receiver = new BackupReceiver(data, options);
+  try {
+    await data.makeUnstartable(target);
+    await receiver.run();
+  } catch (error) {
+    // The next attempt needs other WAL, and the disk may be short of space.
+    await data.makeUnstartable(target);
+    // Check for cancellation first, because it can surface as any error of the stream.
+    if (signal?.aborted) throw new InstanceError("aborted", `Cloning from ${sourceName} was aborted`);
+    if (isDiskFull(error)) throw noSpaceForClone(error, receiver.missingBytes, await data.inspect());
+    if (error instanceof InstanceError) throw error;
+    throw new InstanceError(
+      "command_failed",
+      `Cloning from ${sourceName} failed: ${messageOf(error)}. The next attempt reuses what has been copied`,
+    );
+  }
+}
+
+function noSpaceForClone(cause: unknown, missingBytes: number, oldData: DataState): InstanceError {
+  const hint = oldData.kind === "empty"
+    ? ""
+    : ". To overwrite the old data directory instead, run pgraft ctl node reinit NODE --discard";
+  return new InstanceError(
+    "disk_full",
+    `${messageOf(cause)}. The clone needs up to ${formatRoundedBytes(missingBytes)} more, plus WAL, and resumes ` +
+      `when that is free${hint}`,
+  );
 }
 
 /** The state of one incoming backup. */
 class BackupReceiver {
-  /** The files and directories to sync, relative to the staging directory. */
-  readonly #written = new Set<string>();
-  /** The tablespace directories created so far, which are outside the staging directory. */
-  readonly #locations: string[] = [];
-  /** The content of `backup_label`, which arrives in the `end` frame. */
-  #label = "";
+  /** An upper bound on the disk space that the data files still need. */
+  missingBytes = 0;
+  readonly #threads = new WorkerThreads<CloneFunctions>("clone.js");
+  /** Receives the answer to each open batch, or null if none will come. */
+  readonly #waiting = new Map<number, (blocks: SourceFrame<"blocks"> | null) => void>();
+  readonly #shortened: ShortenedFile[] = [];
+  readonly #progress = { doneBytes: 0, totalBytes: 0, sentBytes: 0 };
+  /** Whether every batch has been written. */
+  #isCopied = false;
 
-  constructor(
-    private readonly dataDir: DataDir,
-    private readonly staging: string,
-    private readonly expected: BackupExpectations,
-  ) {}
+  constructor(private readonly data: DataDir, private readonly options: ReceiveOptions) {}
 
-  async write(bytes: AsyncIterable<Uint8Array>): Promise<void> {
-    const { staging } = this;
-    try {
-      await writePieces(staging, this.#receivePieces(bytes), { isDurable: true });
-      // Make everything durable before the label declares the backup complete.
-      await forEachInParallel(this.#written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
-      for (const location of this.#locations) {
-        await removeIfExists(join(location, UNFINISHED));
-        await syncPath(location);
-      }
-      await writeDurably(join(staging, "backup_label"), this.#label);
-    } catch (error) {
-      // The caller removes the staging directory, but the tablespaces are outside it.
-      for (const location of this.#locations) await destroyPath(location, { kind: "scratch" });
-      throw asDiskFull(error, staging);
+  async run(): Promise<void> {
+    const { target, openBackup, signal } = this.options;
+    await using threads = this.#threads;
+    await using scope = new Scope(signal);
+    scope.onAbort(() => {
+      threads.cancel();
+      for (const resolve of this.#waiting.values()) resolve(null);
+    });
+    using requests = new FrameWriter<ReceiverMessage>();
+    const frames = withoutKeepalives(openBackup(requests.readable, scope.signal));
+    scope.defer(async () => void await frames.return(undefined));
+
+    const { value: first } = await frames.next();
+    if (first?.header.type !== "begin") throw new BackupFormatError("The backup stream has no begin frame");
+    this.#checkSource(first.header);
+    const plan = await this.#prepare(first.data);
+
+    // The first failure ends all other work, and is the one to report.
+    const failures: unknown[] = [];
+    const fail = (error: unknown): null => {
+      failures.push(error);
+      scope.abort();
+      return null;
+    };
+    const copy = async (): Promise<void> => {
+      const copyBatch = (batch: number): Promise<unknown> =>
+        this.#copyBatch(plan, batch, requests, scope.signal).catch((error) => {
+          fail(error);
+          throw error;
+        });
+      await forEachInParallel(batchesIn(plan), MAX_OPEN_BATCHES, copyBatch);
+      this.#isCopied = true;
+      requests.queue({ type: "done" });
+    };
+    const [end] = await Promise.all([this.#readToEnd(frames).catch(fail), copy().catch(fail)]);
+    if (failures.length > 0) throw failures[0];
+
+    const { header: { label }, data: control } = present(end, "the last frame");
+    this.options.onProgress?.({ ...this.#progress });
+    await threads.call("finishTarget", { target, data: plan, shortened: this.#shortened });
+    await writeDurably(join(target, "backup_label"), label);
+    // Without this file no server starts, so it comes last.
+    await writeDurably(join(target, CONTROL_FILE), control);
+    await threads.call("checkBackupWal", { target, label, major: first.header.major });
+  }
+
+  /** Rejects a backup of another cluster or major version, before anything is overwritten. */
+  #checkSource({ systemId, major }: SourceFrame<"begin">["header"]): void {
+    const { binaries } = this.data.options;
+    const { sourceName, systemId: expectedId } = this.options;
+    if (expectedId !== null && expectedId !== systemId) {
+      throw new InstanceError(
+        "foreign_data",
+        `The server on ${sourceName} has system identifier ${systemId}, expected ${expectedId}. Check the address`,
+      );
+    }
+    if (major !== binaries.major) {
+      throw new InstanceError(
+        "bad_version",
+        `The server on ${sourceName} is version ${major}, but the binaries in "${binaries.dir}" are version ` +
+          `${binaries.version}. Use the same major version on all nodes`,
+      );
     }
   }
 
-  /** Yields the file content, and handles all other frames. It completes only after a valid `end` frame. */
-  async *#receivePieces(bytes: AsyncIterable<Uint8Array>): AsyncGenerator<FilePieces> {
-    // Null until the `begin` frame has arrived.
-    let totalBytes: number | null = null;
-    let doneBytes = 0;
-    let pieces = 0;
-    for await (const { frame, data } of decodeBackup(bytes)) {
-      // `wait` is a keepalive, and `links` concerns only major upgrades.
-      if (frame.type === "wait" || frame.type === "links") continue;
-      if (frame.type === "failed") throw new InstanceError("command_failed", frame.why);
-      if (frame.type === "begin") {
-        await checkSource(this.dataDir, this.expected, frame);
-        await makeDirectories(this.staging, frame, (tablespace) => this.#createTablespace(tablespace));
-        for (const path of frame.directories) this.#written.add(path);
-        totalBytes = frame.totalBytes;
+  /** Gives the target the plan's directories, and checks that the rest fits. Returns the plan, which has moved. */
+  async #prepare(plan: Uint8Array<ArrayBuffer>): Promise<Uint8Array<ArrayBuffer>> {
+    const { target, onProgress } = this.options;
+    const { tablespaces } = layoutOf(plan);
+    for (const { path, location } of tablespaces) {
+      if (TABLESPACE_LINK.test(path) && isAbsolute(location)) continue;
+      throw new BackupFormatError(`Tablespace "${path}" in "${location}" is not valid`);
+    }
+    await createPrivateDir(target);
+    await this.data.walDisk.place(target);
+    await this.data.linkTablespaces(target, tablespaces);
+
+    const prepared = await this.#threads.call("prepareTarget", { target, data: plan });
+    this.#threads.maxThreads = threadCountFor(prepared.totalBytes);
+    this.#progress.totalBytes = prepared.totalBytes;
+    onProgress?.({ ...this.#progress });
+    this.missingBytes = prepared.missingBytes;
+    await this.#threads.call("checkSpace", { directory: target, bytes: prepared.missingBytes });
+    return prepared.data;
+  }
+
+  async #copyBatch(
+    plan: Uint8Array,
+    batch: number,
+    requests: FrameWriter<ReceiverMessage>,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { target, seed, onProgress } = this.options;
+    const progress = this.#progress;
+    const ranges = rangesOf(plan, batch);
+    // From here on, a full disk may also be that of a tablespace.
+    this.missingBytes = progress.totalBytes - progress.doneBytes;
+    const { data: digests } = await this.#threads.call("hashBatch", { target, seed, ranges });
+
+    signal.throwIfAborted();
+    const answer = Promise.withResolvers<SourceFrame<"blocks"> | null>();
+    this.#waiting.set(batch, answer.resolve);
+    requests.queue({ type: "compare", batch }, digests);
+    const blocks = await answer.promise;
+    signal.throwIfAborted();
+
+    const { header, data } = present(blocks, "the blocks of a batch");
+    progress.sentBytes += data.length;
+    this.#shortened.push(...await this.#threads.call("writeBatch", { target, ranges, results: header.ranges, data }));
+    progress.doneBytes += plannedBytes(ranges);
+    onProgress?.({ ...progress });
+  }
+
+  /** Hands each answer to its batch, writes the WAL, and returns the last frame. */
+  async #readToEnd(frames: AsyncIterable<DataFrame<SourceMessage>>): Promise<SourceFrame<"end">> {
+    for await (const { header, data } of frames) {
+      if (header.type === "end" && this.#isCopied) return { header, data };
+      if (header.type === "wal") {
+        this.#progress.sentBytes += data.length;
+        await this.#threads.call("writeWal", { ...header, target: this.options.target, data });
         continue;
       }
-
-      // The remaining frames, `piece` and `end`, are accepted only after the source has been checked.
-      if (totalBytes === null) throw new BackupFormatError("The backup stream does not start with a begin frame");
-      if (frame.type === "end") {
-        if (frame.pieces !== pieces) {
-          throw new BackupFormatError(`Received ${pieces} chunks of the backup stream, expected ${frame.pieces}`);
-        }
-        this.#label = frame.label;
-        return;
+      if (header.type !== "blocks" || !this.#waiting.has(header.batch)) {
+        throw new BackupFormatError(`The backup stream has an unexpected ${header.type} frame`);
       }
-
-      yield [frame.path, [{ ...frame, data }]];
-      this.#written.add(frame.path);
-      pieces += 1;
-      doneBytes += data.length;
-      // The announced total is an estimate, made when the source listed its files.
-      this.expected.onProgress?.(doneBytes, Math.max(totalBytes, doneBytes));
+      this.#waiting.get(header.batch)?.({ header, data });
+      this.#waiting.delete(header.batch);
     }
     throw new BackupFormatError("The backup stream ended before its last frame");
   }
-
-  /** Uses the source's location if it is free. The marker lets a later clone remove it after a crash. */
-  async #createTablespace({ location }: Tablespace): Promise<string> {
-    if (!isAbsolute(location)) throw new BackupFormatError(`Tablespace location "${location}" is not an absolute path`);
-    const directory = await makeLocation(location, this.staging);
-    await writeDurably(join(directory, UNFINISHED), this.staging);
-    this.#locations.push(directory);
-    return directory;
-  }
 }
 
-/** Rejects a backup of another cluster or major version, or one that does not fit on the disk. */
-async function checkSource(
-  data: DataDir,
-  expected: BackupExpectations,
-  { systemId, major, totalBytes, tablespaces }: Extract<BackupFrame, { type: "begin" }>,
-): Promise<void> {
-  const { binaries } = data.options;
-  if (expected.systemId !== null && expected.systemId !== systemId) {
-    throw new InstanceError(
-      "foreign_data",
-      `The server at ${expected.from} has system identifier ${systemId}, expected ` +
-        `${expected.systemId}. Check the address`,
-    );
+/** Decodes the source's frames, and throws the error that it reports. */
+async function* withoutKeepalives(bytes: AsyncIterable<Uint8Array>): AsyncGenerator<DataFrame<SourceMessage>, void> {
+  for await (const frame of decodeDataFrames<SourceMessage>(bytes)) {
+    if (frame.header.type === "failed") throw new Error(frame.header.why);
+    if (frame.header.type !== "wait") yield frame;
   }
-  if (major !== binaries.major) {
-    throw new InstanceError(
-      "bad_version",
-      `The server at ${expected.from} is version ${major}, but the binaries in "${binaries.dir}" are version ` +
-        `${binaries.version}. Use the same major version on all nodes`,
-    );
-  }
-
-  // The total includes the tablespaces, which have disks of their own.
-  if (tablespaces.length > 0) return;
-  const freeBytes = await data.diskFreeBytes({ withWal: false });
-  if (freeBytes !== null && totalBytes > freeBytes) throw noSpaceForClone(data, totalBytes, freeBytes);
-}
-
-/** The error for a clone that does not fit on the disk. */
-export function noSpaceForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
-  return new InstanceError(
-    "disk_full",
-    `The clone requires ${needBytes} bytes on the file system of "${path}", but only ${freeBytes} bytes are free. ` +
-      "Free disk space, or delete the old data directory first with pgraft ctl node reinit NODE --discard",
-  );
 }

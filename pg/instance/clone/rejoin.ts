@@ -1,6 +1,6 @@
 /**
  * The two ways in which a node rejoins as a standby when it cannot simply stream (R29). A clone builds a new data
- * directory, and replaces the old one only when it is complete. A rewind is much faster, but modifies the directory in
+ * directory, and replaces the old one only when it is complete. A rewind reads much less, but modifies the directory in
  * place, so an interrupted one must be followed by a clone.
  *
  * A marker file beside the data directory records that a rewind is in progress. Both operations leave a closed standby,
@@ -9,7 +9,7 @@
  * @module
  */
 import { join } from "node:path";
-import { invariant, readTextFileIfExists, removeIfExists, syncPath } from "../../../base/mod.ts";
+import { invariant, pathExists, readTextFileIfExists, removeIfExists, syncPath } from "../../../base/mod.ts";
 import type { ConfigFiles } from "../config/files.ts";
 import { writePassFile } from "../config/replication_login.ts";
 import { mergeAutoConf } from "../config/syntax.ts";
@@ -18,8 +18,10 @@ import type { DataDir } from "../host/data_dir.ts";
 import type { PresentData } from "../host/data_state.ts";
 import { renameDurably, writeDurably } from "../host/disk.ts";
 import { rewindMarker } from "../host/layout.ts";
+import { killProcessesIn } from "../host/processes.ts";
+import { markFinished } from "../host/tablespaces.ts";
 import type { Processes } from "../server/postmaster.ts";
-import { type CloneOptions, fetchClone } from "./fetch_clone.ts";
+import { type FirstCopySource, tryFirstCopy } from "./first_copy.ts";
 import {
   dryRunPgRewind,
   findSharedTablespace,
@@ -27,6 +29,7 @@ import {
   type RewindOptions,
   type RewindRun,
 } from "./pg_rewind.ts";
+import { receiveBackup, type ReceiveOptions } from "./receive_backup.ts";
 import { eraseDivergedWal, removeHigherTimelines } from "./rewound_wal.ts";
 
 const CRASH_RECOVERY_TIMEOUT_MS = 3_600_000;
@@ -38,6 +41,14 @@ const NOT_INHERITED: ReadonlyMap<string, string> = new Map([
   ["restore_command", ""],
 ]);
 const UNEXPECTED_NO_OP = "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
+
+/** Options of {@linkcode Rejoin.clone}. */
+export interface CloneOptions extends Omit<ReceiveOptions, "target" | "seed"> {
+  /** Asked if this node has no data at all. Returns null if pg_basebackup does not suit the source. */
+  readonly firstCopySource?: () => Promise<FirstCopySource | null>;
+  /** Awaited before the former data is set aside as `.pgraft-old`. */
+  readonly beforeReplacing?: () => Promise<void>;
+}
 
 /** How a rewind ended. */
 export type RewindResult =
@@ -55,28 +66,39 @@ export class Rejoin {
     private readonly files: ConfigFiles,
   ) {}
 
-  /** Copies another server's data into the staging directory, then renames that to the data directory. */
+  /**
+   * Copies another server's data into the staging directory, then renames that to the data directory. Only the blocks
+   * that neither directory has are transferred. After a failure, the staging directory stays for the next attempt.
+   */
   async clone(options: CloneOptions): Promise<void> {
     const data = this.data;
     const { staging } = data;
     data.requireStopped("clone");
     await data.walDisk.requireUsable();
-    try {
-      await fetchClone(data, options);
-      // From here on, the clone starts as a closed standby without an upstream, whoever starts it (R25).
-      const autoConf = join(staging, "postgresql.auto.conf");
-      await writeDurably(autoConf, mergeAutoConf(await readTextFileIfExists(autoConf) ?? "", NOT_INHERITED));
-      await this.files.writeClosedStandby(staging);
-      await syncPath(staging);
+    await killProcessesIn(staging);
+    const firstCopySource = await this.#canUseBaseBackup() ? await options.firstCopySource?.() : null;
+    const isCopied = firstCopySource ? await tryFirstCopy(data, firstCopySource, options) : false;
+    if (!isCopied) await receiveBackup(data, { ...options, target: staging, seed: data.path });
 
-      // The clone is complete and durable, so the old data may now make way for it.
-      await options.beforeReplacing?.();
-      await data.setAside({ kind: "cloned", source: `${options.source.host}:${options.source.port}` });
-      await removeIfExists(rewindMarker(data.path));
-      await renameDurably(staging, data.path);
-    } finally {
-      await data.removeCopy(staging, { kind: "scratch" });
-    }
+    // From here on, the clone starts as a closed standby without an upstream, whoever starts it (R25).
+    const autoConf = join(staging, "postgresql.auto.conf");
+    await writeDurably(autoConf, mergeAutoConf(await readTextFileIfExists(autoConf) ?? "", NOT_INHERITED));
+    await this.files.writeClosedStandby(staging);
+    await syncPath(staging);
+
+    // The clone is complete and durable, so the old data may now make way for it.
+    await options.beforeReplacing?.();
+    await data.setAside({ kind: "cloned", source: options.sourceName });
+    await removeIfExists(rewindMarker(data.path));
+    await markFinished(staging);
+    await renameDurably(staging, data.path);
+  }
+
+  /** Whether pg_basebackup is installed, and there is nothing to compare with. */
+  async #canUseBaseBackup(): Promise<boolean> {
+    const { staging, options } = this.data;
+    if (!options.binaries.hasBaseBackup || await pathExists(staging)) return false;
+    return (await this.data.inspect()).kind === "empty";
   }
 
   /**

@@ -7,9 +7,9 @@
  *
  * ```text
  * .pgraft-new --install()--> NAME --setAside()--> .pgraft-old
- *                             |                       |
- *                          vacate()               dropOld()
- *                             +--> .pgraft-dropped <--+
+ *      ^                     |  |                     |
+ *      +------recycle()------+  vacate()          dropOld()
+ *                               +-> .pgraft-dropped <-+
  * ```
  *
  * A method that deletes data takes an `Expendable`, with which the caller states why the data is no longer needed.
@@ -21,6 +21,7 @@ import {
   canWriteDirectory,
   currentUserAndGroup,
   destroy,
+  destroyPath,
   type Expendable,
   listNames,
   nullIfMissing,
@@ -28,6 +29,7 @@ import {
   pathExists,
   readTextFileIfExists,
   removeIfExists,
+  syncPath,
 } from "../../../base/mod.ts";
 import { type ControlData, readControl } from "./control_file.ts";
 import { type DataState, inspectDataDir } from "./data_state.ts";
@@ -35,14 +37,20 @@ import { createPrivateDir, freeBytesAt, renameDurably, writeDurably } from "./di
 import { writeToEachDisk } from "./disk_probe.ts";
 import { passEnvironment } from "./environment.ts";
 import { InstanceError } from "./errors.ts";
-import { MARK_FILE, rewindMarker, type SiblingDirectories, siblingsOf } from "./layout.ts";
+import { CONTROL_FILE, MARK_FILE, rewindMarker, type SiblingDirectories, siblingsOf } from "./layout.ts";
 import type { InstanceOptions } from "./options.ts";
 import { settleWithin } from "./polling.ts";
 import { killProcessesIn, postgresPidsIn } from "./processes.ts";
 import { clientEnvironment } from "./session_settings.ts";
 import { chooseSocketDir, PUBLIC_SOCKET_DIR } from "./sockets.ts";
 import { type CommandOptions, runCommand, type SubprocessResult } from "./subprocess.ts";
-import { removeWithTablespaces, tablespaceLocations, versionDirectory } from "./tablespaces.ts";
+import {
+  linkTablespaces,
+  markUnfinished,
+  removeWithTablespaces,
+  tablespaceLocations,
+  versionDirectory,
+} from "./tablespaces.ts";
 import { listNonEmptyUnlogged } from "./unlogged.ts";
 import { linkTarget, WalDisk } from "./wal_disk.ts";
 
@@ -242,6 +250,7 @@ export class DataDir {
 
   /** Removes the staging directory and kills any program that an earlier agent left in it. */
   async clearStaging(): Promise<void> {
+    if (!await pathExists(this.staging)) return;
     await killProcessesIn(this.staging);
     await this.removeCopy(this.staging, { kind: "scratch" });
   }
@@ -252,15 +261,52 @@ export class DataDir {
     // The WAL goes first, because only the symlink in the directory tells where it is.
     await this.walDisk.remove(directory, reason);
     const locationsInUse = directory === this.path ? [] : await tablespaceLocations(this.path);
-    await removeWithTablespaces(
-      directory,
-      reason,
-      locationsInUse,
-      (message) =>
-        this.options.log("warning", "tablespace_not_removed", "Old tablespace files were not removed", {
-          reason: message,
-        }),
-    );
+    await removeWithTablespaces(directory, reason, locationsInUse, this.#warnOfTablespace);
+  }
+
+  readonly #warnOfTablespace = (reason: string): void =>
+    this.options.log("warning", "tablespace_not_removed", "Old tablespace files were not removed", { reason });
+
+  /** The tablespaces of the data directory, and of the one that it has replaced. */
+  async #locationsInUse(): Promise<string[]> {
+    return [...await tablespaceLocations(this.path), ...await tablespaceLocations(this.#siblings.replaced)];
+  }
+
+  /** Runs {@linkcode linkTablespaces} for a clone into `directory`. */
+  async linkTablespaces(directory: string, wanted: Parameters<typeof linkTablespaces>[1]): Promise<void> {
+    // A data directory that cannot be read must not prevent its replacement.
+    const inUse = await this.#locationsInUse().catch(nullIfSystemError) ?? [];
+    const hasOldData = (await this.inspect()).kind !== "empty" || await pathExists(this.#siblings.replaced);
+    await linkTablespaces(directory, wanted, hasOldData ? inUse : null);
+  }
+
+  /**
+   * Gives up the data directory, and lets the next clone overwrite its files in place (R4). The rename is durable before
+   * anything is written, so that the node has no data from then on, also after a crash.
+   */
+  async recycle(reason: Expendable): Promise<void> {
+    // After an earlier attempt, the staging directory has these files already.
+    if ((await listNames(this.path)).length === 0) return;
+    await this.clearStaging();
+    await destroy(`Overwriting "${this.path}"`, reason, () => renameDurably(this.path, this.staging));
+    await this.makeUnstartable(this.staging);
+    await markUnfinished(this.staging, await this.#locationsInUse(), this.#warnOfTablespace);
+  }
+
+  /** Durably removes the pg_control of a directory that a clone is going to overwrite, and deletes its WAL. */
+  async makeUnstartable(directory: string): Promise<void> {
+    const info = await nullIfMissing(Deno.lstat(directory));
+    if (info === null) return;
+    if (!info.isDirectory) {
+      throw new InstanceError("bad_directory", `"${directory}" is a file or a symbolic link. Remove it`);
+    }
+    const reason = { kind: "scratch" } as const;
+    const global = join(directory, dirname(CONTROL_FILE));
+    // A link may lead to the files of another data directory.
+    const isOwn = (await nullIfMissing(Deno.lstat(global)))?.isDirectory === true;
+    await destroyPath(isOwn ? join(directory, CONTROL_FILE) : global, reason);
+    await syncPath(isOwn ? global : directory);
+    await this.walDisk.remove(directory, reason);
   }
 
   /**
@@ -269,12 +315,12 @@ export class DataDir {
    */
   async setAside(reason: Expendable): Promise<void> {
     const { path } = this;
-    if (await pathExists(this.#siblings.replaced)) await this.vacate(reason);
+    if (await pathExists(this.#siblings.replaced)) await this.#vacate(reason);
     else if (await pathExists(path)) await renameDurably(path, this.#siblings.replaced);
   }
 
   /** Deletes the data directory or a sibling. It is renamed first, so that a crash leaves no partial directory. */
-  async vacate(reason: Expendable, directory = this.path): Promise<void> {
+  async #vacate(reason: Expendable, directory = this.path): Promise<void> {
     await this.clearDropped();
     if (!await pathExists(directory)) return;
     await destroy(`Deleting "${directory}"`, reason, () => renameDurably(directory, this.#siblings.dropped));
@@ -289,7 +335,7 @@ export class DataDir {
   /** Removes the data that `setAside()` kept. Once the standby streams, any unfinished clone is removed too. */
   async dropOld(reason: Expendable): Promise<void> {
     if (reason.kind === "clone_streams") await this.clearStaging();
-    await this.vacate(reason, this.#siblings.replaced);
+    await this.#vacate(reason, this.#siblings.replaced);
     await this.walDisk.reportOrphans();
   }
 

@@ -4,10 +4,21 @@
  *
  * @module
  */
+import { statfsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { pathExists, readTextFileIfExists, removeIfExists, syncPath, writePrivateFile } from "../../../base/mod.ts";
+import {
+  formatRoundedBytes,
+  pathExists,
+  readTextFileIfExists,
+  removeIfExists,
+  syncPath,
+  writePrivateFile,
+} from "../../../base/mod.ts";
 import { InstanceError, nativeCodeOf } from "./errors.ts";
+
+/** What a clone leaves free, so that Raft's log and the agent's state can still be written. */
+export const RESERVED_BYTES = 48 * 1024 * 1024;
 
 /** Creates a directory if needed and sets mode 0700. */
 export async function createPrivateDir(path: string): Promise<void> {
@@ -64,6 +75,23 @@ export async function renameDurably(from: string, to: string): Promise<void> {
     throw error;
   }
   await syncPath(dirname(to));
+}
+
+/** Whether an error means a lack of disk space, also if it comes from a worker thread. */
+export function isDiskFull(error: unknown): boolean {
+  return ["ENOSPC", "EDQUOT", "disk_full"].includes(nativeCodeOf(error));
+}
+
+/** Throws unless so many bytes fit into a directory, besides a reserve. It blocks, so it is for worker threads. */
+export function requireFreeSpace(directory: string, bytes: number): void {
+  const disk = statfsSync(directory);
+  const freeBytes = disk.bavail * disk.bsize;
+  if (bytes === 0 || bytes + RESERVED_BYTES <= freeBytes) return;
+  throw new InstanceError(
+    "disk_full",
+    `Only ${formatRoundedBytes(freeBytes)} are free for "${directory}", of which ` +
+      `${formatRoundedBytes(RESERVED_BYTES)} must stay free`,
+  );
 }
 
 /** Converts an out-of-space error to `disk_full`; returns others unchanged. */

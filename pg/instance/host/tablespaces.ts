@@ -13,18 +13,27 @@ import {
   type Expendable,
   listNames,
   messageOf,
+  nullIfMissing,
+  nullIfSystemError,
   pathExists,
   randomId,
   readTextFileIfExists,
+  removeIfExists,
+  syncPath,
+  writeNewFile,
 } from "../../../base/mod.ts";
 import { readCatalogVersion } from "./control_file.ts";
-import { createPrivateDir } from "./disk.ts";
+import { createPrivateDir, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
 /** The name of a subdirectory that pgraft has created in a tablespace location. */
 const MANAGED_NAME = /^pgraft-[0-9a-f]{8}$/;
-/** Marks an incomplete tablespace copy. It holds the path of the staging directory. */
-export const UNFINISHED = "pgraft_unfinished_copy";
+/** Marks a location that a clone may overwrite or delete. It holds the path of that clone's staging directory. */
+const UNFINISHED = "pgraft_unfinished_copy";
+const VERSION_DIRECTORY = /^PG_\d+_\d+$/;
+
+/** Tells the operator about files that were left. */
+type Warn = (message: string) => void;
 
 /** Lists the targets of a data directory's tablespace symlinks. */
 export async function tablespaceLocations(dataDir: string): Promise<string[]> {
@@ -45,17 +54,27 @@ export async function versionDirectory(dataDir: string, major: number): Promise<
 /**
  * Creates a clone's directory for a tablespace, and returns its path: the source's location if that is empty on this
  * host, and otherwise a new subdirectory. Existing files are never overwritten.
+ *
+ * @param inUse The tablespaces of the old data directory; null if there is no such directory.
  */
-export async function makeLocation(location: string, staging: string): Promise<string> {
+export async function makeLocation(
+  location: string,
+  staging: string,
+  inUse: readonly string[] | null = null,
+): Promise<string> {
   // The source may itself be a clone. Do not nest subdirectories.
   const root = MANAGED_NAME.test(basename(location)) ? dirname(location) : location;
-  // An interrupted clone has used either the root or a subdirectory. Clean up the root first, as that deletes it.
-  await removeUnfinished(root, staging);
   await claimDirectory(root);
+  // An interrupted clone may have used a subdirectory or the root, and lost its link to it.
   for (const name of await listNames(root)) {
-    if (MANAGED_NAME.test(name)) await removeUnfinished(join(root, name), staging);
+    const path = join(root, name);
+    if (MANAGED_NAME.test(name) && !inUse?.includes(path)) await removeUnfinished(path, staging);
   }
-  if ((await listNames(root)).length === 0) return root;
+  // If the clone is abandoned, the old data may replay CREATE TABLESPACE, and would adopt any files in the root.
+  if (inUse === null) {
+    await removeUnfinished(root, staging);
+    if ((await listNames(root)).length === 0) return root;
+  }
 
   const subdirectory = join(root, `pgraft-${randomId()}`);
   await createPrivateDir(subdirectory);
@@ -80,35 +99,97 @@ async function claimDirectory(path: string): Promise<void> {
   );
 }
 
+async function isUnfinished(location: string, staging: string): Promise<boolean> {
+  return await readTextFileIfExists(join(location, UNFINISHED)).catch(nullIfSystemError) === staging;
+}
+
 /** Removes what an interrupted clone into this staging directory has left. Other nodes' files are not touched. */
-async function removeUnfinished(path: string, staging: string): Promise<void> {
-  if (await readTextFileIfExists(join(path, UNFINISHED)) !== staging) return;
-  await destroyPath(path, { kind: "scratch" });
+async function removeUnfinished(location: string, staging: string): Promise<void> {
+  if (!await isUnfinished(location, staging)) return;
+  if (MANAGED_NAME.test(basename(location))) return await destroyPath(location, { kind: "scratch" });
+  // The location itself may be a mount point. If it has the directories of several versions, some are not the clone's.
+  const [own, ...others] = (await listNames(location)).filter((name) => VERSION_DIRECTORY.test(name));
+  if (own !== undefined && others.length === 0) await destroyPath(join(location, own), { kind: "scratch" });
+  await removeIfExists(join(location, UNFINISHED));
+}
+
+/** Lets clones into a staging directory overwrite the tablespaces that it links to, except those in `inUse`. */
+export async function markUnfinished(staging: string, inUse: readonly string[], warn: Warn): Promise<void> {
+  for (const location of await tablespaceLocations(staging)) {
+    if (inUse.includes(location)) continue;
+    const isMarked = await writeNewFile(join(location, UNFINISHED), staging).catch(nullIfSystemError) !== null;
+    // The disk is probably full. These files cannot be reused without the marker, so at least free their space.
+    if (!isMarked) await removeLocation(location, staging, { kind: "given_up" }, warn);
+  }
+}
+
+/** Protects the tablespaces of a complete clone from later ones. This must precede the rename of its directory. */
+export async function markFinished(staging: string): Promise<void> {
+  for (const location of await tablespaceLocations(staging)) {
+    await removeIfExists(join(location, UNFINISHED));
+    await syncPath(location);
+  }
 }
 
 /**
- * Removes a data directory and the tablespace subdirectories created for it, except those in `inUse`. A location that
- * pgraft did not create may contain other files, so it stays, with a warning.
+ * Makes a staging directory link to exactly these tablespaces. It keeps the locations that an earlier attempt has
+ * marked, and never touches any other that it finds a link to.
+ *
+ * @param wanted The source's links, relative to its data directory, with their targets.
  */
+export async function linkTablespaces(
+  staging: string,
+  wanted: readonly { readonly path: string; readonly location: string }[],
+  inUse: readonly string[] | null,
+): Promise<void> {
+  const links = join(staging, "pg_tblspc");
+  if ((await nullIfMissing(Deno.lstat(links)))?.isDirectory === false) await destroyPath(links, { kind: "scratch" });
+  await createPrivateDir(links);
+
+  const missing = new Map(wanted.map(({ path, location }) => [join(staging, path), location]));
+  for (const name of await listNames(links)) {
+    const link = join(links, name);
+    if (!(await Deno.lstat(link)).isSymlink) continue;
+    const location = await Deno.readLink(link);
+    const isOwn = !inUse?.includes(location) && await isUnfinished(location, staging);
+    if (isOwn && missing.delete(link)) continue;
+    if (isOwn) await removeUnfinished(location, staging);
+    await destroyPath(link, { kind: "scratch" });
+  }
+
+  for (const [link, location] of missing) {
+    const directory = await makeLocation(location, staging, inUse);
+    await writeDurably(join(directory, UNFINISHED), staging);
+    await destroyPath(link, { kind: "scratch" });
+    await Deno.symlink(directory, link);
+  }
+}
+
+/** Removes a tablespace that was created for a data directory. Any other may contain other files, so it stays. */
+async function removeLocation(location: string, dataDir: string, reason: Expendable, warn: Warn): Promise<void> {
+  if (!await pathExists(location)) return;
+  if (MANAGED_NAME.test(basename(location))) {
+    // Best effort: leftover files only take disk space.
+    return await destroyPath(location, reason).catch((error) =>
+      warn(`Could not remove old tablespace directory "${location}": ${messageOf(error)}`)
+    );
+  }
+  if (await isUnfinished(location, dataDir)) return await removeUnfinished(location, dataDir);
+  warn(
+    `Old tablespace files remain in "${location}" because pgraft did not create that directory. Remove its ` +
+      "PG_* subdirectory if it is no longer needed",
+  );
+}
+
+/** Removes a data directory and the tablespaces created for it, except those in `inUse`. */
 export async function removeWithTablespaces(
   dataDir: string,
   reason: Expendable,
   inUse: readonly string[],
-  warn: (message: string) => void,
+  warn: Warn,
 ): Promise<void> {
   for (const location of await tablespaceLocations(dataDir)) {
-    if (inUse.includes(location) || !await pathExists(location)) continue;
-    if (MANAGED_NAME.test(basename(location))) {
-      // Best effort: leftover files only take disk space.
-      await destroyPath(location, reason).catch((error) =>
-        warn(`Could not remove old tablespace directory "${location}": ${messageOf(error)}`)
-      );
-    } else {
-      warn(
-        `Old tablespace files remain in "${location}" because pgraft did not create that directory. Remove its ` +
-          "PG_* subdirectory if it is no longer needed",
-      );
-    }
+    if (!inUse.includes(location)) await removeLocation(location, dataDir, reason, warn);
   }
   // This comes last, so that a retry after a crash can still find the tablespaces through their symlinks.
   await destroyPath(dataDir, reason);

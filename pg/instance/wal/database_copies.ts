@@ -7,7 +7,7 @@
  *
  * @module
  */
-import type { Lsn } from "../../../base/mod.ts";
+import type { Cancellation, Lsn } from "../../../base/mod.ts";
 import { WalReader, type WalRecord, type WalSource } from "./reader.ts";
 import { BLOCK_FLAGS, BLOCK_HEADER, FILE_LOCATOR, imageHeaderBytes, RECORD_HEADER_BYTES } from "./record_layout.ts";
 
@@ -50,7 +50,7 @@ interface WalOfCopy {
 }
 
 /** Scans the WAL of a backup or clone, and describes the first database that replay would corrupt; null if none. */
-export async function findDamagedDatabase(wal: WalOfCopy, signal: AbortSignal | undefined): Promise<string | null> {
+export async function findDamagedDatabase(wal: WalOfCopy, signal: Cancellation | undefined): Promise<string | null> {
   const templates = new Set<number>();
   let damage: string | null = null;
   const reader = new WalReader(wal.source, wal.segmentBytes, wal.startLsn, (record) => {

@@ -21,6 +21,8 @@ export interface TransferProgress {
   /** The estimated remaining time; null if there is no estimate. */
   readonly leftMs: number | null;
   readonly doneBytes: number;
+  /** What a clone has had to transfer, including WAL. `doneBytes` also counts the blocks that were equal. */
+  readonly sentBytes?: number;
   /** The source's estimate; it may grow. */
   readonly totalBytes: number;
 }

@@ -9,13 +9,12 @@ import { findTableDrops, type RestoreTarget, type TableDrop } from "../../../pg/
 import {
   type BackupManifest,
   checkDestination,
-  databaseOfMainFork,
   readPlannedManifest,
   removeTemporaryInstance,
   restoreDatabase,
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
-import { DataDir } from "../../../pg/instance/mod.ts";
+import { databaseOfMainFork, DataDir } from "../../../pg/instance/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { instanceOptions } from "../../postgres/options.ts";
 import { readRestoreKeys } from "../key_files.ts";

@@ -24,10 +24,12 @@ export function stateText({ members }, { id, state, transfer_progress }) {
  *
  * @param {MemberJson} member
  */
-export function cloneProgressText({ transfer_progress }) {
+export function cloneProgressText({ state, transfer_progress }) {
   if (!transfer_progress?.total_bytes) return "";
   const remaining = transfer_progress.remaining_ms === null ? "" : `, ${ageText(transfer_progress.remaining_ms)} left`;
-  return ` from ${transfer_progress.source}${remaining}`;
+  const { source, done_bytes: compared, sent_bytes: sent } = transfer_progress;
+  const sizes = state === "cloning" ? `, ${sizeText(compared)} compared, ${sizeText(sent)} sent` : "";
+  return ` from ${source}${sizes}${remaining}`;
 }
 
 /**

@@ -1,6 +1,6 @@
-import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertGreater, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
-import { listPids, present, readCommandLine, sendSignal } from "../../../base/mod.ts";
+import { listPids, pathExists, present, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
@@ -16,18 +16,21 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
-import { runTool } from "../../kits/programs.ts";
+import { findProgram, runTool } from "../../kits/programs.ts";
+import { StandDisk } from "../../stand/machine.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+import { INSTANCE } from "../../wording/patterns/instance.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
+const MB = 1024 * 1024;
 const DISK_MB = 200;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
 /** Moves a node's directory, with pgraft's files and PostgreSQL's, to a small disk. */
-async function moveToSmallDisk(node: PgNode): Promise<AsyncDisposable> {
+async function moveToSmallDisk(node: PgNode, sizeMb = DISK_MB): Promise<AsyncDisposable> {
   const { directory } = node.agent;
-  const disk = await mountDisk(DISK_MB);
+  const disk = await mountDisk(sizeMb);
   await node.kill();
   await runTool(["cp", "-a", `${directory}/.`, disk.path]);
   await runTool(["mount", "--bind", disk.path, directory]);
@@ -49,6 +52,40 @@ function untilState(cluster: PgCluster, { id }: PgNode, state: RegExp): Promise<
       what: `node ${id} is ${state}`,
     },
   );
+}
+
+/** Does not wait for a node that is down to apply the setting. */
+function setCloneRate(cluster: PgCluster, rate: string): Promise<unknown> {
+  return tryCtl(cluster, `config set postgresql.clone_max_rate=${rate} --timeout 5`);
+}
+
+/** Waits until a node's clone has compared so many bytes. */
+function untilCompared(cluster: PgCluster, { id }: PgNode, bytes: number): Promise<unknown> {
+  return until(async () => {
+    const progress = (await cluster.view()).members.find((one) => one.id === id)?.transfer_progress;
+    return (progress?.done_bytes ?? 0) >= bytes || null;
+  }, { what: `node ${id} has compared ${bytes} bytes`, timeoutMs: LONG_STATEMENT_MS });
+}
+
+/** Waits until a node's current process has cloned, and returns how many bytes of the database were not sent. */
+async function untilCloneSaves(node: PgNode): Promise<number> {
+  const [, compared, sent] = await until(() => AGENT.clonedBytes.exec(node.agent.process().output()), {
+    what: "the clone is complete",
+    timeoutMs: LONG_STATEMENT_MS,
+  });
+  return Number(compared) - Number(sent);
+}
+
+/** Creates a table of 100 MB that causes little WAL. Only full-page images give all nodes the same bytes. */
+async function createBigTable(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query(
+    `create table big with (fillfactor = 10, autovacuum_enabled = off)
+     as select repeat('x', 700) from generate_series(1, 12800)`,
+    LONG_STATEMENT_MS,
+  );
+  for (const statement of ["checkpoint", "vacuum freeze big"]) await primary.query(statement, LONG_STATEMENT_MS);
+  await cluster.settled();
 }
 
 test("a tablespace on another disk does not count against the room for a clone", () =>
@@ -73,7 +110,7 @@ test("a tablespace on another disk does not count against the room for a clone",
 for (
   const [name, script, needsOperator] of [
     [
-      "half rewound is deleted before its clone",
+      "half rewound is overwritten by its clone",
       'cp -a "$0/global/pg_control" "$0.rewinding"; bulk="$0/base/bulk"',
       false,
     ],
@@ -120,10 +157,12 @@ Deno.test("a clone from a standby that hangs tries another source", () =>
       "create table big with (fillfactor = 10) as select repeat('x', 700) from generate_series(1, 8000)",
     );
     await cluster.settled();
+    await setCloneRate(cluster, "1MB");
     const asked = tryCtl(cluster, `node reinit ${cloned.id} --yes --timeout 120`);
-    await freezeTitled(source, /sending backup|BASE_BACKUP/);
+    await untilCompared(cluster, cloned, 1);
     source.freeze();
     try {
+      await setCloneRate(cluster, "0");
       await untilLogged(cloned, AGENT.clonedAfterStall);
     } finally {
       source.thaw();
@@ -139,7 +178,9 @@ Deno.test("a pg_basebackup that has outlived its node is ended before the next c
     await primary.query(
       "create table big with (fillfactor = 10) as select repeat('x', 700) from generate_series(1, 20000)",
     );
-    await post(cloned, `/v1/nodes/${cloned.id}/reinit`, {});
+    await cloned.kill();
+    await Deno.remove(cloned.dataDir, { recursive: true });
+    cloned.restart();
     const streams = "select 1 from pg_stat_replication where application_name = 'pgraft_clone' and state = 'streaming'";
     await until(async () => await valueOn(primary, streams) || null, { what: "pg_basebackup streams WAL" });
     // The copy of a large database would take as long.
@@ -157,6 +198,114 @@ Deno.test("a pg_basebackup that has outlived its node is ended before the next c
     assertNotMatch(said(), AGENT.cloneFailed);
     assertEquals(orphans.filter((pid) => readCommandLine(pid).join("") !== ""), []);
     await cluster.settled();
+  }));
+
+Deno.test("a clone continues after its node is killed and its source is no longer the primary", () =>
+  withPgCluster({}, async (cluster) => {
+    await createBigTable(cluster);
+    const { epoch } = await cluster.settled();
+    const [cloned] = await bothStandbys(cluster);
+    await setCloneRate(cluster, "8MB");
+    await cloned.kill();
+    await Deno.remove(cloned.dataDir, { recursive: true });
+    cloned.restart();
+    await untilCompared(cluster, cloned, 60 * MB);
+    assertMatch((await tryCtl(cluster, "status")).out, AGENT.cloneProgress);
+
+    await cloned.kill();
+    await setCloneRate(cluster, "0");
+    await runCtl(cluster, "switchover --yes");
+    cloned.restart();
+
+    assertGreater(await untilCloneSaves(cloned), 10 * MB);
+    assertGreater((await cluster.settled()).epoch, epoch);
+    assertEquals(await valueOn(cloned, "select count(*) from big"), "12800");
+  }));
+
+Deno.test("a snapshot of the primary seeds a clone, as the data directory or as the staging directory", () =>
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    await createBigTable(cluster);
+    const { primary } = await cluster.settled();
+    const standby = present((await cluster.standbys())[0], "a standby");
+    await primary.query("checkpoint");
+    for (const suffix of ["", ".pgraft-new"]) {
+      await standby.kill();
+      await Deno.remove(standby.dataDir, { recursive: true });
+      await runTool(["cp", "-a", primary.dataDir, standby.dataDir + suffix]);
+      standby.restart();
+      assertGreater(await untilCloneSaves(standby), 90 * MB);
+      await cluster.settled();
+    }
+  }));
+
+test("a clone stops before the disk is full, names the space that it needs, and resumes when that is free", () =>
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const standby = present((await cluster.standbys())[0], "a standby");
+    await using _disk = await moveToSmallDisk(standby, 2 * DISK_MB);
+    await createBigTable(cluster);
+    await setCloneRate(cluster, "8MB");
+    await standby.kill();
+    await Deno.remove(standby.dataDir, { recursive: true });
+    standby.restart();
+    await untilCompared(cluster, standby, 40 * MB);
+
+    const filler = join(standby.agent.directory, "filler");
+    await runTool(["sh", "-c", 'fallocate -l $(($(df --output=avail -k "${0%/*}" | tail -1) - 50000))K "$0"', filler]);
+    await untilTrouble(cluster, standby, INSTANCE.tooLittleSpace);
+    await setCloneRate(cluster, "0");
+    await Deno.remove(filler);
+
+    assertGreater(await untilCloneSaves(standby), 10 * MB);
+    await cluster.settled();
+  }));
+
+test("a clone is sound after power cuts during it, and just after it", () =>
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const standby = present((await cluster.standbys())[0], "a standby");
+    const { directory } = standby.agent;
+    await createBigTable(cluster);
+    await setCloneRate(cluster, "16MB");
+    await standby.kill();
+    await Deno.remove(standby.dataDir, { recursive: true });
+
+    await Deno.rename(directory, `${directory}.before`);
+    const disk = new StandDisk(directory);
+    await disk.create();
+    await using cleanup = new AsyncDisposableStack();
+    cleanup.defer(async () => {
+      await standby.kill();
+      await runTool(["umount", "--lazy", directory]);
+    });
+    await runTool(["sh", "-ec", 'cp -a "$0.before/." "$0"; rmdir "$0/lost+found"; sync', directory]);
+
+    const moments = [30, 70].map((mb) => () => untilCompared(cluster, standby, mb * MB));
+    for (const untilMoment of [...moments, () => untilCloneSaves(standby)]) {
+      standby.restart();
+      await untilMoment();
+      standby.freeze();
+      await disk.set("fail");
+      await standby.kill();
+      await disk.set("ok");
+    }
+    standby.restart();
+
+    const { primary } = await cluster.settled();
+    assertNotMatch(standby.agent.process().output(), AGENT.cloning);
+    assertEquals(
+      await valueOn(standby, "select count(*) from big"),
+      await valueOn(primary, "select count(*) from big"),
+    );
+    await runCtl(cluster, `node stop ${standby.id} --yes`);
+    await runTool([findProgram("pg_checksums"), "--check", standby.dataDir]);
+  }));
+
+Deno.test("a node that becomes the primary deletes its interrupted clone", () =>
+  withPgCluster({}, async (cluster) => {
+    const [standby] = await bothStandbys(cluster);
+    const staging = `${standby.dataDir}.pgraft-new`;
+    await runTool(["cp", "-a", standby.dataDir, staging]);
+    await runCtl(cluster, `switchover ${standby.id} --yes`);
+    await until(async () => !await pathExists(staging) || null, { what: "the staging directory is deleted" });
   }));
 
 test("R4: standbys whose disks are full are rebuilt by the command that status names", () =>

@@ -101,7 +101,7 @@ async function answersTo(
   { id: ownId, incarnation }: Pose,
 ): Promise<string[]> {
   const feed = async (): Promise<void> => {
-    const pieces = impostor.download({ id, address }, "backup", { idleTimeoutMs: 5000 });
+    const pieces = impostor.download({ id, address }, `clone-${ownId}-0`, { idleTimeoutMs: 5000 });
     for await (const _piece of pieces);
   };
   const call = async (name: string, value: unknown): Promise<unknown> => {

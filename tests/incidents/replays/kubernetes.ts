@@ -50,8 +50,8 @@ async function addFiller(testbed: Testbed): Promise<void> {
 /** Waits for a clone that began after the service was last started, and suspends it partway. */
 async function suspendClone(scene: Scene, host: Host): Promise<void> {
   await host.sh(`
-    until [[ ${CLONE_DIR}/backup_label -nt /run/pgraft.lock && -d ${CLONE_DIR}/base ]]; do sleep 0.01; done
-    pkill -STOP -x pg_basebackup`);
+    until [[ ${CLONE_DIR}/pg_wal -nt /run/pgraft.lock && -d ${CLONE_DIR}/base ]]; do sleep 0.01; done
+    pkill -STOP -x pg_basebackup || kill -STOP $(cat /run/pgraft.pid)`);
   // A base backup ends with pg_control.
   await scene.verifyFault("the clone is incomplete", () => !existsSync(host.path(`${CLONE_DIR}/global/pg_control`)));
 }

@@ -203,6 +203,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     hasLeader: () => agent.leaderHint !== 0 && sim.world.nowMs - agent.leaderAtMs < ELECTION_TIMEOUT_MS,
     isRemoved: () => agent.isRemoved,
     openBackup: notModelled,
+    allowsBaseBackup: notModelled,
     openUpgrade: (from) => openSimUpgrade(scheduler, from),
     archiveFinalWal: () => Promise.resolve(),
     saveUnarchivedWal: () => Promise.resolve(),

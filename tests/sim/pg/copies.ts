@@ -67,6 +67,19 @@ function reachSource({ sim, node }: Scheduler, id: number, server?: PgProcess): 
   return [source, proc];
 }
 
+/** Like {@linkcode reachSource}, for a clone. That comes from the source's agent, and needs no login. */
+function reachAgent({ sim, node }: Scheduler, name: string, server?: PgProcess): [SimPgNode, PgProcess] {
+  const source = sim.nodes.get(Number(/\d+$/.exec(name)?.[0]));
+  const proc = source?.proc;
+  const fail = (why: string): InstanceError => new InstanceError("command_failed", `${name} ${why}`);
+  if (!source?.agent || !proc?.hasPostmaster || proc.mode === "starting" || proc !== (server ?? proc)) {
+    throw fail("is down");
+  }
+  if (!isPgLinkUpBothWays(sim.net, node.id, source.id) || isFrozen(sim, source)) throw fail("is not reached");
+  if (source.disk.major !== node.programs) throw fail("has another version");
+  return [source, proc];
+}
+
 /** What a clone or a rewind takes from its source. */
 function contentOf({ disk }: SimPgNode): Partial<PgDisk> {
   const { systemId, major, roles, mark, oldestLsn } = disk;
@@ -94,7 +107,7 @@ async function transfer(
     if (await scheduler.until(PROGRESS_INTERVAL_MS, () => signal?.aborted === true)) {
       throw new InstanceError("aborted", "The transfer was aborted");
     }
-    if (!isStalled) onProgress?.(doneMs, ms);
+    if (!isStalled) onProgress?.({ doneBytes: doneMs, totalBytes: ms, sentBytes: doneMs });
   }
 }
 
@@ -104,15 +117,15 @@ export function cloneSimData(
   options: CloneOptions,
 ): Promise<void> {
   const { sim, node } = scheduler;
-  const { source: { port }, beforeReplacing } = options;
+  const { sourceName, beforeReplacing } = options;
   return whileCopying(scheduler, async () => {
-    const [source, server] = await scheduler.act([0.5, 2], () => reachSource(scheduler, port));
+    const [source, server] = await scheduler.act([0.5, 2], () => reachAgent(scheduler, sourceName));
     await transfer(scheduler, options);
     const content = await scheduler.act([50, 700], () => {
-      reachSource(scheduler, port, server);
+      reachAgent(scheduler, sourceName, server);
       if (sim.cloneFailure > 0 && chance(sim.world, sim.cloneFailure)) {
         countSimEvent(sim, "failed clones");
-        throw new InstanceError("command_failed", "pg_basebackup gave up");
+        throw new InstanceError("command_failed", "The source failed");
       }
       return contentOf(source);
     });

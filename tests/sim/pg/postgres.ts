@@ -179,7 +179,8 @@ function modelData(scheduler: Scheduler): Postgres["data"] {
     listNonEmptyUnlogged: answering([]),
     dropOld: answering(undefined),
     clearDropped: answering(undefined),
-    vacate: () =>
+    clearStaging: answering(undefined),
+    recycle: () =>
       scheduler.act([1, 5], () => {
         checkDiscard(sim, node, "deletes");
         Object.assign(disk, { kind: "empty", wal: { records: [], tail: 0, history: [] }, shutdownLsn: null });

@@ -122,10 +122,11 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/backup/storage/object_names.ts": ["validated(key)"],
   "server/backup/storage/rclone.ts": ["join(folder, name)"],
   // These extend a new file.
+  "pg/instance/clone/target_files.ts": ["bytes"],
   "pg/backup/postgres/recovery.ts": ["bytes"],
   "pg/upgrade/stream.ts": ['join(newDir, "pg_wal", name)'],
   // pgraft's own files and slots, and the server's log.
-  "pg/instance/clone/receive_backup.ts": ["join(location, UNFINISHED)"],
+  "pg/instance/host/tablespaces.ts": ["join(location, UNFINISHED)"],
   "pg/instance/eject.ts": ["data.file(name)", "dropped"],
   "pg/instance/server/launcher.ts": ["data.file(name)"],
   "pg/instance/server/server_log.ts": ["path", "`${path}.${files - 1}`"],

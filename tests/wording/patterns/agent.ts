@@ -6,10 +6,12 @@ export const AGENT = {
   choosingPrimary: /code=primary_selected/,
   cloneEnded: /code=clone_completed|code=operation_failed operation=clone/,
   cloneFailed: /code=operation_failed operation=clone/,
+  cloneProgress: /cloning \d+ % from \S+, [\d.]+ .?B compared, [\d.]+ .?B sent/,
   cloned: /code=clone_completed/,
   clonedAfterChecksumError: (sourceId: number): RegExp =>
     new RegExp(`checksum[^]*node ?${sourceId} code=clone_completed`),
   clonedAfterStall: /code=operation_stalled[^]*code=clone_completed/,
+  clonedBytes: /code=clone_completed.* compared_bytes=(\d+) sent_bytes=(\d+)/,
   clonedFrom: (sourceId: number): RegExp => new RegExp(`node ?${sourceId} code=clone_completed`),
   clonedFromNode: /node ?\d+ code=clone_completed/,
   clonedTwice: /code=clone_completed[^]*code=clone_completed/,

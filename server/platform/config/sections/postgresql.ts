@@ -104,6 +104,13 @@ export const POSTGRESQL_SETTINGS = {
     help: "PostgreSQL's data directory",
     aliases: ["data_directory", "postgresql_data_dir"],
   }),
+  cloneMaxRate: defineSetting({
+    key: "clone_max_rate",
+    isShared: true,
+    type: byteSizeType({ min: 0, max: TB }),
+    default: "0",
+    help: "Maximum amount of data that a node reads per second for the clones of other nodes; 0 means no limit",
+  }),
   walDir: defineSetting({
     key: "wal_dir",
     type: optionalType(PATH_TYPE, "none"),

@@ -2,25 +2,34 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import {
+  chunksOf,
   describeLogEvent,
   findAccount,
   listPids,
   pidsIn,
   pollUntil,
   readCommandLine,
+  Scope,
   systemClock,
 } from "../../../../base/mod.ts";
 import {
+  type CloneOptions,
   createInstance,
+  type DataFrame,
+  decodeDataFrames,
+  encodeDataFrame,
   findBinaries,
+  type FirstCopySource,
   type Instance,
   INSTANCE_POLL_MS,
   type InstanceOptions,
   NO_CONTENT,
   type ReplicationRoles,
   type ServerFileSettings,
+  tablespaceLocations,
   titleOf,
 } from "../../../../pg/instance/mod.ts";
+import type { SourceMessage } from "../../../../pg/instance/clone/protocol.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { freePort } from "../../base/ports.ts";
 import { noteSharedMemory, removeSharedMemory } from "../../postgres/shared_memory.ts";
@@ -172,12 +181,7 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceK
       const made = await kit.make(name, more);
       const { slots } = await of.instance.status.observe({ timeoutMs: LIMIT_MS });
       await of.instance.slots.setSlots([...slots, `pgraft_${name}`]);
-      await made.instance.rejoin.clone({
-        source: { host: "127.0.0.1", port: of.port },
-        ...LOGIN,
-        systemId: null,
-        openBackup: () => backupSentBy(of),
-      });
+      await made.instance.rejoin.clone(firstCloneFrom(of));
       await made.instance.files.render(following(of, name));
       await made.instance.start();
       await untilInstance(`${name} streams`, () => isStreaming(made));
@@ -188,17 +192,77 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceK
   return kit;
 }
 
-/** Streams a base backup as the source's agent would. `between` runs after each chunk. */
-export async function* backupSentBy(
-  source: TestInstance,
-  between: (readBytes: number) => Promise<void> = () => Promise.resolve(),
-): AsyncGenerator<Uint8Array> {
-  let readBytes = 0;
-  for await (const bytes of source.instance.backup()) {
-    yield bytes;
-    readBytes += bytes.length;
-    await between(readBytes);
-  }
+/** Changes or delays the bytes of a backup on their way to the receiver. */
+export type Link = (bytes: AsyncIterable<Uint8Array>) => AsyncIterable<Uint8Array>;
+
+/** The options of a clone from an instance in this process. */
+export function cloneFrom(source: TestInstance, link: Link = (bytes) => bytes): CloneOptions {
+  return {
+    sourceName: "the source",
+    systemId: null,
+    async *openBackup(requests, signal): AsyncGenerator<Uint8Array> {
+      await using sender = new Scope(signal);
+      const { frames, ended } = source.instance.backup({
+        openRequests: (sending) => chunksOf({ body: requests }, sending),
+        signal: sender.signal,
+      });
+      sender.spawn(() => ended);
+      yield* link(chunksOf({ body: frames }, signal));
+    },
+  };
+}
+
+/** Like {@linkcode cloneFrom}, but lets pg_basebackup fill an empty directory, as the source's agent would. */
+export function firstCloneFrom(source: TestInstance, link?: Link): CloneOptions {
+  const firstCopySource = async (): Promise<FirstCopySource | null> => {
+    const hasTablespaces = (await tablespaceLocations(source.dataDir)).length > 0;
+    return hasTablespaces ? null : { ...LOGIN, address: { host: "127.0.0.1", port: source.port } };
+  };
+  return { ...cloneFrom(source, link), firstCopySource };
+}
+
+/** A link that runs `between` after each chunk. */
+export function observed(between: (readBytes: number) => Promise<void>): Link {
+  return async function* (bytes): AsyncGenerator<Uint8Array> {
+    let readBytes = 0;
+    for await (const chunk of bytes) {
+      yield chunk;
+      readBytes += chunk.length;
+      await between(readBytes);
+    }
+  };
+}
+
+/** A link that breaks after so many bytes. */
+export function cutAt(limit: number): Link {
+  return async function* (bytes): AsyncGenerator<Uint8Array> {
+    let left = limit;
+    for await (const chunk of bytes) {
+      yield chunk.subarray(0, left);
+      left -= chunk.length;
+      if (left <= 0) return;
+    }
+  };
+}
+
+/** A link that passes each frame through a function, which can replace it or throw. */
+export function rewriting(
+  rewrite: (frame: DataFrame<SourceMessage>) => DataFrame<SourceMessage> | Promise<DataFrame<SourceMessage>>,
+): Link {
+  return async function* (bytes): AsyncGenerator<Uint8Array> {
+    for await (const frame of decodeDataFrames<SourceMessage>(bytes)) {
+      const { header, data } = await rewrite(frame);
+      yield encodeDataFrame(header, data);
+    }
+  };
+}
+
+/** A link that breaks in place of the first frame of a type. */
+export function cutBefore(type: SourceMessage["type"]): Link {
+  return rewriting((frame) => {
+    if (frame.header.type === type) throw new Error("The link broke");
+    return frame;
+  });
 }
 
 /** Whether a standby streams. */

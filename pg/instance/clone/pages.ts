@@ -1,18 +1,18 @@
 /**
- * PostgreSQL's data pages. Backups read a page's LSN to skip unchanged pages, and verify its checksum to detect
- * corruption early.
+ * PostgreSQL's data pages. Backups and clones verify their checksums to detect corruption early. An incremental backup
+ * also reads a page's LSN to skip unchanged pages.
  *
  * @module
  */
-import { join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { type Lsn, nullIfMissing, pause, readFully } from "../../../base/mod.ts";
-import { CLOCK, type Piece } from "../../instance/mod.ts";
-import { ArchiveDamage } from "../archive/mod.ts";
+import { CLOCK } from "../host/polling.ts";
+import type { Piece } from "./file_pieces.ts";
+import { RELATION as RELATION_NAME } from "./listing.ts";
 
 /** The size of a page of a table or index. */
 export const DATA_PAGE_BYTES = 8192;
 const PAGE_WORDS = DATA_PAGE_BYTES / 4;
-const READ_BYTES = 1024 * 1024;
 const PAGES_PER_FILE = 131_072;
 /** The path of a relation file. Captures the database's OID, the fork's suffix and the segment number. */
 const RELATION = /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
@@ -32,6 +32,14 @@ const SEEDS = [
   0xe58f764b, 0x187636bc, 0x5d7b3bb1, 0xe73de7de, 0x92bec979, 0xcca6c0b2, 0x304a0979, 0x85aa43d4,
   0x783125bb, 0x6ca8eaa2, 0xe407eac6, 0x4b5cfc3e, 0x9fbf8c76, 0x15ca20be, 0xf2ca9fd3, 0x959bd756,
 ];
+
+/** The path of a table's or an index's first file, given any of its files that hold data; null for other files. */
+export function relationOf(path: string): string | null {
+  if (!/^(?:base|pg_tblspc)\//.test(path)) return null;
+  const [, filenode, fork] = RELATION_NAME.exec(basename(path)) ?? [];
+  if (filenode === undefined || fork === "init") return null;
+  return join(dirname(path), filenode);
+}
 
 /** Returns the database's OID if a file is the main fork of one of its relations, and null otherwise. */
 export function databaseOfMainFork(path: string): string | null {
@@ -145,27 +153,4 @@ export async function findBadPage(
     }
   }
   return null;
-}
-
-/**
- * Verifies a relation file of a stopped database. Returns the number of pages, or throws at a damaged one. The file
- * must be one that {@linkcode firstCheckedBlock} accepts.
- */
-export async function verifyFilePages(dataDir: string, path: string, signal: AbortSignal): Promise<number> {
-  const firstBlock = firstCheckedBlock(path) ?? 0;
-  using file = await Deno.open(join(dataDir, path));
-  const buffer = new Uint8Array(READ_BYTES);
-  let pages = 0;
-  for (let length = READ_BYTES; length === READ_BYTES;) {
-    signal.throwIfAborted();
-    length = await readFully(file, buffer);
-    for (let position = 0; position + DATA_PAGE_BYTES <= length; position += DATA_PAGE_BYTES, pages++) {
-      if (hasValidChecksum(buffer.subarray(position, position + DATA_PAGE_BYTES), firstBlock + pages)) continue;
-      throw new ArchiveDamage(
-        `Block ${firstBlock + pages} of ${path} has an invalid checksum. ` +
-          "Check the disk of the node that took the backup, reinitialize that node, and take a full backup",
-      );
-    }
-  }
-  return pages;
 }

@@ -1,5 +1,5 @@
 /**
- * What one node downloads from another: a base backup for a clone, and WAL files during a failover.
+ * The WAL files that one node downloads from another during a failover.
  *
  * Only the highest WAL position is certain to include every acknowledged commit, so a standby that is behind fetches the
  * missing WAL before it is promoted (R16). `serveWalFile` is the sending end, and `readMemberWal` the receiving end.
@@ -14,55 +14,8 @@ import { historyFileName, type Instance, segmentOf, type WalFile, walSegmentName
 import type { LocalNode } from "../platform/local_node.ts";
 import { CLUSTER } from "./state.ts";
 
-/** The limit on concurrent backups. Each costs the source a session, a slot and a full read of its data. */
-const MAX_BACKUPS = 4;
-
-/** The bytes of a base backup that is sent to a peer. */
-type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
-
 /** Matches only segments and timeline history files, so that a peer cannot request any other path. */
 const DOWNLOAD = /^wal-([0-9A-F]{8}(?:[0-9A-F]{16}|\.history))$/;
-
-/** Returns a function that opens a base backup of the instance, or returns null at the concurrency limit. */
-export function createBackupSource(instance: Instance): () => BackupStream | null {
-  let running = 0;
-  return () => {
-    if (running >= MAX_BACKUPS) return null;
-
-    const backup = withEndCallback(instance.backup(), () => {
-      running -= 1;
-    });
-    running += 1;
-    return backup;
-  };
-}
-
-/** Calls `onEnd` once when the stream ends, fails or is cancelled. */
-function withEndCallback(source: BackupStream, onEnd: () => void): BackupStream {
-  const reader = source.getReader();
-  let hasEnded = false;
-  const end = (): void => {
-    if (!hasEnded) onEnd();
-    hasEnded = true;
-  };
-  return new ReadableStream({
-    pull: async (controller) => {
-      try {
-        const { done, value } = await reader.read();
-        if (!done) return controller.enqueue(value);
-        end();
-        controller.close();
-      } catch (error) {
-        end();
-        throw error;
-      }
-    },
-    cancel: async (reason) => {
-      end();
-      await reader.cancel(reason);
-    },
-  }, { highWaterMark: 0 });
-}
 
 /** Opens a segment or a history file for a member. Returns null for another download, or a file that is not there. */
 export async function serveWalFile(

@@ -1,0 +1,293 @@
+/**
+ * A mistake in the comparison of blocks would corrupt a standby silently. So each test here starts a clone from a
+ * directory with wrong content, and then checks every byte of the result, or lets PostgreSQL's own tools check it.
+ *
+ * @module
+ */
+import { assert, assertEquals, assertGreater, assertRejects } from "@std/assert";
+import { hash } from "node:crypto";
+import { join } from "node:path";
+import { pathExists, present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
+import { type CloneProgress, InstanceError, listBackup } from "../../pg/instance/mod.ts";
+import {
+  cloneFrom,
+  cutAt,
+  cutBefore,
+  firstCloneFrom,
+  following,
+  hasReplayedAll,
+  type InstanceKit,
+  LIMIT_MS,
+  type Link,
+  PROGRAMS,
+  rewriting,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
+  withKit,
+} from "../kits/pg/instance/instance_kit.ts";
+import { runTool } from "../kits/programs.ts";
+
+const MB = 1024 * 1024;
+const LIMIT = { timeoutMs: LIMIT_MS };
+/** Without background work, the files of a source stay as they are. */
+const QUIET = { parameters: new Map([["autovacuum", "off"]]) };
+/** Its 13 MB span several batches. */
+const CREATE_ORDERS = `create table public.orders with (fillfactor = 50) as
+  select id, repeat(md5(id::text), 10) as note from generate_series(1, 18000) as id`;
+const ALL_ROWS = `select string_agg(
+    relname || query_to_xml(format('select md5(string_agg(t::text, '''' order by t::text)) from %s as t', oid::regclass),
+      true, true, '')::text, '' order by relname) as rows
+  from pg_class where relnamespace = 'public'::regnamespace and relkind = 'r'`;
+
+async function run({ instance }: TestInstance, ...statements: string[]): Promise<void> {
+  for (const statement of statements) await instance.query(statement, [], LIMIT);
+}
+
+async function sourceWithOrders(kit: InstanceKit): Promise<TestInstance> {
+  const source = await kit.primary("a", QUIET);
+  await run(source, CREATE_ORDERS, "alter table public.orders add primary key (id)", "vacuum freeze", "checkpoint");
+  await source.instance.slots.setSlots(["pgraft_b"]);
+  return source;
+}
+
+async function fileOf({ instance }: TestInstance, table: string): Promise<string> {
+  const [row] = await instance.query<{ path: string }>(`select pg_relation_filepath('public.${table}') as path`);
+  return present(row, "a row").path;
+}
+
+/** The digest of each file that a backup would include. */
+async function digestsOf(dataDir: string): Promise<Map<string, string>> {
+  const digests = new Map<string, string>();
+  for (const { path } of (await listBackup(dataDir)).files) {
+    digests.set(path, hash("sha256", await Deno.readFile(join(dataDir, path))));
+  }
+  return digests;
+}
+
+/** Clones, and returns the final progress. */
+async function clone(target: TestInstance, source: TestInstance, link?: Link): Promise<CloneProgress> {
+  const samples: CloneProgress[] = [];
+  await target.instance.rejoin.clone({ ...cloneFrom(source, link), onProgress: (sample) => samples.push(sample) });
+  return present(samples.at(-1), "any progress");
+}
+
+/** Compares a clone that has not started yet with an idle source. Configuration and pg_control differ by design. */
+async function assertSameFiles(target: TestInstance, source: TestInstance): Promise<void> {
+  const dataFilesOf = async ({ dataDir }: TestInstance): Promise<Map<string, string>> =>
+    new Map([...await digestsOf(dataDir)].filter(([path]) => !/\.conf$|pg_control$/.test(path)));
+  assertEquals(await dataFilesOf(target), await dataFilesOf(source));
+}
+
+/** Starts a clone as a standby, and checks its rows, its tables and indexes, and its checksums. */
+async function assertSound(target: TestInstance, primary: TestInstance): Promise<void> {
+  const binary = (name: string): string => join(PROGRAMS.dir, name);
+  // A build from npm lacks these tools.
+  const hasTools = await pathExists(binary("pg_amcheck"));
+  if (hasTools) await run(primary, "create extension if not exists amcheck");
+  await target.instance.files.render(following(primary, "b"));
+  await target.instance.start();
+  await untilInstance("the clone has caught up", () => hasReplayedAll(target, primary));
+  assertEquals(await target.instance.query(ALL_ROWS, [], LIMIT), await primary.instance.query(ALL_ROWS, [], LIMIT));
+
+  const login = ["-h", target.instance.data.socketDir, "-p", String(target.port), "-U", "postgres"];
+  if (hasTools) await runTool([binary("pg_amcheck"), ...login, "--heapallindexed", "postgres"]);
+  await target.instance.stop("fast");
+  if (hasTools) await runTool([binary("pg_checksums"), "--check", target.dataDir]);
+}
+
+/** Changes one byte of a file, and neither its size nor its time. */
+async function flipByte(path: string, random: Random): Promise<void> {
+  const { atime, mtime } = await Deno.stat(path);
+  const content = await Deno.readFile(path);
+  const at = randomBelow(random, content.length);
+  await Deno.writeFile(path, content.fill(~(content[at] ?? 0), at, at + 1));
+  await Deno.utime(path, atime ?? 0, mtime ?? 0);
+}
+
+/** Does something to about every fifth file of a directory, and to every large one. */
+async function forSomeFiles(dataDir: string, change: (path: string, bytes: number) => Promise<unknown>): Promise<void> {
+  const random = seededRandom(1);
+  for (const { path, bytes } of (await listBackup(dataDir)).files) {
+    const isChosen = bytes > MB || randomBelow(random, 5) === 0;
+    if (isChosen && bytes > 0 && path !== "global/pg_control") await change(join(dataDir, path), bytes);
+  }
+}
+
+type Spoil = (target: TestInstance, source: TestInstance, kit: InstanceKit) => Promise<void>;
+
+/** Ways to turn a fresh clone into a wrong starting point. */
+const SPOILS: Readonly<Record<string, Spoil>> = {
+  "stale": async (_target, source) => {
+    const changes = ["update public.orders set note = note || 'x' where id % 500 = 0", "vacuum full pg_class"];
+    await run(source, ...changes, "vacuum freeze");
+  },
+  "diverged": async (target) => {
+    await target.instance.files.render(STANDALONE);
+    await target.instance.start();
+    await target.instance.promote(LIMIT);
+    await run(target, "update public.orders set id = -id where id % 3 = 0", "create table public.own as select 1");
+    await target.instance.stop("fast");
+  },
+  "truncated": ({ dataDir }) => forSomeFiles(dataDir, (path, bytes) => Deno.truncate(path, Math.floor(bytes / 3))),
+  "extended": ({ dataDir }) => forSomeFiles(dataDir, (path) => Deno.writeTextFile(path, "more", { append: true })),
+  "damaged with unchanged sizes and times": ({ dataDir }) => {
+    const random = seededRandom(2);
+    return forSomeFiles(dataDir, (path) => flipByte(path, random));
+  },
+  "of another cluster": async ({ instance }) => {
+    await instance.data.removeData({ kind: "scratch" });
+    await instance.bootstrap.initialize();
+  },
+};
+
+for (const isInPlace of [false, true]) {
+  Deno.test(`a clone ${isInPlace ? "over" : "beside"} a directory with wrong content equals its source`, () =>
+    withKit(async (kit) => {
+      const source = await sourceWithOrders(kit);
+      const target = await kit.make("b", QUIET);
+      const { data } = target.instance;
+      await clone(target, source);
+      for (const [what, spoil] of Object.entries(SPOILS)) {
+        await data.dropOld({ kind: "scratch" });
+        await spoil(target, source, kit);
+        const before = await digestsOf(data.path);
+        if (isInPlace) await data.recycle({ kind: "scratch" });
+
+        await clone(target, source);
+
+        await assertSameFiles(target, source);
+        if (!isInPlace) assertEquals(await digestsOf(`${data.path}.pgraft-old`), before, what);
+      }
+      await assertSound(target, source);
+    }));
+}
+
+Deno.test("a clone in place writes through no link, and replaces whatever has a file's or directory's name", () =>
+  withKit(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b");
+    const { data } = target.instance;
+    await clone(target, source);
+    const table = await fileOf(source, "orders");
+    await runTool([
+      "sh",
+      "-ec",
+      `cd "$0"; mkdir ../outside ../outside/database
+      for name in hard soft database/1259; do echo kept > ../outside/$name; done
+      ln -f ../outside/hard ${table}; ln -sf "$0/../outside/soft" base/1/1259
+      rm -r pg_xact; echo > pg_xact; rm -r pg_multixact; ln -s "$0/../outside/database" pg_multixact
+      rm base/1/1249 base/1/1255; mkdir -p base/1/1249/deep base/99; mkfifo base/1/1255; chmod 0 base/1/1247`,
+      data.path,
+    ]);
+    await data.recycle({ kind: "scratch" });
+
+    await clone(target, source);
+
+    await assertSameFiles(target, source);
+    assert(!await pathExists(data.file("base/99")));
+    for (const name of ["hard", "soft", "database/1259"]) {
+      assertEquals(await Deno.readTextFile(join(kit.root, "outside", name)), "kept\n");
+    }
+  }));
+
+Deno.test("a clone is sent only the blocks that differ, and an interrupted one only what is missing", () =>
+  withKit(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b");
+    await assertRejects(() => clone(target, source, cutAt(24 * MB)));
+    // The last batches may have arrived without being written.
+    const resumed = await clone(target, source);
+    assertGreater(resumed.totalBytes - 8 * MB, resumed.sentBytes);
+
+    await flipByte(join(target.dataDir, await fileOf(source, "orders")), seededRandom(3));
+    let blockBytes = 0;
+    const counting = rewriting((frame) => {
+      if (frame.header.type === "blocks") blockBytes += frame.data.length;
+      return frame;
+    });
+    await clone(target, source, counting);
+    assertGreater(MB / 4, blockBytes);
+    await assertSameFiles(target, source);
+  }));
+
+/** Each runs while the source is between listing its files and reading them, or between two batches. */
+const CHANGES = [
+  "delete from public.orders where id > 4000",
+  "vacuum public.orders",
+  "drop table public.dropped",
+  "truncate public.truncated",
+  "alter table public.moved set tablespace space",
+  "insert into public.orders select id, 'new' from generate_series(5000, 9000) as id",
+  "create index on public.orders (note)",
+  "vacuum full pg_class",
+  "checkpoint",
+];
+
+for (const isSpread of [false, true]) {
+  Deno.test(`a clone is sound if tables change ${isSpread ? "while" : "before"} their files are read`, () =>
+    withKit(async (kit) => {
+      const source = await sourceWithOrders(kit);
+      await Deno.mkdir(join(kit.root, "space"));
+      await run(source, `create tablespace space location '${join(kit.root, "space")}'`);
+      for (const name of ["dropped", "truncated", "moved"]) await run(source, CREATE_ORDERS.replace("orders", name));
+      const dropped = await fileOf(source, "dropped");
+      const target = await kit.make("b", QUIET);
+      await clone(target, source);
+      await target.instance.data.recycle({ kind: "scratch" });
+
+      const changes = [...CHANGES];
+      const changing = rewriting(async (frame) => {
+        await run(source, ...changes.splice(0, isSpread ? 1 : changes.length));
+        return frame;
+      });
+      await clone(target, source, changing);
+
+      assertEquals(changes, []);
+      if (!isSpread) {
+        assert(!await pathExists(join(target.dataDir, dropped)));
+        assertGreater(8 * MB, (await Deno.stat(join(target.dataDir, await fileOf(source, "orders")))).size);
+      }
+      await assertSound(target, source);
+    }));
+}
+
+Deno.test("a corrupt page fails a clone by name, even if the receiver has the same, and the next source fixes it", () =>
+  withKit(async (kit) => {
+    const primary = await sourceWithOrders(kit);
+    const damaged = await kit.standby("s", primary, QUIET);
+    const target = await kit.make("b", QUIET);
+    await clone(target, damaged);
+    const table = await fileOf(primary, "orders");
+    for (const { dataDir } of [damaged, target]) await flipByte(join(dataDir, table), seededRandom(4));
+
+    await assertRejects(() => clone(target, damaged), InstanceError, table);
+
+    const { sentBytes, totalBytes } = await clone(target, primary);
+    assertGreater(totalBytes / 4, sentBytes);
+    await assertSound(target, primary);
+  }));
+
+Deno.test("pg_basebackup makes only a first copy, and a clone continues from one that failed", {
+  ignore: !PROGRAMS.hasBaseBackup,
+}, () =>
+  withKit(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b", QUIET);
+    const { data, rejoin } = target.instance;
+    const withoutStream = firstCloneFrom(source, cutBefore("begin"));
+    await rejoin.clone(withoutStream);
+    await assertRejects(() => rejoin.clone(withoutStream), InstanceError, "The link broke");
+
+    await data.removeData({ kind: "scratch" });
+    const table = await fileOf(source, "orders");
+    const original = await Deno.readFile(join(source.dataDir, table));
+    await Deno.writeFile(join(source.dataDir, table), original.slice().fill(0xff, -100, -50));
+    await assertRejects(() => rejoin.clone(firstCloneFrom(source)), InstanceError, table);
+    assertEquals(await data.inspect(), { kind: "empty" });
+
+    await Deno.writeFile(join(source.dataDir, table), original);
+    const { sentBytes, totalBytes } = await clone(target, source);
+    assertGreater(totalBytes - 8 * MB, sentBytes);
+    await assertSound(target, source);
+  }));
