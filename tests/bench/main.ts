@@ -8,6 +8,7 @@ import { runOnQuietMachine } from "./measure/quiet.ts";
 
 const BENCHMARKS = {
   backup: ["the monthly cost of the S3 requests for backups", "./backup/main.ts"],
+  clone: ["a first clone against pg_basebackup, and the bytes that later ones send", "./clone/main.ts"],
   compare: ["the same faults on pgraft, Patroni and pg_auto_failover", "./compare/main.ts"],
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
   files: ["how long Raft stalls during backups of a million files", "./files/main.ts"],

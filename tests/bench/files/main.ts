@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { setImmediate, setTimeout as delay } from "node:timers/promises";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { printText } from "../../kits/base/print.ts";
-import { type ClusterNode, okValue } from "../../kits/nodes/mod.ts";
+import { type ClusterNode, okValue, until } from "../../kits/nodes/mod.ts";
 import { commandWithWorkers, makeTestTarget, onPrimary, untilBackups } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
@@ -20,7 +20,7 @@ import { readUsage } from "../measure/usage.ts";
 const USAGE = `Usage: deno task bench files [options]
 
   --files N         the empty files to add to a database, in place of tables (1000000)
-  --only NAME,NAME  the operations: full, incremental, verify (full,incremental)
+  --only NAME,NAME  the operations: full, incremental, verify, clone (full,incremental,clone)
 `;
 const OPERATION_TIMEOUT_SECONDS = 3600;
 const PROBE_INTERVAL_MS = 10;
@@ -49,11 +49,22 @@ function backupCommand(words: string): Operation["run"] {
   return (cluster) => runCtl(cluster, `backup ${words} -t ${OPERATION_TIMEOUT_SECONDS}`);
 }
 
+/** Measures the receiver too. A rate limit, however high, makes the agents copy the files instead of pg_basebackup. */
+async function cloneSecondNode(cluster: PgCluster): Promise<void> {
+  await runCtl(cluster, "config set postgresql.clone_max_rate=1TB");
+  const { agent } = await cluster.add(2);
+  const hasCloned = (): true | null => agent.output().includes("code=clone_completed") || null;
+  const run = (): Promise<unknown> =>
+    until(hasCloned, { what: "the clone", timeoutMs: 1000 * OPERATION_TIMEOUT_SECONDS });
+  await measure(cluster, { title: "clone, its receiver", run }, agent);
+}
+
 /** They run in this order. */
 const OPERATIONS: Readonly<Record<string, Operation>> = {
   full: { title: "full backup", run: backupCommand("create --full") },
   incremental: { title: "incremental backup", run: backupCommand("create") },
   verify: { title: "test restore", run: backupCommand("verify") },
+  clone: { title: "clone, its source", run: cloneSecondNode },
 };
 
 function createEmptyFile(path: string, owner: ReturnType<typeof nodeAccount>): void {
@@ -105,8 +116,7 @@ async function watch(node: ClusterNode, signal: AbortSignal): Promise<Peaks> {
   return peaks;
 }
 
-async function measure(cluster: PgCluster, { title, run }: Operation): Promise<void> {
-  const { agent } = cluster.node(1);
+async function measure(cluster: PgCluster, { title, run }: Operation, agent = cluster.node(1).agent): Promise<void> {
   const cpuSeconds = async (): Promise<number> => (await readUsage([agent.process().pid]))[0]?.cpuSeconds ?? NaN;
   const cpuBefore = await cpuSeconds();
   const startMs = performance.now();
@@ -144,7 +154,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
     string: ["files", "only"],
-    default: { files: "1000000", only: "full,incremental" },
+    default: { files: "1000000", only: "full,incremental,clone" },
   });
   const names = given.only.split(",");
   const isValid = /^\d+$/.test(given.files) && names.every((name) => Object.hasOwn(OPERATIONS, name));
