@@ -9,9 +9,9 @@ import { hash } from "node:crypto";
 import { join } from "node:path";
 import { pathExists, present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import { type CloneProgress, InstanceError, listBackup } from "../../pg/instance/mod.ts";
+import { blockCount, blockOf, isAllZeros, rangesOf } from "../../pg/instance/clone/protocol.ts";
 import {
   cloneFrom,
-  cutAt,
   cutBefore,
   firstCloneFrom,
   following,
@@ -195,19 +195,33 @@ Deno.test("a clone is sent only the blocks that differ, and an interrupted one o
   withKit(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
-    await assertRejects(() => clone(target, source, cutAt(24 * MB)));
-    // The last batches may have arrived without being written.
+    const interruption = new AbortController();
+    const onProgress = ({ doneBytes }: CloneProgress): void => {
+      if (doneBytes >= 16 * MB) interruption.abort();
+    };
+    const { signal } = interruption;
+    await assertRejects(() => target.instance.rejoin.clone({ ...cloneFrom(source), signal, onProgress }));
     const resumed = await clone(target, source);
     assertGreater(resumed.totalBytes - 8 * MB, resumed.sentBytes);
 
-    await flipByte(join(target.dataDir, await fileOf(source, "orders")), seededRandom(3));
-    let blockBytes = 0;
-    const counting = rewriting((frame) => {
-      if (frame.header.type === "blocks") blockBytes += frame.data.length;
-      return frame;
+    // Only the table's blocks are counted, because any query can set hint bits in the catalogs.
+    const table = await fileOf(source, "orders");
+    await flipByte(join(target.dataDir, table), seededRandom(3));
+    let plan = new Uint8Array();
+    let sentBlocks = 0;
+    const counting = rewriting(({ header, data }) => {
+      if (header.type === "begin") plan = data;
+      if (header.type !== "blocks") return { header, data };
+      for (const [at, { path }] of rangesOf(plan, header.batch).entries()) {
+        if (path === table) sentBlocks += header.ranges[at]?.sent.length ?? 0;
+      }
+      return { header, data };
     });
     await clone(target, source, counting);
-    assertGreater(MB / 4, blockBytes);
+    // Since version 16, a table may end in unused pages. A block of zeros counts as a hole, and is always sent.
+    const content = await Deno.readFile(join(source.dataDir, table));
+    const blocks = Array.from({ length: blockCount(content.length) }, (_, index) => blockOf(content, index));
+    assertEquals(sentBlocks, 1 + blocks.filter(isAllZeros).length);
     await assertSameFiles(target, source);
   }));
 
@@ -282,7 +296,7 @@ Deno.test("pg_basebackup makes only a first copy, and a clone continues from one
     await data.removeData({ kind: "scratch" });
     const table = await fileOf(source, "orders");
     const original = await Deno.readFile(join(source.dataDir, table));
-    await Deno.writeFile(join(source.dataDir, table), original.slice().fill(0xff, -100, -50));
+    await Deno.writeFile(join(source.dataDir, table), original.slice().fill(0xff, 8000, 8050));
     await assertRejects(() => rejoin.clone(firstCloneFrom(source)), InstanceError, table);
     assertEquals(await data.inspect(), { kind: "empty" });
 
