@@ -233,3 +233,59 @@ Deno.test(
       await streams(copy, source);
     }),
 );
+
+for (const before of ["an interrupted clone", "discarded data"]) {
+  Deno.test(`a clone onto an unmounted disk does not start with the files of ${before} once it is mounted`, () =>
+    withKit(async (kit) => {
+      const { source, location: original } = await withSpace(kit);
+      const location = join(kit.root, "other");
+      const moved = relocating(original, location);
+      const copy = await kit.make("b");
+      const { data, rejoin } = copy.instance;
+      if (before === "discarded data") await rejoin.clone(cloneFrom(source, moved));
+      else await assertRejects(() => rejoin.clone(cloneFrom(source, (bytes) => cutBefore("end")(moved(bytes)))));
+
+      await Deno.rename(location, `${location}.disk`);
+      await Deno.mkdir(location);
+      await data.recycle({ kind: "scratch" });
+      await rejoin.clone(cloneFrom(source, moved));
+      assertEquals(await data.whyNotMounted(), null);
+
+      await Deno.rename(location, `${location}.hidden`);
+      await Deno.rename(`${location}.disk`, location);
+      assertNotEquals(await data.whyNotMounted(), null);
+    }));
+}
+
+Deno.test("a tablespace that is marked as an unfinished clone counts as missing", () =>
+  withKit(async (kit) => {
+    const { source: { instance: { data } }, location } = await withSpace(kit);
+    await Deno.writeTextFile(join(location, "pgraft_unfinished_copy"), data.staging);
+    assertNotEquals(await data.whyNotMounted(), null);
+  }));
+
+for (const oldData of ["with", "without"]) {
+  Deno.test(`a clone ${oldData} old data separates two tablespaces that share a directory on the source`, () =>
+    withKit(async (kit) => {
+      const source = await kit.primary("a");
+      const [original, location] = [join(kit.root, "space"), join(kit.root, "other")];
+      // A primary that was once cloned has its tablespace in such a subdirectory.
+      await Deno.mkdir(join(original, "pgraft-0123abcd"), { recursive: true });
+      await source.instance.query(`create tablespace one location '${original}/pgraft-0123abcd'`);
+      await source.instance.query(`create tablespace two location '${original}'`);
+      const moved: Link = (bytes) => relocating(original, location)(relocating(original, location)(bytes));
+      const copy = oldData === "with" ? await kit.initialized("b") : await kit.make("b");
+      await copy.instance.rejoin.clone(cloneFrom(source, moved));
+      assertEquals(new Set(await tablespaceLocations(copy.dataDir)).size, 2);
+    }));
+}
+
+Deno.test("a discard frees a tablespace that cannot be marked for reuse, as on a full disk", () =>
+  withKit(async (kit) => {
+    const { source: { instance }, location } = await withSpace(kit);
+    await instance.stop("fast");
+    await Deno.mkdir(join(location, "PG_13_202007201"));
+    await Deno.mkdir(join(location, "pgraft_unfinished_copy"));
+    await instance.data.recycle({ kind: "scratch" });
+    assertEquals(await namesIn(location), ["PG_13_202007201"]);
+  }));

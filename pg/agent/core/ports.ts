@@ -148,7 +148,7 @@ export interface Postgres extends
     | "moveAside"
     | "recycle"
     | "clearStaging"
-    | "clearDropped"
+    | "clearLeftovers"
   >;
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch" | "copyTo">;
   readonly processes: Pick<

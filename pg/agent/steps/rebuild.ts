@@ -61,7 +61,7 @@ export class Rebuild {
     const sourceName = this.ctx.nameOf(source);
 
     // A pending removal could otherwise delete the data that this clone sets aside.
-    await this.#deleting.run(() => pg.data.clearDropped());
+    await this.#deleting.run(() => pg.data.clearLeftovers());
     if (pg.processes.isOccupied()) await pg.stop("fast");
     this.parts.server.forget();
     // A half-rewound directory can never start, and the clone may need its disk space. The incarnation stays, so that a

@@ -45,6 +45,7 @@ import { clientEnvironment } from "./session_settings.ts";
 import { chooseSocketDir, PUBLIC_SOCKET_DIR } from "./sockets.ts";
 import { type CommandOptions, runCommand, type SubprocessResult } from "./subprocess.ts";
 import {
+  isUnfinished,
   linkTablespaces,
   markUnfinished,
   removeWithTablespaces,
@@ -154,6 +155,10 @@ export class DataDir {
       const location = await linkTarget(this.file(`pg_tblspc/${oid}`));
       // An in-place tablespace is a plain directory, not a link to another disk.
       if (location === null) continue;
+      if (await isUnfinished(location, this.staging)) {
+        return `The tablespace in "${location}" holds the files of an interrupted clone, because its disk was not ` +
+          "mounted when the clone completed. Rebuild this standby with pgraft ctl node reinit";
+      }
       const version = await versionDirectory(this.path, this.options.binaries.major);
       if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
       return `The tablespace in "${location}" is missing: ` +
@@ -277,7 +282,7 @@ export class DataDir {
     // A data directory that cannot be read must not prevent its replacement.
     const inUse = await this.#locationsInUse().catch(nullIfSystemError) ?? [];
     const hasOldData = (await this.inspect()).kind !== "empty" || await pathExists(this.#siblings.replaced);
-    await linkTablespaces(directory, wanted, hasOldData ? inUse : null);
+    await linkTablespaces(directory, wanted, hasOldData ? inUse : null, this.#warnOfTablespace);
   }
 
   /**
@@ -290,7 +295,7 @@ export class DataDir {
     await this.clearStaging();
     await destroy(`Overwriting "${this.path}"`, reason, () => renameDurably(this.path, this.staging));
     await this.makeUnstartable(this.staging);
-    await markUnfinished(this.staging, await this.#locationsInUse(), this.#warnOfTablespace);
+    await markUnfinished(this.staging, this.options.binaries.major, await this.#locationsInUse());
   }
 
   /** Durably removes the pg_control of a directory that a clone is going to overwrite, and deletes its WAL. */
@@ -321,15 +326,22 @@ export class DataDir {
 
   /** Deletes the data directory or a sibling. It is renamed first, so that a crash leaves no partial directory. */
   async #vacate(reason: Expendable, directory = this.path): Promise<void> {
-    await this.clearDropped();
+    await this.#clearDropped();
     if (!await pathExists(directory)) return;
     await destroy(`Deleting "${directory}"`, reason, () => renameDurably(directory, this.#siblings.dropped));
-    await this.clearDropped();
+    await this.#clearDropped();
   }
 
   /** Deletes the directory that `vacate()` has renamed, which a crash may have left. */
-  async clearDropped(): Promise<void> {
+  async #clearDropped(): Promise<void> {
     await this.removeCopy(this.#siblings.dropped, { kind: "given_up" });
+  }
+
+  /** Deletes what a crash has left and no clone can reuse. This writes nothing, so it also frees a full disk. */
+  async clearLeftovers(): Promise<void> {
+    await this.#clearDropped();
+    await killProcessesIn(this.staging);
+    await this.makeUnstartable(this.staging);
   }
 
   /** Removes the data that `setAside()` kept. Once the standby streams, any unfinished clone is removed too. */

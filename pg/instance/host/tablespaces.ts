@@ -51,16 +51,21 @@ export async function versionDirectory(dataDir: string, major: number): Promise<
   return `PG_${major}_${await readCatalogVersion(dataDir)}`;
 }
 
+/** What restricts the choice of a tablespace's directory. */
+interface LocationLimits {
+  /** The tablespaces of the old data directory, and those that the clone already has. */
+  readonly inUse: readonly string[];
+  readonly needsSubdirectory: boolean;
+}
+
 /**
  * Creates a clone's directory for a tablespace, and returns its path: the source's location if that is empty on this
  * host, and otherwise a new subdirectory. Existing files are never overwritten.
- *
- * @param inUse The tablespaces of the old data directory; null if there is no such directory.
  */
 export async function makeLocation(
   location: string,
   staging: string,
-  inUse: readonly string[] | null = null,
+  { inUse, needsSubdirectory }: LocationLimits = { inUse: [], needsSubdirectory: false },
 ): Promise<string> {
   // The source may itself be a clone. Do not nest subdirectories.
   const root = MANAGED_NAME.test(basename(location)) ? dirname(location) : location;
@@ -68,10 +73,9 @@ export async function makeLocation(
   // An interrupted clone may have used a subdirectory or the root, and lost its link to it.
   for (const name of await listNames(root)) {
     const path = join(root, name);
-    if (MANAGED_NAME.test(name) && !inUse?.includes(path)) await removeUnfinished(path, staging);
+    if (MANAGED_NAME.test(name) && !inUse.includes(path)) await removeUnfinished(path, staging);
   }
-  // If the clone is abandoned, the old data may replay CREATE TABLESPACE, and would adopt any files in the root.
-  if (inUse === null) {
+  if (!needsSubdirectory && !inUse.includes(root)) {
     await removeUnfinished(root, staging);
     if ((await listNames(root)).length === 0) return root;
   }
@@ -99,7 +103,8 @@ async function claimDirectory(path: string): Promise<void> {
   );
 }
 
-async function isUnfinished(location: string, staging: string): Promise<boolean> {
+/** Whether a location holds files that a clone into this staging directory has not completed. */
+export async function isUnfinished(location: string, staging: string): Promise<boolean> {
   return await readTextFileIfExists(join(location, UNFINISHED)).catch(nullIfSystemError) === staging;
 }
 
@@ -114,12 +119,21 @@ async function removeUnfinished(location: string, staging: string): Promise<void
 }
 
 /** Lets clones into a staging directory overwrite the tablespaces that it links to, except those in `inUse`. */
-export async function markUnfinished(staging: string, inUse: readonly string[], warn: Warn): Promise<void> {
+export async function markUnfinished(staging: string, major: number, inUse: readonly string[]): Promise<void> {
   for (const location of await tablespaceLocations(staging)) {
     if (inUse.includes(location)) continue;
-    const isMarked = await writeNewFile(join(location, UNFINISHED), staging).catch(nullIfSystemError) !== null;
-    // The disk is probably full. These files cannot be reused without the marker, so at least free their space.
-    if (!isMarked) await removeLocation(location, staging, { kind: "given_up" }, warn);
+    const names = await listNames(location).catch(nullIfSystemError) ?? [];
+    const version = names.find((name) => name.startsWith(`PG_${major}_`));
+    // There is nothing to reuse, and this may be the mount point of a disk that is not mounted.
+    if (version === undefined) continue;
+
+    const marker = join(location, UNFINISHED);
+    const isMarked = await writeNewFile(marker, staging).catch(nullIfSystemError) !== null;
+    if (isMarked) continue;
+    // The disk is probably full. These files cannot be reused without the marker, so at least free their space. That
+    // too fails on a broken disk, which must not prevent the clone.
+    const ownPaths = MANAGED_NAME.test(basename(location)) ? [location] : [join(location, version), marker];
+    for (const path of ownPaths) await destroyPath(path, { kind: "given_up" }).catch(nullIfSystemError);
   }
 }
 
@@ -136,29 +150,41 @@ export async function markFinished(staging: string): Promise<void> {
  * marked, and never touches any other that it finds a link to.
  *
  * @param wanted The source's links, relative to its data directory, with their targets.
+ * @param oldLocations The tablespaces of the old data directory; null if there is no such directory.
  */
 export async function linkTablespaces(
   staging: string,
   wanted: readonly { readonly path: string; readonly location: string }[],
-  inUse: readonly string[] | null,
+  oldLocations: readonly string[] | null,
+  warn: Warn,
 ): Promise<void> {
   const links = join(staging, "pg_tblspc");
   if ((await nullIfMissing(Deno.lstat(links)))?.isDirectory === false) await destroyPath(links, { kind: "scratch" });
   await createPrivateDir(links);
 
   const missing = new Map(wanted.map(({ path, location }) => [join(staging, path), location]));
+  // If the clone is abandoned, the old data may replay CREATE TABLESPACE, and would adopt any files in the location.
+  let needsSubdirectory = oldLocations !== null;
   for (const name of await listNames(links)) {
     const link = join(links, name);
     if (!(await Deno.lstat(link)).isSymlink) continue;
     const location = await Deno.readLink(link);
-    const isOwn = !inUse?.includes(location) && await isUnfinished(location, staging);
-    if (isOwn && missing.delete(link)) continue;
-    if (isOwn) await removeUnfinished(location, staging);
+    const isOld = oldLocations?.includes(location);
+    if (!isOld && await isUnfinished(location, staging)) {
+      if (missing.delete(link)) continue;
+      await removeUnfinished(location, staging);
+    } else if (!isOld) {
+      // Its disk may not be mounted. Once it is, its stale files would pass for the new ones at the same path.
+      needsSubdirectory = true;
+      const names = await listNames(location).catch(nullIfSystemError) ?? [];
+      if (names.length > 0) warn(filesRemainIn(location));
+    }
     await destroyPath(link, { kind: "scratch" });
   }
 
   for (const [link, location] of missing) {
-    const directory = await makeLocation(location, staging, inUse);
+    const inUse = [...oldLocations ?? [], ...await tablespaceLocations(staging)];
+    const directory = await makeLocation(location, staging, { inUse, needsSubdirectory });
     await writeDurably(join(directory, UNFINISHED), staging);
     await destroyPath(link, { kind: "scratch" });
     await Deno.symlink(directory, link);
@@ -175,10 +201,12 @@ async function removeLocation(location: string, dataDir: string, reason: Expenda
     );
   }
   if (await isUnfinished(location, dataDir)) return await removeUnfinished(location, dataDir);
-  warn(
-    `Old tablespace files remain in "${location}" because pgraft did not create that directory. Remove its ` +
-      "PG_* subdirectory if it is no longer needed",
-  );
+  warn(filesRemainIn(location));
+}
+
+function filesRemainIn(location: string): string {
+  return `Old tablespace files remain in "${location}" because they may belong to another server. Remove its ` +
+    "PG_* subdirectory if it is no longer needed";
 }
 
 /** Removes a data directory and the tablespaces created for it, except those in `inUse`. */

@@ -471,3 +471,15 @@ Deno.test("R21: reinit replaces a standby that fails to start while the promoted
       await cluster.opened(epoch);
     },
   ));
+
+test("a discard that is killed right after its rename still frees a full disk", () =>
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const standby = present((await cluster.standbys())[0], "a standby");
+    await using _disk = await moveToSmallDisk(standby);
+    await cluster.settled();
+    await standby.kill();
+    await Deno.rename(standby.dataDir, `${standby.dataDir}.pgraft-new`);
+    await fillDisk(`${standby.dataDir}.pgraft-new/pg_wal/filler`);
+    standby.restart();
+    await untilLogged(standby, AGENT.cloned);
+  }));

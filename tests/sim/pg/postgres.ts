@@ -178,7 +178,7 @@ function modelData(scheduler: Scheduler): Postgres["data"] {
     diskFreeBytes: () => Promise.resolve(sim.world.nowMs < node.diskFullUntilMs ? 0 : FREE_BYTES),
     listNonEmptyUnlogged: answering([]),
     dropOld: answering(undefined),
-    clearDropped: answering(undefined),
+    clearLeftovers: answering(undefined),
     clearStaging: answering(undefined),
     recycle: () =>
       scheduler.act([1, 5], () => {
