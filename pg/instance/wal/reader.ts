@@ -73,6 +73,8 @@ export class WalReader {
   #crc = 0;
   readonly #head: Uint8Array;
   readonly #headView: DataView;
+  /** Every read uses it. With a new buffer for each, garbage collection costs several times as much as the scan. */
+  #buffer = new Uint8Array();
 
   /** `visit` is called for each valid record, in order, and sees at most its first `headBytes` bytes. */
   constructor(
@@ -123,7 +125,8 @@ export class WalReader {
 
     // If a listed file has disappeared, for example with its disk, that is an error and not the end of WAL.
     using file = await Deno.open(join(this.source, "pg_wal", name));
-    const bytes = new Uint8Array(size);
+    if (this.#buffer.length < size) this.#buffer = new Uint8Array(size);
+    const bytes = this.#buffer.subarray(0, size);
     await file.seek(offset, Deno.SeekMode.Start);
     return bytes.subarray(0, await readFully(file, bytes));
   }
