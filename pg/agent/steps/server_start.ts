@@ -78,11 +78,17 @@ export class ServerStarter {
     if (isWarm) {
       ctx.log("warning", "hot_standby_disabled", "Starting without hot standby after repeated startup failures");
     }
-    // A server that lacks WAL cannot finish starting until a later step supplies it.
-    const lacksWal = (): boolean => ctx.server?.kind === "starting" && ctx.server.end?.isShort === true;
-    const isDone = (): boolean => ctx.isUp || lacksWal();
+    const isDone = (): boolean => ctx.isUp || this.#lacksWal();
     await this.#startClosed(null, () => pg.start({ timeoutMs: START_TIMEOUT_MS, isWarm, isDone }));
     this.#starts.recordStandbyStart(mode);
+  }
+
+  /** Whether the server cannot finish starting until a later step supplies WAL. Rewound data usually needs some. */
+  #lacksWal(): boolean {
+    const { server, saved } = this.#ctx;
+    if (server?.kind !== "starting") return false;
+    const isReplayingRewind = saved.rewound > 0 && server.replayLsn !== undefined;
+    return isReplayingRewind || server.end?.isShort === true;
   }
 
   /**
