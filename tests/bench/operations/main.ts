@@ -43,6 +43,8 @@ const USAGE = `Usage: deno task bench operations [options]
   --sessions N   the idle sessions of crowd (2000)
   --rate N       pgbench's transactions a second (500)
   --seconds N    how long it runs before each operation, after a checkpoint (10)
+  --reloads N    1 loads pgbench's tables again after that checkpoint, so that recovery has all of their WAL (0)
+  --alone        do nothing by hand, as for a comparison of two builds
   --apart        do all by pgraft first, and then all by hand, which needs half of the disk space
   --trace        draw pgraft's steps in each operation's median round
   --command FILE the program under test (a new bundle)
@@ -76,6 +78,7 @@ const DEFAULTS = {
   sessions: 2000,
   rate: 500,
   seconds: 10,
+  reloads: 0,
 };
 
 type Options = Readonly<Record<keyof typeof DEFAULTS, number>>;
@@ -96,17 +99,21 @@ function loginTo(port: number, database = "postgres"): string[] {
   return ["-h", HOST, "-p", String(port), "-U", "postgres", database];
 }
 
+async function loadTables(port: number, scale: number, database?: string): Promise<void> {
+  await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...loginTo(port, database)]);
+}
+
 async function fill(contender: Contender, { scale, copies, tables }: Options): Promise<void> {
   const port = await contender.primaryPort();
   if (copies > 0) {
     await ask(port, "create database copy0");
-    await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...loginTo(port, "copy0")]);
+    await loadTables(port, scale, "copy0");
     using session = await connectAt(port);
     for (const at of numbersBetween(1, copies)) {
       await session.query(`create database copy${at} template copy0 strategy file_copy`, LONG_MS);
     }
   }
-  await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...loginTo(port)]);
+  await loadTables(port, scale);
   await ask(port, `create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
   for (const database of numbersBetween(0, DATABASES)) {
     await ask(port, `create database more${database}`);
@@ -150,6 +157,7 @@ async function checkpointAll(contender: Contender, options: Options): Promise<vo
 /** Gives every operation the same start: all servers have made a checkpoint, and then had the load for a while. */
 async function prepare(contender: Contender, options: Options): Promise<AsyncDisposable> {
   await checkpointAll(contender, options);
+  if (options.reloads > 0) await loadTables(await contender.primaryPort(), options.scale);
   const load = await startLoad(contender, options);
   const before = await readTicks();
   await pass(options.seconds);
@@ -348,7 +356,7 @@ async function measure(
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
-    boolean: ["help", "trace", "apart"],
+    boolean: ["help", "trace", "alone", "apart"],
     string: ["only", "dir", "command", ...Object.keys(DEFAULTS)],
     alias: { help: "h" },
   });
@@ -365,7 +373,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   // The nodes' user may be unable to reach this process's own, and would then start no backup workers.
   await Deno.link(Deno.execPath(), join(path, "deno")).catch(() => Deno.copyFile(Deno.execPath(), join(path, "deno")));
   const flags = { ...given.trace && TRACE_FLAGS };
-  const needsFloor = only.some((name) => name in OPERATIONS);
+  const needsFloor = !given.alone && only.some((name) => name in OPERATIONS);
   const results = new Map<string, Rounds>();
   {
     await using pgraft = await ByPgraft.start(setup, [given.command ?? join(path, "pgraft")], flags);
