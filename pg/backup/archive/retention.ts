@@ -47,15 +47,23 @@ function withAncestors({ backups }: WalArchive, children: readonly BaseBackup[])
   return needed;
 }
 
-/** Returns the backups that outlive `keep_for`: those marked to keep, the monthly ones, and the newest tested one. */
-function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, confirmedMs: number): BaseBackup[] {
-  const intact = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
+/** Returns the first full backup of each month that `keep_monthly` covers. */
+function monthlyBackups(backups: readonly BaseBackup[], keepMonthly: number, confirmedMs: number): BaseBackup[] {
   // Each change of month counts, so that a backup with a wrong date does not displace the first one of that month.
-  const monthly = intact.filter(isFull).filter(({ endedAtMs }, index, fulls) => {
+  return backups.filter(isFull).filter(({ endedAtMs }, index, fulls) => {
     const month = monthOf(endedAtMs);
     const isFirst = month !== monthOf(fulls[index - 1]?.endedAtMs ?? 0);
     return isFirst && keepMonthly > 0 && monthOf(confirmedMs) - month < keepMonthly;
   });
+}
+
+/** Returns the backups that outlive `keep_for`: those marked to keep, the monthly ones, and the newest tested one. */
+function longTermBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, confirmedMs: number): BaseBackup[] {
+  const all = archive.backups.filter(({ isAbandoned }) => !isAbandoned);
+  const intact = intactBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
+  // A damaged monthly backup stays beside its substitute. Its objects may come back, as after a move to a copy, and
+  // deleting it would also remove the warning about it.
+  const monthly = [all, intact].flatMap((backups) => monthlyBackups(backups, keepMonthly, confirmedMs));
   const permanent = archive.backups.filter(({ isKept }) => isKept);
   const newestTested = intact.filter(({ isTested }) => isTested).slice(-1);
   return [...permanent, ...monthly, ...newestTested];

@@ -100,6 +100,13 @@ Deno.test("dueExpiry() keeps what the age, the number, a child, a test or an ope
   assertEquals(expiryOf(full(-40, -30, -20, 0, 1, 2, 3), { ...POLICY, keepMonthly: 3 }), ["-40", "-20", "1"]);
 });
 
+Deno.test("a monthly backup with a missing object stays, and so does the first intact one of its month", () => {
+  const backups = [-20, -15, -10, 20, 21].map((day) => sampleBackup(day));
+  const archive = sampleArchive({ backups, missing: [{ kind: "backup", id: "-20", why: "" }] });
+  const policy = { ...POLICY, keepForMs: 0, keepFull: 1, keepMonthly: 12 };
+  assertEquals(dueExpiry(archive, policy, backupDay(22)), { type: "delete", ids: ["-10"] });
+});
+
 /** Takes a full backup every day, and returns the IDs that remain after each. The clock is wrong for one of them. */
 function retainedByDay(wrongDay: number, errorDays: number): string[][] {
   const policy = { ...POLICY, keepMonthly: 12 };
