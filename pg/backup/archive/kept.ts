@@ -14,11 +14,16 @@ export function keptBackupIds({ backups }: WalArchive): string[] {
   return backups.filter(({ isKept }) => isKept).map(({ id }) => id);
 }
 
+/** Marks one backup as kept. The caller must own the archive. */
+export async function createKeptMark(store: ObjectStore, id: string): Promise<void> {
+  await store.create(`${KEPT_FOLDER}/${id}`, new Uint8Array());
+}
+
 /** Leaves an empty object for each kept backup, and none for any other. The caller must own the archive. */
 export async function updateKeptMarks(store: ObjectStore, archive: WalArchive): Promise<void> {
   const kept = new Set(keptBackupIds(archive));
   const marked = new Set(await store.list(KEPT_FOLDER));
-  for (const id of kept.difference(marked)) await store.create(`${KEPT_FOLDER}/${id}`, new Uint8Array());
+  for (const id of kept.difference(marked)) await createKeptMark(store, id);
   for (const id of marked.difference(kept)) {
     await destroy(`Unmarking backup ${id} as kept`, { kind: "unwanted" }, () => store.remove(`${KEPT_FOLDER}/${id}`));
   }

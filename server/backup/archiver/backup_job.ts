@@ -10,6 +10,7 @@ import {
   type BackupTask,
   type BaseBackup,
   createCatalogEntry,
+  createKeptMark,
   headOfHistory,
   parentForIncremental,
 } from "../../../pg/backup/archive/mod.ts";
@@ -109,6 +110,8 @@ export async function takeBackup(
   };
   if (isKept) backup = { ...backup, isKept };
   await createCatalogEntry(store, archive, backup);
+  // The archive may end as soon as the job has, before the primary next updates the marks.
+  if (isKept) await createKeptMark(store, id);
   // Report success only if the repository is still mounted.
   await repository.confirm();
   const warning = backup.badPage ? `, but contains a corrupt page. ${backup.badPage}` : "";

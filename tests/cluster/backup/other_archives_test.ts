@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -68,5 +68,19 @@ Deno.test("a restored copy with the cluster's name shares its repository", async
       assertNotMatch(await health(), FINDING);
       await run("pgraft archive export /nonexistent --dry-run");
     });
+  });
+});
+
+Deno.test("archive delete names a backup that was kept just before its archive ended", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ size: 1, flags }, async (cluster) => {
+    const { id } = present((await untilRestorable(cluster)).archive, "an archive");
+    await runBackupCtl(cluster, "create final --keep");
+    await runCtl(cluster, "backup off --yes");
+    await runCtl(cluster, `backup setup ${target.path} --yes`);
+    await untilRestorable(cluster);
+    const output = await runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft archive delete ${id} --dry-run`);
+    assertStringIncludes(output, "final");
   });
 });
