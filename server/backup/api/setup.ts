@@ -61,6 +61,11 @@ interface CheckedSetup extends TrialOutcome {
   readonly setsCredentials: boolean;
 }
 
+interface AppliedSetup {
+  readonly version: ConfigVersion;
+  readonly warnings: readonly string[];
+}
+
 /** Checks and commits configuration changes that may concern backups. */
 export class BackupSettings {
   readonly #ha: Ha;
@@ -76,7 +81,7 @@ export class BackupSettings {
     const affectsRepository = change.changes.some(({ name }) => isRepositorySetting(name));
     const checked = affectsRepository ? await this.check(change, { kind: "keep" }) : null;
     if (isDryRun) return change.current;
-    if (checked) return await this.apply(call, change, checked);
+    if (checked) return (await this.apply(call, change, checked)).version;
     return await commitConfigChange(this.#ha.forCall(call), change);
   };
 
@@ -117,7 +122,7 @@ export class BackupSettings {
   }
 
   /** Commits a checked change, waits for it to take effect, and ends the archive that it replaces. */
-  async apply(call: RouteCall, change: CheckedConfigChange, checked: CheckedSetup): Promise<ConfigVersion> {
+  async apply(call: RouteCall, change: CheckedConfigChange, checked: CheckedSetup): Promise<AppliedSetup> {
     const { former, repository, down } = checked;
     const ha = this.#ha.forCall(call);
     const { node } = ha;
@@ -142,8 +147,7 @@ export class BackupSettings {
     }
     await waitUntilApplied(node, checked);
     const notice = archive && endNoticeOf(node, archive, checked);
-    if (notice) await this.#trials.endArchive(former, notice);
-    return version;
+    return { version, warnings: notice ? await this.#trials.endArchive(former, notice) : [] };
   }
 }
 

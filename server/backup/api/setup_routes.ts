@@ -68,10 +68,11 @@ export function backupSetupRoutes(ha: Ha, settings: BackupSettings): Route[] {
       const request = { ...NO_CHANGE, cluster: sharedSettingsOf(node, body), author: call.identity.caller };
       const change = await checkConfigChange(ha.forCall(call), request);
       const checked = await settings.check(change, credentialsChangeOf(body));
-      if (!isDryRun) await settings.apply(call, change, checked);
+      const applied = isDryRun ? null : await settings.apply(call, change, checked);
 
       const down = checked.down.map((id) => node.nameOf(id));
-      return { ...settingsToJson(node, checked.setup), unreachable_nodes: down, warnings: checked.warnings };
+      const warnings = [...checked.warnings, ...applied?.warnings ?? []];
+      return { ...settingsToJson(node, checked.setup), unreachable_nodes: down, warnings };
     },
   });
 }

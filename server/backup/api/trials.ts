@@ -19,6 +19,9 @@ import type { Trial, TrialResult } from "../repository/trial.ts";
 const CHECK_TIMEOUT_MS = 20_000;
 const REPLY_TIMEOUT_MS = CHECK_TIMEOUT_MS + 5000;
 
+const END_NOT_RECORDED =
+  "The previous backup repository could not be marked as ended. Do not restore to latest from it: " +
+  "the restore would lack all later commits, and would not say so";
 const NO_ATOMIC_CREATE = "This storage does not support atomic create-if-absent. " +
   "If this cluster and a copy of it acquire the archive simultaneously, both can write to it for one round of " +
   "uploads or deletions";
@@ -139,19 +142,22 @@ export class RepositoryTrials {
 
   /**
    * Has one node write an end notice to the former repository, so that a restore from there is not mistaken for the
-   * latest state. A failure is only logged, because that repository may no longer exist.
+   * latest state. A failure is only a warning, because that repository may no longer exist.
    *
    * @param setup The settings with which the former repository is reached.
+   * @returns The warnings for the operator.
    */
-  async endArchive(setup: BackupSetup, notice: EndNotice): Promise<void> {
+  async endArchive(setup: BackupSetup, notice: EndNotice): Promise<string[]> {
     const id = archivingMembers(this.#ha.state()).find((candidate) => !this.#isDown(candidate)) ?? this.#ha.node.id;
     try {
       const { why } = await this.#call.ask(id, { setup, probe: "", step: notice });
       if (why !== null) throw new Error(why);
+      return [];
     } catch (error) {
       LOG.warning("archive_end_not_recorded", "Could not mark the archive in the previous backup repository as ended", {
         reason: messageOf(error),
       });
+      return [END_NOT_RECORDED];
     }
   }
 

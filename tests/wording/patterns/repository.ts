@@ -6,6 +6,7 @@ export const REPOSITORY = {
   connectionDropped: "closed the connection",
   damagedOrForged: /is corrupted or forged/,
   differsBetweenNodes: /^The nodes are using different/,
+  endNotRecorded: /could not be marked as ended/,
   foreignObject: "code=repository_object_unknown",
   formatTooNew: /require pgraft 0\.7\.0 or later/,
   formatTooOld: /has backup format 1/,
