@@ -4,7 +4,6 @@
  *
  * @module
  */
-import { prepareMove } from "../../../pg/backup/archive/mod.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import type { ServingInstance } from "../member.ts";
 import { beginArchive } from "./lifecycle.ts";
@@ -21,7 +20,7 @@ export async function moveArchive({ member, monitor }: ArchiverContext, serving:
   if (copy === null) return;
 
   const { repository, location } = copy;
-  const move = await prepareMove(repository.archive(archive.id), archive);
+  const move = await repository.archive(archive.id).run("prepare_move", { archive });
   // An unmounted directory looks like a copy without backups.
   await repository.confirm();
   if (move === null) return await beginArchive(member, serving, { ...location, marker: archive.marker });

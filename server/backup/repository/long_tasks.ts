@@ -10,6 +10,7 @@
 import {
   auditArchive,
   type AuditDepth,
+  prepareMove,
   type ReadWalRange,
   removeArchive,
   removeBackupObjects,
@@ -39,6 +40,7 @@ const LONG_TASKS = {
   find_defects: findDefects,
   restore_as_test: restoreAsTest,
   audit: ({ store }: TaskContext, { archive, readWal, depth }: Audit) => auditArchive(store, archive, readWal, depth),
+  prepare_move: ({ store }: TaskContext, { archive }: OnArchive) => prepareMove(store, archive),
   remove_backup: ({ store }: TaskContext, { id }: { readonly id: string }) => removeBackupObjects(store, id),
   remove_expired_wal: ({ store }: TaskContext, { archive }: OnArchive) => removeExpiredWal(store, archive),
   remove_archive: ({ store }: TaskContext, { backupIds }: { readonly backupIds: readonly string[] }) =>
