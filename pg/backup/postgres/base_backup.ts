@@ -10,7 +10,7 @@
  * @module
  */
 import { join } from "node:path";
-import { forEachInParallel, type Lsn, pause } from "../../../base/mod.ts";
+import { forEachInParallel, type Lsn, RateLimiter } from "../../../base/mod.ts";
 import {
   type BackupFile,
   CLOCK,
@@ -33,8 +33,6 @@ import { concurrencyOf, runDataTask, type TaskContext } from "./tasks.ts";
 const INCREMENTAL_FACTOR = 16;
 /** Starting a backup waits for a checkpoint. */
 const STATEMENT_TIMEOUT_MS = 3_600_000;
-/** After a stall, the rate limit allows a burst of this length. */
-const MAX_BURST_MS = 1000;
 
 /** Returns no rows on a server with a nonstandard page or file size, which disables all handling of single pages. */
 const DATABASES_QUERY = `
@@ -115,17 +113,6 @@ function* planTasks(
   yield ranges;
 }
 
-/** Returns a function that concurrent tasks call after each read. It pauses them to keep their total rate in bounds. */
-function createThrottle(maxRate: number, signal: AbortSignal): (readBytes: number) => Promise<void> {
-  let resumeAtMs = CLOCK.nowMs();
-  return async (readBytes) => {
-    if (maxRate === 0) return;
-    const nowMs = CLOCK.nowMs();
-    resumeAtMs = Math.max(resumeAtMs, nowMs - MAX_BURST_MS) + 1000 * readBytes / maxRate;
-    if (resumeAtMs > nowMs) await pause(CLOCK, resumeAtMs - nowMs, signal);
-  };
-}
-
 /**
  * Stores the listed files, and returns their sizes as they were read.
  *
@@ -141,7 +128,7 @@ async function storeParts(
   const sizes = new Map<string, number>();
   const advance = startProgress("Copying", totalBytesOf(listed), onProgress);
   let parts = 0;
-  const throttle = createThrottle(maxRate, signal);
+  const limiter = new RateLimiter(CLOCK, () => maxRate);
   let firstBadPage: string | null = null;
 
   const copy = async (ranges: readonly FileRange[]): Promise<void> => {
@@ -162,7 +149,7 @@ async function storeParts(
       firstBadPage ??= badPage;
       advance(readBytes);
 
-      await throttle(readBytes);
+      await limiter.admit(readBytes, signal);
       ranges = rest;
     }
   };
