@@ -175,8 +175,8 @@ Deno.test("a second crash during recovery loses nothing", async () => {
     });
     const store = scriptStore(files);
     await store.open(TEST_IDENTITY);
-    const mended = halfway.splice(0);
-    for (const [step, each] of mended.entries()) {
+    const repaired = halfway.splice(0);
+    for (const [step, each] of repaired.entries()) {
       await assertSurvives(each, allowed(moment), `moment ${at}, mend ${step}`);
     }
     await store.close();

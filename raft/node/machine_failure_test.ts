@@ -78,14 +78,14 @@ Deno.test("a machine that throws stops its node before the entry, which is named
     assertEquals(second?.code, "apply_failed");
 
     fault.ids = [];
-    const mended = await restartGroupNode(group, 1);
-    await untilGroup(group, "it goes on from there", () => nodeHasKey(mended, "poison"));
-    assert(nodeHasKey(mended, "before"));
-    await putAll(mended, ["after"]);
+    const restarted = await restartGroupNode(group, 1);
+    await untilGroup(group, "it goes on from there", () => nodeHasKey(restarted, "poison"));
+    assert(nodeHasKey(restarted, "before"));
+    await putAll(restarted, ["after"]);
   });
 });
 
-Deno.test("a follower whose machine throws stops alone, and catches up once it is mended", async () => {
+Deno.test("a follower whose machine throws stops alone, and catches up once it is fixed", async () => {
   await withFault(3, throwsInApply, async (group, fault) => {
     const leader = await groupLeader(group);
     const broken = await followerOf(group);
@@ -97,11 +97,11 @@ Deno.test("a follower whose machine throws stops alone, and catches up once it i
     await putAll(leader, keysOf("without", 20));
 
     fault.ids = [];
-    const mended = await restartGroupNode(group, broken.id);
+    const restarted = await restartGroupNode(group, broken.id);
     const keys = [...keysOf("meanwhile", 20), ...keysOf("without", 20)];
-    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(mended, key)));
+    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(restarted, key)));
     assertEquals(
-      await mended.server.read(() => mended.machine.digest()),
+      await restarted.server.read(() => restarted.machine.digest()),
       await leader.server.read(() => leader.machine.digest()),
     );
   });
@@ -141,7 +141,7 @@ Deno.test("a machine that throws in its snapshot stops its node, and nothing is 
     const index = present(last, "the entry").index;
     assertMatch(error?.message ?? "", RAFT.snapshotFailed(index));
     fault.ids = [];
-    const mended = await restartGroupNode(group, 1);
-    await untilGroup(group, "all of it", () => nodeHasKey(mended, "before"));
+    const restarted = await restartGroupNode(group, 1);
+    await untilGroup(group, "all of it", () => nodeHasKey(restarted, "before"));
   });
 });

@@ -138,14 +138,14 @@ async function repairBackup(
  * Lists the repository, repairs what it can, and returns what is still missing. Only the primary may run this, after
  * its first upload on its timeline, and never concurrently with the removal of expired objects.
  *
- * @returns The remaining defects in `missing`, and the WAL that was uploaded again in `mended`.
+ * @returns The remaining defects in `missing`, and the WAL that was uploaded again in `reuploaded`.
  */
 export async function auditArchive(
   store: ObjectStore,
   archive: WalArchive,
   readWal: ReadWalRange,
   depth: AuditDepth,
-): Promise<{ readonly missing: Defect[]; readonly mended: WalSpan[] }> {
+): Promise<{ readonly missing: Defect[]; readonly reuploaded: WalSpan[] }> {
   await removeLateBackups(store, archive);
   // The inventory finds WAL through the index, so the index is repaired first.
   await repairWalIndex(store, archive);
@@ -170,5 +170,5 @@ export async function auditArchive(
     ...hole,
     why: `The WAL from ${formatLsn(hole.fromLsn)} to ${formatLsn(hole.toLsn)} is missing`,
   }));
-  return { mended: repaired, missing: [...missing, ...defectsOfHoles(archive, remaining)] };
+  return { reuploaded: repaired, missing: [...missing, ...defectsOfHoles(archive, remaining)] };
 }

@@ -189,7 +189,7 @@ function applyPrimaryChange(
     case "trouble":
       return { ...archive, trouble: change.why };
     case "audit": {
-      const reuploaded = change.mended;
+      const { reuploaded } = change;
       const isRepaired = (defect: Defect): boolean =>
         defect.kind === "wal" &&
         reuploaded.some(({ fromLsn, toLsn }) => fromLsn === defect.fromLsn && toLsn === defect.toLsn);

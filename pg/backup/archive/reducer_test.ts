@@ -37,7 +37,7 @@ Deno.test("a refused archive command says why, and changes nothing", async (t) =
       type: "audit",
       atMs: 1,
       missing: [],
-      mended: [],
+      reuploaded: [],
     }],
     ["advance a closed archive", { closedBy: "lost_claim" }, advance],
     ["resume a closed archive", { closedBy: "recovery" }, { type: "resume", epoch: 2, history: [] }],

@@ -336,7 +336,7 @@ export type PrimaryArchiveChange =
     readonly atMs: number;
     readonly missing: readonly Defect[];
     /** The WAL that the audit has uploaded again. */
-    readonly mended: readonly WalSpan[];
+    readonly reuploaded: readonly WalSpan[];
     readonly others?: readonly OtherArchive[];
   }
   /** Assigns the waiting job to a node. */

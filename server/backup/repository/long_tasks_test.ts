@@ -165,7 +165,7 @@ Deno.test("an audit in a worker repairs WAL with the bytes that its parent reads
     const wal = new Uint8Array(ARCHIVE.position.lsn).fill(7);
     const readWal = (): Promise<Bytes> => Promise.resolve(wal);
     const result = await run("audit", { archive: ARCHIVE, readWal, depth: "full" });
-    assertEquals(result, { missing: [], mended: [{ fromLsn: 0, toLsn: wal.length }] });
+    assertEquals(result, { missing: [], reuploaded: [{ fromLsn: 0, toLsn: wal.length }] });
     const [key = ""] = await listWalKeys(join(root, "a"));
     assertEquals(await store.read(key), wal);
     assert(logging.recent().some(({ message }) => message.includes(REPOSITORY.foreignObject)));

@@ -779,7 +779,7 @@ Deno.test("a hundred abandoned slots make five findings, and do not hide a lost 
   assertEquals(gauge.map(({ value }) => value), [1, 4]);
 });
 
-Deno.test("a finding keeps its time while its numbers change or a measurement is missing, but not after it was mended", () => {
+Deno.test("a finding keeps its time while its numbers change or a measurement is missing, but not after it was fixed", () => {
   const findings = new Findings();
   const since = (seconds: number, lagBytes: number): number | undefined =>
     findings.of(factsWith({ nowMs: seconds * 1000, member: { lag_bytes: lagBytes } }))[0]?.since_ms;
