@@ -13,6 +13,7 @@ import {
   untilTrouble,
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
+import { makeTestTarget, runBackupCtl, untilRestorable, withRestoredCluster } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -237,6 +238,32 @@ Deno.test("a snapshot of the primary seeds a clone, as the data directory or as 
       await cluster.settled();
     }
   }));
+
+Deno.test("after a restore, a node of the old cluster seeds its clone with its former data", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.encryptedFlags, "backup-test-interval": "0" };
+  const formerData = join(target.root, "former");
+  await withPgCluster({ size: 1, flags }, async (cluster) => {
+    await untilRestorable(cluster);
+    await createBigTable(cluster);
+    await runBackupCtl(cluster, "create --full");
+    await cluster.node(1).kill();
+    await Deno.rename(cluster.node(1).dataDir, formerData);
+  });
+
+  await withRestoredCluster({ size: 1, flags }, "pgraft restore --to latest", async (cluster) => {
+    await cluster.settled();
+    const standby = await cluster.add(2);
+    await cluster.settled();
+    await standby.kill();
+    await Deno.remove(standby.dataDir, { recursive: true });
+    await Deno.rename(formerData, `${standby.dataDir}.pgraft-new`);
+    standby.restart();
+    assertGreater(await untilCloneSaves(standby), 90 * MB);
+    await cluster.settled();
+    assertEquals(await valueOn(standby, "select count(*) from big"), "12800");
+  });
+});
 
 test("a clone stops before the disk is full, names the space that it needs, and resumes when that is free", () =>
   withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
