@@ -5,7 +5,7 @@
  */
 import { quoteIdentifier } from "../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
-import { type Connections, sqlStateOf } from "../instance/mod.ts";
+import { type Connections, type RelationList, sqlStateOf } from "../instance/mod.ts";
 
 export const CATALOG_TIMEOUT = { timeoutMs: 60_000 };
 /** The databases that accept connections. A connection limit of -2 marks an interrupted DROP DATABASE. */
@@ -43,17 +43,23 @@ where plugin is not null and pg_catalog.current_setting('server_version_num')::i
 const EXTENSIONS = "select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'";
 
 /**
- * User tables, materialized views, indexes and TOAST tables, each as "PATH NAME". A name in a SQL_ASCII database may
- * not be valid UTF-8, so the OID is shown instead.
+ * User tables, materialized views, indexes and TOAST tables, in one row with a line "PATH NAME" for each. A concurrently
+ * dropped relation has no path, and is left out. A name in a SQL_ASCII database may not be valid UTF-8, so the OID is
+ * shown instead.
  */
 const USER_RELATIONS = `
-select 'relation', pg_catalog.concat(
-  pg_catalog.pg_relation_filepath(oid),
-  ' ',
-  case
-    when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid
-    else oid::pg_catalog.regclass::pg_catalog.text
-  end)
+select 'relations', pg_catalog.string_agg(
+  pg_catalog.pg_relation_filepath(oid) || pg_catalog.translate(
+    pg_catalog.format(
+      ' %s in the database %s',
+      case
+        when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid
+        else oid::pg_catalog.regclass::pg_catalog.text
+      end,
+      pg_catalog.current_database()),
+    pg_catalog.chr(10),
+    ' '),
+  pg_catalog.chr(10))
 from pg_catalog.pg_class
 where relkind in ('r', 'm', 'i', 't') and (oid >= ${FIRST_USER_OID} or oid in (${LARGE_OBJECT_OIDS}))`;
 
@@ -76,12 +82,12 @@ export const SETTING_NAMES = "select pg_catalog.lower(name) as name from pg_cata
 export interface DatabaseInventory {
   readonly libraries: ReadonlySet<string>;
   readonly extensions: ReadonlySet<string>;
-  /** Maps the path of each user relation's first file to a description for messages. */
-  readonly relations: ReadonlyMap<string, string>;
+  /** The user relations, each with a description for messages. */
+  readonly relations: RelationList;
 }
 
 interface InventoryRow {
-  readonly kind: "library" | "extension" | "relation";
+  readonly kind: "library" | "extension" | "relations";
   readonly name: string;
 }
 
@@ -100,7 +106,7 @@ export async function queryNames(connections: Connections, query: string, databa
 export async function readInventory(connections: Connections): Promise<DatabaseInventory> {
   const libraries = new Set<string>();
   const extensions = new Set<string>();
-  const relations = new Map<string, string>();
+  const relations: RelationList[] = [];
 
   for (const database of await queryNames(connections, DATABASES)) {
     for (const { kind, name } of await readInventoryRows(connections, database)) {
@@ -111,16 +117,13 @@ export async function readInventory(connections: Connections): Promise<DatabaseI
         case "extension":
           extensions.add(name);
           break;
-        case "relation": {
-          const [path = ""] = name.split(" ", 1);
-          // A concurrently dropped relation has no path.
-          if (path !== "") relations.set(path, `${name.slice(path.length + 1)} in the database ${database}`);
+        case "relations":
+          relations.push(name);
           break;
-        }
       }
     }
   }
-  return { libraries, extensions, relations };
+  return { libraries, extensions, relations: relations.join("\n") };
 }
 
 async function readInventoryRows(connections: Connections, database: string): Promise<InventoryRow[]> {

@@ -76,7 +76,8 @@ export async function runPgUpgrade(
   // would miss any change that the old server has made since.
   const changedPath = await runInThread("findChangedRelation", { oldDir, newDir, fromLsn: checkpointLsn });
   if (changedPath === null) return output;
-  const relation = relationNames.get(changedPath) ?? `The relation in ${changedPath}`;
+  const [, relation = `The relation in ${changedPath}`] =
+    new RegExp(`^${RegExp.escape(changedPath)} (.+)`, "m").exec(relationNames) ?? [];
   throw new Error(
     `${relation} was changed during pg_upgrade, so the standbys would differ from the primary. ` +
       "Remove the library that modifies the relation from shared_preload_libraries during the upgrade",

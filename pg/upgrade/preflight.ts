@@ -94,9 +94,8 @@ export async function checkTablespaces({ data, newBinaries }: UpgradeContext): P
 }
 
 /** Checks that copies of the catalogs fit on the disk. User relations are linked, and need no space. */
-export async function checkDiskSpace({ data }: UpgradeContext, inventory: DatabaseInventory): Promise<void> {
-  const userRelations = new Set(inventory.relations.keys());
-  const catalogBytes = await runInThread("measureUnlinkedFiles", { dataDir: data.path, userRelations });
+export async function checkDiskSpace({ data }: UpgradeContext, { relations }: DatabaseInventory): Promise<void> {
+  const catalogBytes = await runInThread("measureUnlinkedFiles", { dataDir: data.path, relations });
   const neededBytes = SPARE_BYTES + CATALOG_COPIES * catalogBytes;
   // If the free space is unknown, the check fails rather than risk a full disk during the downtime.
   const freeBytes = await data.diskFreeBytes() ?? 0;

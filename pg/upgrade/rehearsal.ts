@@ -151,7 +151,7 @@ async function copyCatalogs(
     openBackup: (requests, attempt) => {
       const { frames, ended } = sendBackup(data, connections, {
         openRequests: (sending) => chunksOf({ body: requests }, sending),
-        sparseRelations: new Set(relations.keys()),
+        sparseRelations: relations,
       });
       senders.spawn(() => ended);
       return chunksOf({ body: frames }, attempt);

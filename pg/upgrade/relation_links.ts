@@ -9,7 +9,15 @@
  */
 import { basename, dirname, join } from "node:path";
 import { forEachInParallel, listNames } from "../../base/mod.ts";
-import { type BackupListing, dataMajor, listBackup, relationOf, totalBytesOf } from "../instance/mod.ts";
+import {
+  type BackupListing,
+  dataMajor,
+  listBackup,
+  pathsOfRelations,
+  type RelationList,
+  relationOf,
+  totalBytesOf,
+} from "../instance/mod.ts";
 
 /** How many file operations an upgrade runs concurrently. */
 export const MAX_OPEN_FILES = 16;
@@ -22,9 +30,6 @@ export interface UpgradeDirectoryPair {
   readonly oldDir: string;
   readonly newDir: string;
 }
-
-/** Some relations, one on each line. Unlike an array, one string passes between threads quickly. */
-export type RelationList = string;
 
 /** Maps a subdirectory of the new data directory to the old one. Only a tablespace's version directory differs. */
 async function findOldSubdirectory(oldDir: string, directory: string): Promise<string> {
@@ -71,8 +76,9 @@ export async function listTransfer(
 
 /** The size of the files that do not belong to user relations, and that pg_upgrade therefore recreates. */
 export async function measureUnlinkedFiles(
-  { dataDir, userRelations }: { readonly dataDir: string; readonly userRelations: ReadonlySet<string> },
+  { dataDir, relations }: { readonly dataDir: string; readonly relations: RelationList },
 ): Promise<number> {
+  const userRelations = pathsOfRelations(relations);
   const { files } = await listBackup(dataDir);
   return totalBytesOf(files.filter(({ path }) => !userRelations.has(relationOf(path) ?? "")));
 }

@@ -28,12 +28,13 @@ import {
   makeDirectories,
   readControl,
   readPieces,
+  type RelationList,
   SEGMENT_FILE_NAME,
   segmentOf,
   walSegmentName,
   writePieces,
 } from "../instance/mod.ts";
-import { MAX_OPEN_FILES, type RelationList } from "./relation_links.ts";
+import { MAX_OPEN_FILES } from "./relation_links.ts";
 import { runInThread } from "./threads.ts";
 
 /** How many bytes of a file a piece holds at most. */

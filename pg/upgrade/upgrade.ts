@@ -66,7 +66,7 @@ export interface Preparation {
 export class MajorUpgrade {
   readonly #directories: UpgradeDirectories;
   /** The relations as of the last `prepare()`, for error messages while the server is stopped. */
-  #relationNames: DatabaseInventory["relations"] = new Map();
+  #relationNames: DatabaseInventory["relations"] = "";
 
   constructor(
     private readonly data: DataDir,

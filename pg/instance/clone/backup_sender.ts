@@ -25,7 +25,7 @@ import { HISTORY_FILE_NAME, listWalFiles, segmentOf, walSegmentName } from "../w
 import { startBackup, type StartedBackup } from "./backup_mode.ts";
 import { BackupFormatError, readControlFile, readPieces } from "./file_pieces.ts";
 import { decodeDataFrames, FrameWriter } from "./frames.ts";
-import { DATA_PAGE_BYTES } from "./pages.ts";
+import { DATA_PAGE_BYTES, type RelationList } from "./pages.ts";
 import {
   BATCH_BYTES,
   type CheckedLsn,
@@ -69,7 +69,7 @@ export interface SendOptions {
   /** Limits the reads of data files. */
   readonly limiter?: RateLimiter;
   /** The relations of which only the file sizes are copied. */
-  readonly sparseRelations?: ReadonlySet<string>;
+  readonly sparseRelations?: RelationList;
 }
 
 /** A backup that is being sent. */
@@ -179,7 +179,7 @@ class BackupSender {
 
   async #send(backup: RunningBackup): Promise<void> {
     const { path: dataDir, options: { binaries, secretPaths = [] } } = this.data;
-    const { sparseRelations = new Set<string>() } = this.options;
+    const { sparseRelations = "" } = this.options;
     const { data: plan, totalBytes } = await this.#threads.call("planClone", { dataDir, secretPaths, sparseRelations });
     this.#threads.maxThreads = threadCountFor(totalBytes);
     await this.output.send({ type: "begin", systemId: backup.systemId, major: binaries.major }, plan.slice());

@@ -41,6 +41,17 @@ export function relationOf(path: string): string | null {
   return join(dirname(path), filenode);
 }
 
+/**
+ * Some relations, one on each line: the path of its first file, and optionally a space and a description. Unlike an
+ * array, one string costs Raft's thread almost nothing to receive and to pass to another thread.
+ */
+export type RelationList = string;
+
+/** The paths in a list, as {@linkcode relationOf} returns them. */
+export function pathsOfRelations(list: RelationList): Set<string> {
+  return new Set(list.split("\n").flatMap((line) => line === "" ? [] : line.split(" ", 1)));
+}
+
 /** Returns the database's OID if a file is the main fork of one of its relations, and null otherwise. */
 export function databaseOfMainFork(path: string): string | null {
   const [, database = null, fork] = RELATION.exec(path) ?? [];

@@ -11,7 +11,7 @@ import { InstanceError } from "../host/errors.ts";
 import { CONTROL_FILE } from "../host/layout.ts";
 import { openIfExistsSync, readAtSync } from "./file_pieces.ts";
 import { listBackup, totalBytesOf } from "./listing.ts";
-import { findBadPage, firstCheckedBlock, relationOf } from "./pages.ts";
+import { findBadPage, firstCheckedBlock, pathsOfRelations, type RelationList, relationOf } from "./pages.ts";
 import {
   BATCH_BYTES,
   blockCount,
@@ -35,7 +35,7 @@ interface PlanRequest {
   readonly dataDir: string;
   readonly secretPaths: readonly string[];
   /** The relations of which only the file sizes are copied. */
-  readonly sparseRelations: ReadonlySet<string>;
+  readonly sparseRelations: RelationList;
 }
 
 /** Lists the files, and returns the encoded plan. pg_control is not in it, because it is sent last. */
@@ -43,9 +43,10 @@ export async function planClone(
   { dataDir, secretPaths, sparseRelations }: PlanRequest,
 ): Promise<{ readonly data: Uint8Array<ArrayBuffer>; readonly totalBytes: number }> {
   const { files, ...layout } = await listBackup(dataDir, secretPaths);
+  const sparsePaths = pathsOfRelations(sparseRelations);
   const { sparse = [], copied = [] } = Object.groupBy(
     files.filter(({ path }) => path !== CONTROL_FILE),
-    ({ path }) => sparseRelations.size > 0 && sparseRelations.has(relationOf(path) ?? "") ? "sparse" : "copied",
+    ({ path }) => sparsePaths.size > 0 && sparsePaths.has(relationOf(path) ?? "") ? "sparse" : "copied",
   );
   return { data: encodePlan({ ...layout, sparseFiles: sparse }, copied), totalBytes: totalBytesOf(copied) };
 }
