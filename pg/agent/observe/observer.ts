@@ -28,6 +28,9 @@ import { SystemCheck } from "./system_check.ts";
 /** SQLSTATE cannot_connect_now: the server starts, stops or has crashed. */
 const CANNOT_CONNECT_NOW = "57P03";
 
+/** Replay that stays in one segment for this long may be waiting for WAL. */
+const REPLAY_REST_MS = 1000;
+
 const WARM_STANDBY = "PostgreSQL is not accepting connections: hot standby was disabled after " +
   "repeated startup failures";
 const SNAPSHOT_PENDING = "PostgreSQL is not accepting connections yet: waiting for a transaction with more than 64 " +
@@ -268,6 +271,10 @@ export class Observer {
     // A server that has already qualified as a standby does not need its WAL examined again.
     const isKnownStandby = mayBeStandby && this.ctx.server?.kind === "standby";
     if (!isKnownStandby) {
+      if (!mayBeStandby && this.#maySearchLater()) {
+        this.standby.pauseSearch();
+        return startingServer(outside, null);
+      }
       const end = await this.#endOfIdleServer(pid);
       const isConsistent = end !== null && !end.isShort;
       if (!mayBeStandby || !isConsistent) return startingServer(outside, end);
@@ -282,6 +289,17 @@ export class Observer {
     this.#exit.watch(pid);
     const why = this.#symptoms.isWarm ? WARM_STANDBY : SNAPSHOT_PENDING;
     return await this.#standbyFromOutside(pid, outside, why);
+  }
+
+  /**
+   * Whether the search for the end of WAL is incomplete, and replay is advancing. Both read the same WAL, so the search
+   * would only take CPU time from replay. It is needed if replay comes to rest before the server admits sessions.
+   */
+  #maySearchLater(): boolean {
+    const { view } = this.ctx;
+    if (view?.server.kind !== "starting") return false;
+    const { end, replayLsn } = view.server;
+    return end === undefined && replayLsn !== undefined && view.elapsed.noProgressMs < REPLAY_REST_MS;
   }
 
   /** The end of WAL of a stopped or starting server; null if it is not searched for, or not found yet. */

@@ -191,6 +191,11 @@ export class Standby {
     return end === "reading" ? null : end;
   }
 
+  /** Records that this observation has not continued the search, so that the next one is not due at once. */
+  pauseSearch(): void {
+    this.#isScanningWal = false;
+  }
+
   /**
    * The frozen view of a standby that this agent is promoting; null for any other. The new timeline is in the files
    * before recovery ends. That must not look like a promotion without a grant.
