@@ -6,7 +6,7 @@
  *
  * @module
  */
-import type { Lsn } from "../../../base/mod.ts";
+import { freeNow, type Lsn } from "../../../base/mod.ts";
 import {
   type BackupFile,
   DATA_PAGE_BYTES,
@@ -140,6 +140,7 @@ export async function storePart(store: ObjectStore, task: StoreTask, signal: Abo
   }
 
   await store.create(key, encodePart(buffer, part.bytes, part.pieces));
+  freeNow(readBuffer);
   SPARE_BUFFERS.push(new WeakRef(buffer));
   return { files, readBytes, badPage, rest };
 }

@@ -15,7 +15,7 @@ import { damagedObject, type Envelopes } from "./envelope.ts";
 
 /** Compression yields after each block, because it runs on the node's event loop if no worker can be started. */
 const BLOCK_BYTES = 512 * 1024;
-const ZSTD = { params: { [constants.ZSTD_c_compressionLevel]: 1 }, chunkSize: 64 * 1024 };
+const ZSTD_PARAMS = { [constants.ZSTD_c_compressionLevel]: 1 };
 const FORMAT = 1;
 const CRC_OFFSET = 1;
 const CONTENT_LENGTH_OFFSET = 5;
@@ -30,24 +30,36 @@ export interface ObjectEncoding {
   readonly envelopes: Envelopes;
 }
 
+/** Encodes a frame, in a buffer of its own. */
 async function pack(name: string, content: Bytes, compress: boolean): Promise<Bytes> {
-  const blocks: Uint8Array[] = [];
+  const maxBytes = FRAME_HEADER_BYTES + UINT32_BYTES * Math.ceil(content.length / BLOCK_BYTES) + content.length;
+  // Only the part that is returned gets written, and touches memory.
+  const frame = Buffer.allocUnsafeSlow(maxBytes);
+  let frameOffset = FRAME_HEADER_BYTES;
   let crc = crc32(name);
   for (let offset = 0; offset < content.length; offset += BLOCK_BYTES) {
     if (offset > 0) await setImmediate();
     const block = content.subarray(offset, offset + BLOCK_BYTES);
-    const compressed = compress ? zstdCompressSync(block, ZSTD) : block;
+    const compressed = compress
+      ? zstdCompressSync(block, { params: ZSTD_PARAMS, chunkSize: chunkSizeFor(block) })
+      : block;
     const stored = compressed.length < block.length ? compressed : block;
-    blocks.push(uint32(stored.length), stored);
+    frameOffset = frame.writeUInt32BE(stored.length, frameOffset);
+    frame.set(stored, frameOffset);
+    frameOffset += stored.length;
+    // Free only large buffers early. A small one may be shared with others.
+    if (compress && compressed.buffer.byteLength > BLOCK_BYTES) freeNow(compressed as Bytes);
     crc = crc32(block, crc);
   }
-  return Buffer.concat([Uint8Array.of(FORMAT), uint32(crc), uint32(content.length), ...blocks]);
+  frame.writeUInt8(FORMAT);
+  frame.writeUInt32BE(crc, CRC_OFFSET);
+  frame.writeUInt32BE(content.length, CONTENT_LENGTH_OFFSET);
+  return frame.subarray(0, frameOffset);
 }
 
-function uint32(value: number): Buffer {
-  const bytes = Buffer.alloc(UINT32_BYTES);
-  bytes.writeUInt32BE(value);
-  return bytes;
+/** An output size that holds a block in either form, so that zlib allocates one buffer and copies nothing. */
+function chunkSizeFor(block: Bytes): number {
+  return block.length + 64;
 }
 
 /** Decodes a frame. Throws if it is malformed, or was written under another name. */
@@ -70,7 +82,7 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
     // A block is stored compressed only if that made it shorter, so its length tells which form it has.
     const plain = stored.length === block.length
       ? stored
-      : zstdDecompressSync(stored, { chunkSize: block.length + 64, maxOutputLength: block.length });
+      : zstdDecompressSync(stored, { chunkSize: chunkSizeFor(block), maxOutputLength: block.length });
     block.set(plain);
     // Free only full blocks early. A small result may share its buffer with others.
     if (plain !== stored && plain.length === BLOCK_BYTES) freeNow(plain as Bytes);
@@ -91,7 +103,10 @@ export function withEncoding(
     list: store.list,
     remove: store.remove,
     async create(name, content): Promise<"created" | "exists"> {
-      const bytes = await envelopes.wrap(name, await pack(name, content, compress));
+      const frame = await pack(name, content, compress);
+      const bytes = await envelopes.wrap(name, frame);
+      // Leaving large buffers to the garbage collector costs a third of a backup's CPU time.
+      freeNow(frame);
       onStored?.(bytes.length);
       return await store.create(name, bytes);
     },
