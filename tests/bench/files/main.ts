@@ -53,6 +53,9 @@ function backupCommand(words: string): Operation["run"] {
 async function cloneSecondNode(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "config set postgresql.clone_max_rate=1TB");
   const { agent } = await cluster.add(2);
+  await until(async () => (await agent.client.request("GET", "/livez")).kind === "ok" || null, {
+    what: "the new node listens",
+  });
   const hasCloned = (): true | null => agent.output().includes("code=clone_completed") || null;
   const run = (): Promise<unknown> =>
     until(hasCloned, { what: "the clone", timeoutMs: 1000 * OPERATION_TIMEOUT_SECONDS });
