@@ -15,6 +15,8 @@ import { findProgram, runTool } from "../../kits/programs.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
 import { formatFigure, median } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
+import { createOrders } from "../measure/orders.ts";
+import { readLinkBytes } from "../measure/usage.ts";
 
 const USAGE = `Usage: deno task bench clone [options]
 
@@ -27,7 +29,6 @@ const MB = 1024 * 1024;
 const BLOCK_BYTES = 64 * 1024;
 const CHANGED_SHARE = 0.01;
 const REPLAYED_MB = 200;
-const ROWS_PER_MB = 3900;
 const LONG = { timeoutMs: 3_600_000, longestPauseMs: 10 };
 
 interface Site {
@@ -35,23 +36,6 @@ interface Site {
   readonly primary: PgNode;
   readonly standby: PgNode;
   readonly databaseBytes: number;
-}
-
-async function fill(primary: PgNode, table: string, megabytes: number): Promise<void> {
-  const statements = [
-    `create table ${table} as select id, (random() * 1e6)::int as customer, now() - random() * interval '1 year' as at,
-      (random() * 900)::numeric(9, 2) as total, md5(id::text) as reference,
-      jsonb_build_object('item', id % 9973, 'note', repeat(md5((id % 5000)::text), 3)) as details
-    from generate_series(1, ${Math.round(megabytes * ROWS_PER_MB)}) as id`,
-    `alter table ${table} add primary key (id)`,
-    `vacuum freeze ${table}`,
-    "checkpoint",
-  ];
-  for (const statement of statements) await primary.query(statement, LONG.timeoutMs);
-}
-
-function readLinkBytes(): number {
-  return Number(/\blo:\s*(\d+)/.exec(Deno.readTextFileSync("/proc/net/dev"))?.[1]);
 }
 
 /** Waits for a log event of the node's current process, and returns its time. */
@@ -124,7 +108,7 @@ async function rebuildReplayed(site: Site): Promise<void> {
   const { cluster, primary, standby } = site;
   standby.restart();
   await cluster.settled(LONG.timeoutMs);
-  await fill(primary, "replayed", REPLAYED_MB);
+  await createOrders(primary, "replayed", REPLAYED_MB);
   const { rows: [[tableBytes, lsn] = []] } = await primary.query(
     "select pg_total_relation_size('replayed'), pg_current_wal_lsn()",
   );
@@ -171,7 +155,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     const { primary } = await cluster.settled();
     const standby = present((await cluster.standbys())[0], "a standby");
     await standby.kill();
-    await fill(primary, "orders", Number(given.mb ?? 3000));
+    await createOrders(primary, "orders", Number(given.mb ?? 3000));
     const site = { cluster, primary, standby, databaseBytes: totalBytesOf((await listBackup(primary.dataDir)).files) };
     print(`The database has ${formatFigure(site.databaseBytes / MB)} MB.`);
     await compareFirstCopies(site, Number(given.rounds ?? 3));

@@ -54,6 +54,17 @@ function parseResidentBytes(status: string): number {
   return Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]) * KB;
 }
 
+/** The CPU time that all processes and the kernel have used since the machine was started. */
+export function readMachineCpuSeconds(): number {
+  const [user = 0, nice = 0, system = 0] = Deno.readTextFileSync("/proc/stat").split(/\s+/).slice(1, 4).map(Number);
+  return (user + nice + system) / TICKS_PER_SECOND;
+}
+
+/** The bytes that have crossed the loopback interface. */
+export function readLinkBytes(): number {
+  return Number(/\blo:\s*(\d+)/.exec(Deno.readTextFileSync("/proc/net/dev"))?.[1]);
+}
+
 function readProc(pid: number, file: string): Promise<string> {
   return Deno.readTextFile(`/proc/${pid}/${file}`);
 }
