@@ -168,7 +168,7 @@ testRewind("rewind() whose source refuses it after the dry run leaves no marker"
     assertEquals((await old.instance.data.inspect()).kind, "present");
   }));
 
-testRewind("a killed rewind leaves a marker, and a clone mends it (R29)", () =>
+testRewind("a killed rewind leaves a marker, and a clone repairs it (R29)", () =>
   withKit(async (kit) => {
     const pair = await diverge(kit, (old) => writeRow(old, 3));
     const { old, next } = pair;

@@ -37,6 +37,7 @@ export const POSTGRES = { oldest: 14, image: Number(/^ARG PG_MAJOR=(\d+)/m.exec(
 
 /** The jobs that also run on other versions, under a name such as `cluster/matrix/one@14`. */
 const OTHER_VERSIONS: Readonly<Record<string, readonly number[]>> = {
+  "cluster/faults/clones": [POSTGRES.oldest, POSTGRES.newest],
   "cluster/matrix": [POSTGRES.oldest, POSTGRES.newest],
   "cluster/router/router": [POSTGRES.newest],
   "cluster/upgrade/major": [POSTGRES.oldest],
