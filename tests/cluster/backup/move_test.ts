@@ -157,13 +157,13 @@ Deno.test(needing("the archive moves to a copy of its repository", "rclone"), as
   });
 });
 
-Deno.test("a move warns if the old location is unavailable, and so cannot be marked as ended", async () => {
+Deno.test(needing("a move warns if the old location cannot be marked as ended", "rclone"), async () => {
   await using target = await makeTestTarget();
   const to = join(target.root, "second");
   const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     await untilRestorable(cluster);
-    await copyAsInGuide("move-copy", target.path, to);
+    await copy(target.path, to);
     await target.setBlocked(true);
     assertMatch(await runCtl(cluster, `backup setup ${to} --yes`), REPOSITORY.endNotRecorded);
   });
