@@ -409,6 +409,8 @@ Deno.test("a standby that starts well and dies late in its replay, every time, i
     await until(() => valueOn(standby, `select 1 from pg_database where oid = ${oid}`).then((one) => one || null), {
       what: "the standby has the database",
     });
+    // Otherwise each start of PostgreSQL 14 copies the database again, and fails early for that reason.
+    await standby.query("checkpoint", LONG_STATEMENT_MS);
     await Deno.chmod(join(standby.dataDir, "base", oid), 0o500);
     const startup = await freezeTitled(standby, /: startup /);
     await primary.query("create table backlog as select generate_series(1, 2000000)", LONG_STATEMENT_MS);
