@@ -8,7 +8,13 @@ const FOLDERS = ["base", "cli", "pg", "raft", "server"];
 /** A shorter quote could match a new message by accident, so it must be the whole text. */
 const MIN_QUOTE_CHARS = 20;
 /** Expressions that forward a code from another log call, or a text whose entries are added by hand. */
-const PASSED_ON: ReadonlySet<string> = new Set(["code", "event.code", "error", "trouble.text"]);
+const PASSED_ON: ReadonlySet<string> = new Set([
+  "code",
+  "event.code",
+  "error",
+  "trouble.text",
+  "filesRemainIn(location)",
+]);
 
 /** An entry is a list item that begins with quotes in backticks and a colon. */
 function quotesOf(page: string): string[] {
