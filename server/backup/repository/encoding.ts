@@ -105,7 +105,7 @@ export function withEncoding(
     async create(name, content): Promise<"created" | "exists"> {
       const frame = await pack(name, content, compress);
       const bytes = await envelopes.wrap(name, frame);
-      // Leaving large buffers to the garbage collector costs a third of a backup's CPU time.
+      // Leaving large buffers to the garbage collector adds much to a backup's CPU time.
       freeNow(frame);
       onStored?.(bytes.length);
       return await store.create(name, bytes);
