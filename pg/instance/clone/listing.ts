@@ -10,12 +10,13 @@
  * @module
  */
 import { join, relative, resolve } from "node:path";
-import { isOsError, nullIfMissing, nullIfSystemError, pathExists } from "../../../base/mod.ts";
+import { isOsError, nullIfMissing, nullIfSystemError, pathExists, WorkerThreads } from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { dataMajor } from "../host/data_state.ts";
 import { InstanceError } from "../host/errors.ts";
 import { CONTROL_FILE } from "../host/layout.ts";
 import { isWithin, realPathOf } from "../host/wal_disk.ts";
+import type { CloneFunctions } from "./thread_main.ts";
 
 /** The top-level names under which PostgreSQL and its extensions keep data. `pg_log` is a common name for logs. */
 const STORAGE = /^(?:base|global|PG_VERSION|pg_(?!log$)\w+)$/;
@@ -26,6 +27,8 @@ const INCLUDE = /^\s*include(?:_dir|_if_exists)?[\s=]*'([^']+)'/gim;
 const BREAKS_BASE_BACKUP = "that pg_basebackup cannot copy, so its target must be moved into its place";
 /** How many obstacles a walk records. */
 const MAX_OBSTACLES = 10;
+/** A new cluster has about 1,000 directory entries. Reading this many costs about as much as starting a thread. */
+export const MAX_INLINE_ENTRIES = 10_000;
 
 /** PostgreSQL's temporary files, pgraft's unfinished writes, and the relation cache, which is rebuilt at startup. */
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
@@ -115,6 +118,8 @@ class DataWalk {
   readonly tablespaces: Tablespace[] = [];
   readonly obstacles: CopyObstacle[] = [];
   linkedStorage: string | null = null;
+  /** How many more directory entries may be read. Once it is negative, the walk is incomplete. */
+  entriesLeft = Infinity;
 
   private constructor(
     private readonly dataDir: string,
@@ -229,7 +234,11 @@ class DataWalk {
   /** Yields entries as they are read, so that a large directory does not block the event loop. */
   async *#entriesOf(directory: string): AsyncGenerator<Deno.DirEntry> {
     try {
-      yield* Deno.readDir(join(this.dataDir, directory));
+      for await (const entry of Deno.readDir(join(this.dataDir, directory))) {
+        this.entriesLeft -= 1;
+        if (this.entriesLeft < 0) return;
+        yield entry;
+      }
     } catch (error) {
       if (!isOsError(error)) throw error;
       await this.#report(directory, "the directory is missing or not readable");
@@ -262,11 +271,23 @@ async function canRead(path: string): Promise<boolean> {
   return file !== null;
 }
 
-/** Finds what would fail a backup or a clone of a data directory, without listing its files. */
+/** Inspects a data directory in the calling thread. `isComplete` is false if it has more than `maxEntries`. */
+export async function inspectEntries(
+  { path, secretPaths, maxEntries }: { path: string; secretPaths: readonly string[]; maxEntries: number },
+): Promise<FileInspection & { readonly isComplete: boolean }> {
+  const walk = await DataWalk.of(path, secretPaths);
+  walk.entriesLeft = maxEntries;
+  for await (const _ of walk.directories()) if (walk.entriesLeft < 0) break;
+  return { obstacles: walk.obstacles, linkedStorage: walk.linkedStorage, isComplete: walk.entriesLeft >= 0 };
+}
+
+/** Finds what would fail a backup or a clone of a data directory. A large one is read in a worker thread. */
 export async function inspectFiles({ path, options }: DataDir): Promise<FileInspection> {
-  const walk = await DataWalk.of(path, options.secretPaths ?? []);
-  for await (const _ of walk.directories());
-  return { obstacles: walk.obstacles, linkedStorage: walk.linkedStorage };
+  const directory = { path, secretPaths: options.secretPaths ?? [] };
+  const inline = await inspectEntries({ ...directory, maxEntries: MAX_INLINE_ENTRIES });
+  if (inline.isComplete) return inline;
+  await using threads = new WorkerThreads<CloneFunctions>("clone.js");
+  return await threads.call("inspectEntries", { ...directory, maxEntries: Infinity });
 }
 
 /** Says what is wrong with a path, and what to do. */

@@ -4,6 +4,7 @@
  * @module
  */
 import { serveThreadCalls } from "../../../base/mod.ts";
+import { inspectEntries } from "./listing.ts";
 import { planClone, readBatch } from "./source_files.ts";
 import {
   checkBackupWal,
@@ -16,6 +17,7 @@ import {
 } from "./target_files.ts";
 
 const FUNCTIONS = {
+  inspectEntries,
   planClone,
   readBatch,
   prepareTarget,
