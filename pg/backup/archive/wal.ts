@@ -228,3 +228,26 @@ export async function openArchivedWal(
   const listed = { ranges: await listArchivedWal(store), histories: await readHistories(store, [history]) };
   return archivedWalOf(store, listed, history, segmentBytes);
 }
+
+/** A part of an archive's listing, in a form that survives JSON. */
+export interface WalExcerpt {
+  readonly ranges: readonly ArchivedRange[];
+  readonly histories: readonly (readonly [timeline: number, history: WalHistory])[];
+}
+
+/**
+ * Lists the archive, and keeps only the ranges that continue a history from `startLsn` on, up to `endLsn` or a gap.
+ * Unlike the whole listing, the result does not grow with the archive.
+ */
+export async function listWalExcerpt(
+  store: ObjectStore,
+  history: WalHistory,
+  { startLsn, endLsn }: { readonly startLsn: Lsn; readonly endLsn: Lsn },
+): Promise<WalExcerpt> {
+  const listed = { ranges: await listArchivedWal(store), histories: await readHistories(store, [history]) };
+  const stretch = stretchesOf(piecesOf(listed, history), 0).findLast((stretch) => stretch.startLsn <= startLsn);
+  const lastLsn = Math.min(endLsn, stretch?.endLsn ?? 0);
+  const ranges = listed.ranges.filter((range) => range.startLsn < lastLsn && range.endLsn > startLsn);
+  const timelines = new Set(ranges.map(({ timeline }) => timeline));
+  return { ranges, histories: [...listed.histories].filter(([timeline]) => timelines.has(timeline)) };
+}

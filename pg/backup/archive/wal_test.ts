@@ -8,7 +8,7 @@ import { listKeys } from "./layout.ts";
 import { ArchiveDamage } from "./object_store.ts";
 import type { ObjectStore } from "./object_store.ts";
 import type { WalArchive } from "./types.ts";
-import { openArchivedWal } from "./wal.ts";
+import { archivedWalOf, listWalExcerpt, openArchivedWal } from "./wal.ts";
 import { listWalFolders, WAL_INDEX } from "./wal_index.ts";
 import { type ReadWalRange, WalWriter } from "./wal_writer.ts";
 
@@ -95,4 +95,23 @@ Deno.test("the end time of an object that was listed but cannot be read is not a
   const keys = await listKeys(store, `wal/${folder?.name}`);
   await store.remove(present(keys.at(-1), "the last segment"));
   await assertRejects(() => authenticateEndTime(stretch), ArchiveDamage);
+});
+
+Deno.test("an excerpt has the WAL from its start to its end or a gap, in whole objects and folders", async () => {
+  const cases: [string, absent: number[], start: number, end: number, string][] = [
+    ["within the open folder", [], 17, 19, "17-19"],
+    ["within a full folder", [], 9, 10, "8-16"],
+    ["up to lost WAL", [18], 17, 23, "17-18"],
+    ["at lost WAL", [18], 18, 23, ""],
+    ["after an unfinished upload", [20], 21, 23, ""],
+    ["beyond the archive", [], 23, 30, ""],
+  ];
+  for (const [name, absent, start, end, want] of cases) {
+    const { store } = await archiveWith(23, absent);
+    const span = { startLsn: start * SEGMENT, endLsn: end * SEGMENT };
+    const { ranges, histories } = await listWalExcerpt(store, EMPTY.history, span);
+    const { stretches } = archivedWalOf(store, { ranges, histories: new Map(histories) }, EMPTY.history, SEGMENT);
+    const got = stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
+    assertEquals(got, want, name);
+  }
 });

@@ -8,7 +8,7 @@ import { type Lsn, numbersBetween } from "../../../base/mod.ts";
 import {
   ArchiveDamage,
   type ArchivedWal,
-  openArchivedWal,
+  archivedWalOf,
   type WalArchive,
   type WalHistory,
 } from "../../../pg/backup/archive/mod.ts";
@@ -22,6 +22,8 @@ import type { RepositoryMonitor } from "../repository/monitor.ts";
 const LOG = logger("backup");
 /** How many segments a standby fetches from the archive per call, in parallel. */
 const MAX_SEGMENTS = 4;
+/** How many segments one listing covers. */
+const LISTED_SEGMENTS = 256;
 
 /**
  * Derives the timeline history of an epoch from the grants. Following this history excludes the WAL that a deposed
@@ -71,7 +73,7 @@ export class StandbyWalSource {
     const archive = archiveOfDatabase(this.member.node.machine);
     if (archive === null) return [];
     if (this.#listing?.epoch !== epoch || availableSegments(this.#listing.wal, fromLsn, toLsn).length === 0) {
-      this.#listing = { epoch, wal: await this.#list(archive, epoch) };
+      this.#listing = { epoch, wal: await this.#list(archive, epoch, fromLsn) };
     }
 
     const { wal } = this.#listing;
@@ -85,9 +87,13 @@ export class StandbyWalSource {
     }
   }
 
-  async #list(archive: WalArchive, epoch: number): Promise<ArchivedWal> {
+  async #list(archive: WalArchive, epoch: number, fromLsn: Lsn): Promise<ArchivedWal> {
+    const { segmentBytes } = archive;
     const history = historyOfEpoch(this.member.ha.state(), epoch);
-    const repository = await this.monitor.requireAnyLocation(archive);
-    return await openArchivedWal(repository.archive(archive.id), history, archive.segmentBytes);
+    const store = (await this.monitor.requireAnyLocation(archive)).archive(archive.id);
+    const startLsn = segmentOf(fromLsn, segmentBytes) * segmentBytes;
+    const endLsn = startLsn + LISTED_SEGMENTS * segmentBytes;
+    const { ranges, histories } = await store.run("list_wal", { history, startLsn, endLsn });
+    return archivedWalOf(store, { ranges, histories: new Map(histories) }, history, segmentBytes);
   }
 }

@@ -7,15 +7,18 @@
  *
  * @module
  */
+import type { Lsn } from "../../../base/mod.ts";
 import {
   auditArchive,
   type AuditDepth,
+  listWalExcerpt,
   prepareMove,
   type ReadWalRange,
   removeArchive,
   removeBackupObjects,
   removeExpiredWal,
   type WalArchive,
+  type WalHistory,
 } from "../../../pg/backup/archive/mod.ts";
 import {
   checkChangedDatabases,
@@ -34,12 +37,19 @@ interface Audit extends OnArchive {
   readonly depth: AuditDepth;
 }
 
+interface WalSpan {
+  readonly history: WalHistory;
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+}
+
 const LONG_TASKS = {
   store_backup_files: storeBackupFiles,
   check_changed_databases: checkChangedDatabases,
   find_defects: findDefects,
   restore_as_test: restoreAsTest,
   audit: ({ store }: TaskContext, { archive, readWal, depth }: Audit) => auditArchive(store, archive, readWal, depth),
+  list_wal: ({ store }: TaskContext, { history, ...span }: WalSpan) => listWalExcerpt(store, history, span),
   prepare_move: ({ store }: TaskContext, { archive }: OnArchive) => prepareMove(store, archive),
   remove_backup: ({ store }: TaskContext, { id }: { readonly id: string }) => removeBackupObjects(store, id),
   remove_expired_wal: ({ store }: TaskContext, { archive }: OnArchive) => removeExpiredWal(store, archive),
