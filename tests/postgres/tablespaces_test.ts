@@ -257,6 +257,27 @@ for (const before of ["an interrupted clone", "discarded data"]) {
     }));
 }
 
+Deno.test("a clone onto an unmounted disk avoids the old files' path even if its first attempt fails", () =>
+  withKit(async (kit) => {
+    const { source, location: original } = await withSpace(kit);
+    const mountPoint = join(kit.root, "mnt");
+    await Deno.mkdir(mountPoint);
+    const moved = relocating(original, join(mountPoint, "t"));
+    const { data, rejoin } = (await kit.make("b")).instance;
+    await rejoin.clone(cloneFrom(source, moved));
+
+    await Deno.rename(mountPoint, `${mountPoint}.disk`);
+    await Deno.mkdir(mountPoint, { mode: 0o555 });
+    await data.recycle({ kind: "scratch" });
+    await assertRejects(() => rejoin.clone(cloneFrom(source, moved)));
+    await Deno.chmod(mountPoint, 0o755);
+    await rejoin.clone(cloneFrom(source, moved));
+
+    await Deno.rename(mountPoint, `${mountPoint}.hidden`);
+    await Deno.rename(`${mountPoint}.disk`, mountPoint);
+    assertNotEquals(await data.whyNotMounted(), null);
+  }));
+
 Deno.test("a tablespace that is marked as an unfinished clone counts as missing", () =>
   withKit(async (kit) => {
     const { source: { instance: { data } }, location } = await withSpace(kit);

@@ -165,6 +165,7 @@ export async function linkTablespaces(
   const missing = new Map(wanted.map(({ path, location }) => [join(staging, path), location]));
   // If the clone is abandoned, the old data may replay CREATE TABLESPACE, and would adopt any files in the location.
   let needsSubdirectory = oldLocations !== null;
+  const unknownLinks: string[] = [];
   for (const name of await listNames(links)) {
     const link = join(links, name);
     if (!(await Deno.lstat(link)).isSymlink) continue;
@@ -178,6 +179,9 @@ export async function linkTablespaces(
       needsSubdirectory = true;
       const names = await listNames(location).catch(nullIfSystemError) ?? [];
       if (names.length > 0) warn(filesRemainIn(location));
+      // Only this link tells a later attempt of that risk, so it stays until the new ones exist.
+      unknownLinks.push(link);
+      continue;
     }
     await destroyPath(link, { kind: "scratch" });
   }
@@ -186,8 +190,13 @@ export async function linkTablespaces(
     const inUse = [...oldLocations ?? [], ...await tablespaceLocations(staging)];
     const directory = await makeLocation(location, staging, { inUse, needsSubdirectory });
     await writeDurably(join(directory, UNFINISHED), staging);
-    await destroyPath(link, { kind: "scratch" });
-    await Deno.symlink(directory, link);
+    if (!unknownLinks.includes(link)) await destroyPath(link, { kind: "scratch" });
+    const replacement = `${link}.${randomId()}`;
+    await Deno.symlink(directory, replacement);
+    await Deno.rename(replacement, link);
+  }
+  for (const link of unknownLinks) {
+    if (!missing.has(link)) await destroyPath(link, { kind: "scratch" });
   }
 }
 
