@@ -45,7 +45,7 @@ const EXTENSIONS = "select 'extension', extname from pg_catalog.pg_extension whe
 /**
  * User tables, materialized views, indexes and TOAST tables, in one row with a line "PATH NAME" for each. A concurrently
  * dropped relation has no path, and is left out. A name in a SQL_ASCII database may not be valid UTF-8, so the OID is
- * shown instead.
+ * shown instead. So is that of a database in another encoding, in which its own name may not be valid.
  */
 const USER_RELATIONS = `
 select 'relations', pg_catalog.string_agg(
@@ -56,7 +56,10 @@ select 'relations', pg_catalog.string_agg(
         when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid
         else oid::pg_catalog.regclass::pg_catalog.text
       end,
-      pg_catalog.current_database()),
+      case
+        when pg_catalog.getdatabaseencoding() = 'UTF8' then pg_catalog.current_database()::pg_catalog.text
+        else (select 'with OID ' || oid from pg_catalog.pg_database where datname = pg_catalog.current_database())
+      end),
     pg_catalog.chr(10),
     ' '),
   pg_catalog.chr(10))
