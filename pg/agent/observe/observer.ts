@@ -293,11 +293,12 @@ export class Observer {
 
   /**
    * Whether the search for the end of WAL is incomplete, and replay is advancing. Both read the same WAL, so the search
-   * would only take CPU time from replay. It is needed if replay comes to rest before the server admits sessions.
+   * would only take CPU time from replay. It is needed if replay comes to rest before the server admits sessions,
+   * or if a failover waits for this member's seal.
    */
   #maySearchLater(): boolean {
-    const { view } = this.ctx;
-    if (view?.server.kind !== "starting") return false;
+    const { view, state } = this.ctx;
+    if (view?.server.kind !== "starting" || state.phase.kind === "sealing") return false;
     const { end, replayLsn } = view.server;
     return end === undefined && replayLsn !== undefined && view.elapsed.noProgressMs < REPLAY_REST_MS;
   }
