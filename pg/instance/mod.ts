@@ -18,6 +18,7 @@ export * from "./clone/backup_sender.ts";
 export * from "./clone/file_pieces.ts";
 export type { FirstCopySource } from "./clone/first_copy.ts";
 export * from "./clone/frames.ts";
+export * from "./clone/inspect_files.ts";
 export * from "./clone/listing.ts";
 export * from "./clone/pages.ts";
 export type { RewindOptions } from "./clone/pg_rewind.ts";

@@ -10,13 +10,11 @@
  * @module
  */
 import { join, relative, resolve } from "node:path";
-import { isOsError, nullIfMissing, nullIfSystemError, pathExists, WorkerThreads } from "../../../base/mod.ts";
-import type { DataDir } from "../host/data_dir.ts";
+import { isOsError, nullIfMissing, nullIfSystemError, pathExists } from "../../../base/mod.ts";
 import { dataMajor } from "../host/data_state.ts";
 import { InstanceError } from "../host/errors.ts";
 import { CONTROL_FILE } from "../host/layout.ts";
 import { isWithin, realPathOf } from "../host/wal_disk.ts";
-import type { CloneFunctions } from "./thread_main.ts";
 
 /** The top-level names under which PostgreSQL and its extensions keep data. `pg_log` is a common name for logs. */
 const STORAGE = /^(?:base|global|PG_VERSION|pg_(?!log$)\w+)$/;
@@ -27,8 +25,6 @@ const INCLUDE = /^\s*include(?:_dir|_if_exists)?[\s=]*'([^']+)'/gim;
 const BREAKS_BASE_BACKUP = "that pg_basebackup cannot copy, so its target must be moved into its place";
 /** How many obstacles a walk records. */
 const MAX_OBSTACLES = 10;
-/** A new cluster has about 1,000 directory entries. Reading this many costs about as much as starting a thread. */
-export const MAX_INLINE_ENTRIES = 10_000;
 
 /** PostgreSQL's temporary files, pgraft's unfinished writes, and the relation cache, which is rebuilt at startup. */
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
@@ -99,7 +95,7 @@ export interface CopyObstacle {
   readonly reason: string;
 }
 
-/** What {@linkcode inspectFiles} has found. */
+/** What {@linkcode inspectEntries} has found. */
 export interface FileInspection {
   readonly obstacles: readonly CopyObstacle[];
   /** The absolute path of a link to PostgreSQL's data, other than `pg_wal` or a tablespace; null if there is none. */
@@ -279,15 +275,6 @@ export async function inspectEntries(
   walk.entriesLeft = maxEntries;
   for await (const _ of walk.directories()) if (walk.entriesLeft < 0) break;
   return { obstacles: walk.obstacles, linkedStorage: walk.linkedStorage, isComplete: walk.entriesLeft >= 0 };
-}
-
-/** Finds what would fail a backup or a clone of a data directory. A large one is read in a worker thread. */
-export async function inspectFiles({ path, options }: DataDir): Promise<FileInspection> {
-  const directory = { path, secretPaths: options.secretPaths ?? [] };
-  const inline = await inspectEntries({ ...directory, maxEntries: MAX_INLINE_ENTRIES });
-  if (inline.isComplete) return inline;
-  await using threads = new WorkerThreads<CloneFunctions>("clone.js");
-  return await threads.call("inspectEntries", { ...directory, maxEntries: Infinity });
 }
 
 /** Says what is wrong with a path, and what to do. */

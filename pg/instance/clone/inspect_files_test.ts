@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import type { DataDir } from "../host/data_dir.ts";
-import { inspectEntries, inspectFiles, MAX_INLINE_ENTRIES } from "./listing.ts";
+import { inspectFiles, MAX_INLINE_ENTRIES } from "./inspect_files.ts";
+import { inspectEntries } from "./listing.ts";
 
 function createRelationFiles(directory: string, count: number): void {
   for (let filenode = 1; filenode <= count; filenode++) Deno.writeTextFileSync(join(directory, `${filenode}`), "");
