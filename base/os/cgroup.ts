@@ -9,34 +9,58 @@ import { nullIfInaccessible, readKernelFile } from "./processes.ts";
 
 /** Where each cgroup version keeps a limit. */
 const MEMORY = {
-  v1: { mount: "sys/fs/cgroup/memory", file: "memory.limit_in_bytes" },
-  v2: { mount: "sys/fs/cgroup", file: "memory.max" },
+  v1: { mount: "sys/fs/cgroup/memory", file: "memory.limit_in_bytes", usage: "memory.usage_in_bytes", stat: "total_" },
+  v2: { mount: "sys/fs/cgroup", file: "memory.max", usage: "memory.current", stat: "" },
 };
 const CPU = {
   v1: { mount: "sys/fs/cgroup/cpu", file: "cpu.cfs_quota_us" },
   v2: { mount: "sys/fs/cgroup", file: "cpu.max" },
 };
 
-/** The lowest memory limit, in bytes, of this process's cgroup and its ancestors; Infinity if there is none. */
-export async function readMemoryLimit(root = "/"): Promise<number> {
+/** A cgroup with a memory limit. */
+interface MemoryGroup {
+  readonly limitBytes: number;
+  /** Without the page cache, which the kernel reclaims before it kills a process. */
+  readonly usedBytes: number;
+}
+
+/** Lists this process's cgroup and its ancestors, as far as they limit memory. */
+async function readMemoryGroups(root: string): Promise<MemoryGroup[]> {
   const read = async (...path: string[]): Promise<string> =>
     await Deno.readTextFile(join(root, ...path)).catch(nullIfInaccessible) ?? "";
 
   // Each line is "ID:CONTROLLERS:PATH". In v2 the list of controllers is empty.
   const memberships = await read("proc/self/cgroup");
-  let lowest = Infinity;
+  const groups: MemoryGroup[] = [];
   for (const [, controller, path = ""] of memberships.matchAll(/^\d+:(memory)?:(.*)$/gm)) {
-    const { mount, file } = controller ? MEMORY.v1 : MEMORY.v2;
+    const { mount, file, usage, stat } = controller ? MEMORY.v1 : MEMORY.v2;
     let directory = mount;
     for (const name of path.split("/")) {
       directory = join(directory, name);
-      const limit = Number(await read(directory, file));
-      // A missing file gives 0, and "max" gives NaN. Neither is a limit.
-      if (limit > 0) lowest = Math.min(lowest, limit);
+      const limitBytes = Number(await read(directory, file));
+      // A missing file gives 0. v2 writes "no limit" as "max", and v1 as a huge number.
+      const isLimited = limitBytes > 0 && limitBytes < Number.MAX_SAFE_INTEGER;
+      if (!isLimited) continue;
+
+      const cacheLines = (await read(directory, "memory.stat")).matchAll(
+        RegExp(`^${stat}(?:in)?active_file (\\d+)`, "gm"),
+      );
+      const cacheBytes = cacheLines.reduce((sum, [, bytes]) => sum + Number(bytes), 0);
+      groups.push({ limitBytes, usedBytes: Number(await read(directory, usage)) - cacheBytes });
     }
   }
-  // v2 writes "no limit" as "max", and v1 as a huge number.
-  return lowest < Number.MAX_SAFE_INTEGER ? lowest : Infinity;
+  return groups;
+}
+
+/** The lowest memory limit, in bytes, of this process's cgroup and its ancestors; Infinity if there is none. */
+export async function readMemoryLimit(root = "/"): Promise<number> {
+  return Math.min(...(await readMemoryGroups(root)).map(({ limitBytes }) => limitBytes));
+}
+
+/** How many more bytes this process's cgroup can allocate, within its limits and the machine's memory. */
+export async function readAvailableMemory(root = "/"): Promise<number> {
+  const headrooms = (await readMemoryGroups(root)).map(({ limitBytes, usedBytes }) => limitBytes - usedBytes);
+  return Math.min(Deno.systemMemoryInfo().available, ...headrooms);
 }
 
 /** A cgroup whose processes share its CPU time. */

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { dirname, join } from "node:path";
-import { readCpuGroup, readMemoryLimit } from "./cgroup.ts";
+import { readAvailableMemory, readCpuGroup, readMemoryLimit } from "./cgroup.ts";
 
 Deno.test("the memory limit is the lowest on the way to the process's cgroup", async () => {
   const cases: [string, Record<string, string>, number][] = [
@@ -12,6 +12,19 @@ Deno.test("the memory limit is the lowest on the way to the process's cgroup", a
   ];
   for (const [own, limits, expected] of cases) {
     assertEquals(await readIn(own, limits, readMemoryLimit), expected, own);
+  }
+});
+
+Deno.test("the page cache counts as available memory, and shared memory does not", async () => {
+  const v1 = { "memory/memory.limit_in_bytes": "1000", "memory/memory.usage_in_bytes": "900" };
+  const v2 = { "memory.max": "1000", "memory.current": "900" };
+  const cases: [string, Record<string, string>, number][] = [
+    ["0::/\n", { ...v2, "memory.stat": "file 800\nshmem 500\ninactive_file 200\nactive_file 100\n" }, 400],
+    ["4:memory:/\n", { ...v1, "memory/memory.stat": "active_file 5\ntotal_active_file 50\n" }, 150],
+    ["0::/a\n", { ...v2, "a/memory.max": "800", "a/memory.current": "100" }, 100],
+  ];
+  for (const [own, files, expected] of cases) {
+    assertEquals(await readIn(own, files, readAvailableMemory), expected, JSON.stringify(files));
   }
 });
 
