@@ -9,7 +9,7 @@
  *
  * May import: base, pg, raft, server/backup, server/catalog, server/cluster_config, server/compat, server/ha,
  * server/health, server/kv, server/members, server/operations, server/platform, server/postgres, server/router,
- * server/sql, server/status, server/upgrade, server/web_ui.
+ * server/sql, server/status, server/upgrade, server/warming, server/web_ui.
  *
  * @module
  */

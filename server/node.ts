@@ -14,6 +14,7 @@ import { BACKUP_METRICS } from "./backup/api/metrics.ts";
 import { backupsToJson } from "./backup/api/status.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
+import { ExtensionWatch } from "./catalog/extension_watch.ts";
 import { Ha } from "./ha/ha.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { Health } from "./health/service/health.ts";
@@ -55,6 +56,7 @@ import { createRoutes } from "./routes.ts";
 import { SqlServices } from "./sql/services.ts";
 import { defineHaMetrics } from "./status/metrics.ts";
 import type { ServiceJson } from "./status/schemas.ts";
+import { Warming } from "./warming/warming.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
@@ -90,6 +92,7 @@ export class Node {
   readonly #members: Members;
   readonly #routing: Routing;
   readonly #health: Health;
+  readonly #warming: Warming;
   readonly #forkNotice: ForkNotice;
   readonly #beforeStop: (() => Promise<void>)[] = [];
   /** The first reason to end: an error, or null for a stop. */
@@ -106,7 +109,8 @@ export class Node {
     node.settings.readShared = () => newestConfig(ha.state())?.cluster.shared;
     const members = new Members(ha);
     const routing = new Routing(ha);
-    const health = new Health(members, routing, () => keyUsageOf(node));
+    const extensions = new ExtensionWatch(ha);
+    const health = new Health(members, routing, extensions, () => keyUsageOf(node));
     const hub = new WatchHub(node);
 
     this.local = node;
@@ -114,6 +118,7 @@ export class Node {
     this.#members = members;
     this.#routing = routing;
     this.#health = health;
+    this.#warming = new Warming(ha, extensions);
     this.sql = new SqlServices(health, hub, () => node.background.spawn(() => this.#drainAndEnd()));
     this.membership = new LocalMembership(members);
     this.#forkNotice = new ForkNotice(ha);
@@ -123,7 +128,7 @@ export class Node {
     defineHaMetrics(ha, service);
     node.metrics.collectors.read(() => backupsToJson(node), BACKUP_METRICS);
     defineKvMetrics(node);
-    this.routes = createRoutes({ ha, members, routing, health, hub, service });
+    this.routes = createRoutes({ ha, members, routing, health, hub, extensions, service });
   }
 
   /** Opens the node's directory and serves its API. It then bootstraps or joins the cluster, and runs as a member. */
@@ -231,6 +236,7 @@ export class Node {
     node.background.spawn(() => node.confirmOnce());
     const features = { ha: this.#ha, routing: this.#routing, sql: this.sql, beforeStop: this.#beforeStop };
     await startMember({ ...features, onStop: () => this.#onStop }, memberScope);
+    node.background.spawn(() => this.#warming.run());
     await registerMember(this.#members);
     await forgetRestoreOnceBootstrapped(node);
   }

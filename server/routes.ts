@@ -8,6 +8,7 @@ import { backupRoutes } from "./backup/api/routes.ts";
 import { BackupSettings } from "./backup/api/setup.ts";
 import { backupSetupRoutes } from "./backup/api/setup_routes.ts";
 import { whyArchivingLags } from "./backup/api/status.ts";
+import type { ExtensionWatch } from "./catalog/extension_watch.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
 import { configRoutes } from "./cluster_config/routes.ts";
 import { createMetricAliases } from "./compat/metric_aliases.ts";
@@ -53,12 +54,13 @@ interface Features {
   readonly routing: Routing;
   readonly health: Health;
   readonly hub: WatchHub;
+  readonly extensions: ExtensionWatch;
   /** Returns the cluster's current availability. */
   readonly service: () => ServiceJson | null;
 }
 
 /** Returns all routes of the API. Call it once per node, because it also registers handlers for calls from peers. */
-export function createRoutes({ ha, members, routing, health, hub, service }: Features): Route[] {
+export function createRoutes({ ha, members, routing, health, hub, extensions, service }: Features): Route[] {
   const { node } = ha;
   const prepareAliases = createMetricAliases(health);
   const backupSettings = new BackupSettings(ha);
@@ -90,7 +92,7 @@ export function createRoutes({ ha, members, routing, health, hub, service }: Fea
     ...backupSetupRoutes(ha, backupSettings),
     ...routerRoutes(routing),
     ...healthRoutes(health),
-    ...catalogRoutes(ha),
+    ...catalogRoutes(ha, extensions),
     ...clusterRoutes(ha, () => health.checked()),
     ...overviewRoutes(health),
     ...webhookRoutes(ha),

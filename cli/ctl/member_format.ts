@@ -72,6 +72,14 @@ export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCe
   return [timeline, lagText(member), confirmsCommits ? "yes" : "no"];
 }
 
+/** Formats how much of the primary's hot set a standby holds. */
+export function formatWarming({ warming }: MemberJson): string {
+  if (!warming) return "-";
+  if (warming.share === null) return "unknown";
+  const percent = `${Math.round(100 * warming.share)} %`;
+  return warming.state === "loading" ? `${percent}, loading` : percent;
+}
+
 /** Lists a member's tags, maintenance mode and pending operator actions. */
 export function formatMemberNotes(member: MemberJson): string {
   const pending = member.config?.pending_restart ?? [];

@@ -1,6 +1,6 @@
 /**
- * Watches for installed extensions whose files are missing on this member, for the health findings. That happens when
- * one is created with plain SQL, or a member is added without its package.
+ * Watches which extensions the databases have, for the health findings and for cache warming. An extension's files may
+ * be missing on this member if it was created with plain SQL, or the member was added without its package.
  *
  * @module
  */
@@ -21,7 +21,7 @@ select datname as name from pg_catalog.pg_database where datallowconn and not da
 
 /** The current database's extensions whose control file or libraries are missing. */
 const LACKING_SQL = `
-select extname as name, pg_catalog.current_database() as database
+select extname
 from pg_catalog.pg_extension as e
 where extname <> 'pgraft' and (
   extname not in (select name from pg_catalog.pg_available_extensions)
@@ -36,20 +36,58 @@ where extname <> 'pgraft' and (
 )
 order by 1`;
 
+/** Selects `DatabaseExtensions`. */
+const EXTENSIONS_SQL = `
+select oid::bigint, datname as name, array(${LACKING_SQL}) as lacking,
+  exists (select from pg_catalog.pg_extension where extname = 'pg_prewarm') as "hasPrewarm",
+  (select pg_catalog.sum(greatest(relpages, 0)) from pg_catalog.pg_class)
+    * pg_catalog.current_setting('block_size')::bigint as bytes
+from pg_catalog.pg_database where datname = pg_catalog.current_database()`;
+
+/** What a scan has found in one database. */
+interface DatabaseExtensions {
+  readonly oid: number;
+  readonly name: string;
+  /** The extensions whose files this member lacks. */
+  readonly lacking: readonly string[];
+  readonly hasPrewarm: boolean;
+  /** Its size as of the last VACUUM or ANALYZE of each table, which is cheaper than `pg_database_size()`. */
+  readonly bytes: number;
+}
+
 /** An extension that is installed in a database, but whose files this member lacks. */
 export interface MissingExtension {
   readonly name: string;
   readonly database: string;
 }
 
-/** Periodically scans all databases for extensions whose files this member lacks. It works on standbys too. */
+/** A database whose standbys are not warmed. */
+export type UnwarmedDatabase = Pick<DatabaseExtensions, "name" | "bytes">;
+
+/** Periodically scans the extensions of all databases. It works on standbys too. */
 export class ExtensionWatch {
-  /** The last scan's result, which only scans write. A database that could not be queried keeps its earlier result. */
-  lacking: readonly MissingExtension[] = [];
+  /** The last result for each name. A database that could not be queried keeps its earlier one. */
+  readonly #databases = new Map<string, DatabaseExtensions>();
   #dueAtMs = -Infinity;
   #scanning: Promise<void> | null = null;
 
   constructor(private readonly ha: Ha) {}
+
+  get lacking(): MissingExtension[] {
+    return [...this.#databases.values()].flatMap(({ name: database, lacking }) =>
+      lacking.map((name) => ({ name, database }))
+    );
+  }
+
+  /** The OIDs of the databases that have pg_prewarm. */
+  withPrewarm(): number[] {
+    return [...this.#databases.values()].filter(({ hasPrewarm }) => hasPrewarm).map(({ oid }) => oid);
+  }
+
+  withoutPrewarm(): UnwarmedDatabase[] {
+    const databases = [...this.#databases.values()].filter(({ hasPrewarm }) => !hasPrewarm);
+    return databases.map(({ name, bytes }) => ({ name, bytes }));
+  }
 
   /** Starts a scan in the background if one is due. */
   tick(): void {
@@ -62,6 +100,12 @@ export class ExtensionWatch {
     await this.#scanning;
   }
 
+  /** Scans one database now. Never rejects. */
+  async refreshDatabase(name: string): Promise<void> {
+    const [found] = await this.#query<DatabaseExtensions>(name, EXTENSIONS_SQL) ?? [];
+    if (found) this.#databases.set(name, found);
+  }
+
   async #scan(): Promise<void> {
     const databases = await this.#query<{ name: string }>("postgres", DATABASES_SQL);
     let pauseMs: number;
@@ -69,21 +113,15 @@ export class ExtensionWatch {
       // If PostgreSQL is not serving, scan as soon as it is.
       pauseMs = this.ha.servingInstance() ? PAUSE_PER_DATABASE_MS : 0;
     } else {
-      this.lacking = await this.#findLacking(databases);
+      const names = new Set(databases.map(({ name }) => name));
+      for (const name of this.#databases.keys()) {
+        if (!names.has(name)) this.#databases.delete(name);
+      }
+      for (const name of names) await this.refreshDatabase(name);
       pauseMs = databases.length * PAUSE_PER_DATABASE_MS;
     }
     this.#dueAtMs = this.ha.node.clock.nowMs() + pauseMs;
     this.#scanning = null;
-  }
-
-  async #findLacking(databases: readonly { name: string }[]): Promise<MissingExtension[]> {
-    const lacking: MissingExtension[] = [];
-    for (const { name } of databases) {
-      const rows = await this.#query<MissingExtension>(name, LACKING_SQL);
-      if (rows === null) lacking.push(...this.lacking.filter(({ database }) => database === name));
-      else lacking.push(...rows);
-    }
-    return lacking;
   }
 
   /** Returns null if the server cannot be queried, which another finding reports. */

@@ -11,6 +11,7 @@ import { MemberCall } from "../platform/member_call.ts";
 import { requirePrimaryId } from "../status/service.ts";
 import { type CatalogChange, changeCatalog, MAX_CATALOG_CHANGE_MS } from "./changes.ts";
 import { examineDrop } from "./drop.ts";
+import type { ExtensionWatch } from "./extension_watch.ts";
 import { type ExtensionInventory, membersWithout, planExtension, queryExtensions } from "./extensions.ts";
 import { type Drop, inDatabase, queryDatabases, queryUsers } from "./queries.ts";
 import { CATALOG_API } from "./schemas.ts";
@@ -21,7 +22,7 @@ const MAX_NAME_BYTES = 63;
 const SCRAM_VERIFIER = /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=$/;
 
 /** Registers the peer requests that run the SQL, and returns the routes. */
-export function catalogRoutes(ha: Ha): Route[] {
+export function catalogRoutes(ha: Ha, watch: ExtensionWatch): Route[] {
   const { node } = ha;
   const { superuser } = node.config.postgresql;
   const users = new MemberCall(node, "users", (_input: null) => ha.inspect(queryUsers));
@@ -41,7 +42,12 @@ export function catalogRoutes(ha: Ha): Route[] {
   const changes = new MemberCall(
     node,
     "change_catalog",
-    (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
+    async (change: CatalogChange) => {
+      await changeCatalog(ha.requireQueryable(), change);
+      // Cache warming then starts or stops at once, instead of at the next scan.
+      if ("database" in change && change.name === "pg_prewarm") await watch.refreshDatabase(change.database);
+      return null;
+    },
     { timeoutMs: MAX_CATALOG_CHANGE_MS, isChange: true },
   );
 

@@ -9,9 +9,10 @@
  */
 import { messageOf, pause } from "../../base/mod.ts";
 import { activeSite, type ClusterState, currentPrimary, nameOf, newestEpoch, primaryId } from "../../pg/cluster/mod.ts";
-import { nextVoteChange, type Observations, type PlacedNode } from "../../pg/policy/mod.ts";
+import { isEligible, nextVoteChange, type Observations, type PlacedNode } from "../../pg/policy/mod.ts";
 import { type Ha, proposeRequest } from "../ha/ha.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
+import type { WarmingJson } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { placedNodes } from "../status/failure_domains.ts";
@@ -43,6 +44,8 @@ const LOG = logger("postgresql");
  * after its maintenance window.
  */
 const MAX_JOB_DELAY_MS = 600_000;
+/** How long a rolling restart lets the standbys load the hot set before it switches over. */
+const MAX_WARMING_MS = MAX_JOB_DELAY_MS / 2;
 /** How far ahead a job may be scheduled. */
 const MAX_AHEAD_MS = 366 * 86_400_000;
 
@@ -52,6 +55,7 @@ export interface JobView {
   readonly observations: Observations;
   readonly nodes: readonly PlacedNode[];
   readonly nowMs: number;
+  warmingOf(id: number): WarmingJson | null;
 }
 
 /** What the leader does next for a job. */
@@ -64,7 +68,9 @@ export type JobStep =
 
 /** The input for a job's next step. */
 function jobViewOf(ha: Ha): JobView {
-  return { state: ha.state(), observations: ha.reports.observations(), nodes: placedNodes(ha), nowMs: Date.now() };
+  const { warmingOf } = ha.node.providers;
+  const observations = ha.reports.observations();
+  return { state: ha.state(), observations, nodes: placedNodes(ha), nowMs: Date.now(), warmingOf };
 }
 
 /** Carries out the jobs that are due whenever this node leads, until it stops. Without a job it does not poll. */
@@ -280,7 +286,8 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
     // Skip a standby that has been promoted since the job started.
     if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
 
-    const why = whyNotSettled(state, observations, id);
+    const switchesOver = primaryId(state) === id && !action.inPlace;
+    const why = whyNotSettled(state, observations, id) ?? (switchesOver ? whyNotWarm(job, view) : null);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
 
@@ -300,6 +307,18 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
 
   const restarted = [...job.restarted, id];
   return advance({ queue, restarted, text: `Restarted so far: ${listNames(state, restarted)}` }, view);
+}
+
+/** Describes the standbys whose warming is worth waiting for; null if there are none. Any of them may be promoted. */
+function whyNotWarm(job: ScheduledJob, { state, nowMs, warmingOf }: JobView): string | null {
+  if (nowMs - job.sinceMs > MAX_WARMING_MS) return null;
+  const progress = [...state.members.values()].filter(isEligible).flatMap(({ id }) => {
+    const warming = warmingOf(id);
+    if (warming === null || warming.state === "loaded" || warming.error !== null) return [];
+    // Each new text is a Raft log entry, so the steps are coarse.
+    return `${nameOf(state, id)} ${Math.floor(10 * (warming.share ?? 0)) * 10} %`;
+  });
+  return progress.length === 0 ? null : `Warming the caches before the switchover: ${progress.join(", ")}`;
 }
 
 function listNames(state: ClusterState, ids: readonly number[]): string {

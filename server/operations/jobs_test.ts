@@ -5,6 +5,7 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { applyAccepted, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, primaryReport, report } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import type { WarmingJson } from "../platform/http/schemas.ts";
 import { type JobView, membersToRestart, nextJobStep } from "./jobs.ts";
 import { applySchedule, dueJob, type JobAction, type RestartAction, type ScheduledJob } from "./schedule.ts";
 
@@ -25,7 +26,13 @@ function job(action: JobAction, more: Partial<ScheduledJob> = {}): ScheduledJob 
 
 function view(state = openState(), second: Partial<AgentReport> = {}): JobView {
   const reports = [primaryReport(), report(2, second), report(3)];
-  return { state, nodes: [], nowMs: 5, observations: new Map(reports.map((one, at) => [at + 1, alive(one)])) };
+  const observations = new Map(reports.map((one, at) => [at + 1, alive(one)]));
+  return { state, nodes: [], nowMs: 5, observations, warmingOf: () => null };
+}
+
+/** A view in which only node 3 is warmed. */
+function warming(status: Partial<WarmingJson>): JobView {
+  return { ...view(), warmingOf: (id) => id === 3 ? { state: "loading", share: 0.47, error: null, ...status } : null };
 }
 
 function config(more: Partial<AgentReport["config"]>): Partial<AgentReport> {
@@ -58,6 +65,12 @@ const CASES: readonly [string, ScheduledJob, JobView, RegExp][] = [
     view(openState(), config({ isStale: true })),
     /"kind":"wait"/,
   ],
+  ["lets a standby warm up before the switchover", running([1]), warming({}), /"kind":"wait".* 40 %/],
+  ["waits for a standby's first result", running([1]), warming({ state: "unknown", share: null }), /"kind":"wait"/],
+  ["switches over to a standby that holds what it can", running([1]), warming({ state: "loaded" }), /"restart"/],
+  ["does not wait for failed warming", running([1]), warming({ state: "unknown", error: "no" }), /"restart"/],
+  ["waits for warming only for a while", running([1]), { ...warming({}), nowMs: 400_000 }, /"restart"/],
+  ["restarts a standby while another warms up", running([2, 1]), warming({}), /"restart"/],
   ["asks the first node", running([2, 3]), view(), /"restart","id":2/],
   ["does not ask again under a new leader", running([2, 3]), view(ASKED), /"kind":"wait"/],
   [

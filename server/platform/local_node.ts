@@ -23,6 +23,7 @@ import { browserOrigins } from "./http/access.ts";
 import { AuditTrail } from "./http/audit.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import { Problem } from "./http/problem.ts";
+import type { WarmingJson } from "./http/schemas.ts";
 import { Lifecycle, type NodeStage } from "./lifecycle.ts";
 import type { NodeHost } from "./node_host.ts";
 import { NodeMetrics, PROPOSAL_OUTCOMES } from "./node_metrics.ts";
@@ -58,6 +59,8 @@ interface StatusProviders {
   readonly hasExpiredCertificate: (id: NodeId, server?: "postgresql") => boolean;
   /** The connection statistics of the API's port; null until it is open. */
   readonly apiStats: () => HttpListenerStats | null;
+  /** How much of the primary's hot set a member holds; null if cache warming is off, or does not apply to it. */
+  readonly warmingOf: (id: NodeId) => WarmingJson | null;
 }
 
 /** The shared services of one node. It is created before anything is opened, and lives until the node stops. */
@@ -99,7 +102,12 @@ export class LocalNode {
 
   readonly lifecycle = new Lifecycle();
 
-  #providers: StatusProviders = { divergence: () => null, hasExpiredCertificate: () => false, apiStats: () => null };
+  #providers: StatusProviders = {
+    divergence: () => null,
+    hasExpiredCertificate: () => false,
+    apiStats: () => null,
+    warmingOf: () => null,
+  };
   #isDiskFull = false;
   /** Whether a quorum has confirmed the applied state at any time since this process started. */
   #hasConfirmed = false;

@@ -149,6 +149,8 @@ type DoctorCode =
   | "hba_password"
   // Setup
   | "no_backups"
+  | "unwarmed_database" // A large database lacks pg_prewarm.
+  | "warming_failed"
   | "untuned_memory"
   | "small_machine"
   | "no_tls"

@@ -52,6 +52,11 @@ const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
     ({ report }) => replayLagOf(report) ?? [],
   ),
   gaugeOf(
+    "pgraft_postgresql_hot_set_ratio",
+    "Share of the primary's hot pages in this standby's shared buffers; absent if unknown, or if cache warming is off",
+    ({ ha: { node } }) => node.providers.warmingOf(node.id)?.share ?? [],
+  ),
+  gaugeOf(
     "pgraft_postgresql_streaming",
     "Whether this node is a streaming standby",
     ({ report }) => Number(report?.state === "streaming"),

@@ -54,6 +54,7 @@ export function memberPostgresToJson(
     status_message: trouble?.text ?? null,
     status_code: trouble?.code ?? null,
     transfer_progress: cloneProgressToJson(ha, report?.copy),
+    warming: ha.node.providers.warmingOf(id),
     maintenance: member.maintenance,
     leaving: member.leaving,
     task: member.task ? taskToJson(member.task) : null,

@@ -7,7 +7,7 @@
 import * as v from "valibot";
 import { MEMBER_CONFIG_SCHEMA } from "../ha/schemas.ts";
 import type { Contracts, JsonOf } from "../platform/http/contract.ts";
-import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { described, responseSchema, UINT, WARMING } from "../platform/http/schemas.ts";
 import { FINDING_SCHEMA } from "./finding_schemas.ts";
 
 /** The operations that an operator can request of one member's agent. */
@@ -53,6 +53,10 @@ const MEMBER_POSTGRES = v.object({
       }),
     ),
     "The progress of a running clone or WAL fetch from the archive",
+  ),
+  warming: described(
+    v.nullable(WARMING),
+    "How much of the primary's hot set the standby holds; null if cache warming is off, or the node cannot be promoted",
   ),
   maintenance: v.boolean(),
   leaving: described(v.boolean(), "Whether the node is being removed"),

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { MemberJson } from "../../../server/status/schemas.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
 import { usageFailure } from "../../framework/failure.ts";
 import { requiredArgument, valueOption, type Values } from "../../framework/options.ts";
@@ -16,6 +17,9 @@ import { submitJob } from "./jobs.ts";
 import { moveRiskLines, sessionImpactLines } from "./session_impact.ts";
 import { switchToSite } from "./site.ts";
 import { SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
+
+/** A standby with less of the hot set is called cold. One with the primary's `shared_buffers` may hold only 90 %. */
+const MIN_WARM_SHARE = 0.8;
 
 interface SwitchoverNodes {
   /** The new primary; null for the best standby. */
@@ -30,6 +34,17 @@ function describeTakeover(session: CtlSession, target: number | null, primaryId:
   return `${successor} will replace ${session.nameOf(primaryId)} as the primary.`;
 }
 
+/** Warns of each possible successor that is not known to have the primary's hot pages in memory. */
+function coldCacheLines(members: readonly MemberJson[], target: number | null): string[] {
+  return members.filter(({ id }) => target === null || id === target).flatMap(({ name, warming }) => {
+    if (!warming || (warming.share ?? 0) >= MIN_WARM_SHARE) return [];
+    const fact = warming.share === null
+      ? `It is unknown whether ${name} has the primary's hot pages in memory`
+      : `${name} has only ${Math.round(100 * warming.share)} % of the primary's hot pages in memory`;
+    return `${fact}. If it is promoted now, queries may be slow at first.`;
+  });
+}
+
 /** Describes the effects and asks for confirmation, then switches over now or schedules a job. */
 async function switchOver(
   session: CtlSession,
@@ -38,7 +53,7 @@ async function switchOver(
 ): Outcome {
   const atMs = options.at?.(session.io.now()) ?? null;
   // This read also finds a responsive node, which the client then tries first for the switchover.
-  const { primary } = await session.client.cluster();
+  const { primary, members } = await session.client.cluster();
 
   const body: { target?: number; from?: number } = {};
   if (target !== null) body.target = target;
@@ -56,7 +71,10 @@ async function switchOver(
   ];
   if (options.dryRun) lines.push(...await sessionImpactLines(session));
   lines.push(...await moveRiskLines(session, options), ...startTimeLines(atMs));
-  if (!await session.mayProceed(options, lines)) return;
+  const coldLines = atMs === null ? coldCacheLines(members, target) : [];
+  if (!await session.mayProceed(options, [...lines, ...coldLines])) return;
+  // Without a prompt, nothing has shown them.
+  for (const line of options.yes ? coldLines : []) await session.note(line);
 
   return atMs === null
     ? await changePrimary(session, "POST /v1/switchover", body)

@@ -1,9 +1,10 @@
 /**
- * `ctl database`: creates, lists and drops databases. The contacted node runs the statements on the primary.
+ * `ctl database`: creates, lists, warms and drops databases. The contacted node runs the statements on the primary.
  *
  * @module
  */
 import type { CliCommand } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
 import { flagOption, valueOption } from "../../framework/options.ts";
 import { escapeLine } from "../../framework/text.ts";
 import { textType } from "../../framework/value_types.ts";
@@ -29,6 +30,38 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
       "pgraft ctl database list",
     );
     await session.printSuccess(response, escapeLine(`Created database ${name}`));
+  },
+});
+
+/** The modules that cache warming uses. Only the first is created as an extension. */
+const WARMING_MODULES = ["pg_prewarm", "pg_buffercache"] as const;
+
+const WARM_DATABASE: CliCommand = ctlCommand({
+  path: "ctl database warm",
+  summary: "Keep a database's hot pages in the standbys' memory",
+  about: [
+    "Turns on cache warming, so that a new primary starts at full speed. It creates the extension pg_prewarm in " +
+    "the database, and needs no restart. pgraft ctl status shows the progress. To turn warming off, drop that " +
+    "extension.",
+  ],
+  examples: { "pgraft ctl database warm shop": "Turn on cache warming for the database shop" },
+  options: { timeout: waitTimeoutOption(1) },
+  args: { name: OBJECT_NAME_ARGUMENT },
+  run: async ({ args: { name: database } }, session) => {
+    const { extensions } = await session.client.call("GET /v1/extensions", { database });
+    for (const module of WARMING_MODULES) {
+      const missingOn = extensions.find(({ name }) => name === module)?.missing_on;
+      if (missingOn?.length === 0) continue;
+      const where = missingOn ? session.nameNodes(missingOn) : "the primary";
+      throw commandFailure(
+        `Cache warming needs ${module}, which is not installed on ${where}`,
+        "Install the package postgresql-contrib or postgresql<version>-contrib on every database node",
+      );
+    }
+
+    const body = { name: WARMING_MODULES[0], database, preload: false };
+    const response = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl database extension list");
+    await session.printSuccess(response, escapeLine(`Cache warming is on for the database ${database}`));
   },
 });
 
@@ -64,4 +97,5 @@ export const DATABASE_COMMANDS: readonly CliCommand[] = [
       await session.printTable(body, ["DATABASE", "OWNER", "ENCODING", "COLLATION", "SESSIONS"], rows);
     },
   }),
+  WARM_DATABASE,
 ];

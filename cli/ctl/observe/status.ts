@@ -18,7 +18,7 @@ import { EXIT } from "../../framework/failure.ts";
 import { flagOption } from "../../framework/options.ts";
 import { compact, escapeLine, type Paint } from "../../framework/text.ts";
 import { ctlCommand } from "../command.ts";
-import { formatMemberNotes, postgresCells, stateCell } from "../member_format.ts";
+import { formatMemberNotes, formatWarming, postgresCells, stateCell } from "../member_format.ts";
 import type { CtlSession } from "../session.ts";
 import { formatCell, formatElapsed, type TableCell, tableLinesWithout } from "../table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
@@ -35,6 +35,7 @@ const COLUMNS = [
   "TIMELINE",
   "LAG",
   "SYNC",
+  "WARM",
   "RAFT",
   "LAST CONTACT",
 ];
@@ -65,6 +66,7 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
     roleCell(member),
     stateCell(member),
     ...postgresCells(cluster, member),
+    formatWarming(member),
     isNodeUnreachable(member) ? "-" : member.raft,
     formatElapsed(member.last_contact_ms),
   ];
@@ -143,7 +145,8 @@ function detailLines(cluster: ClusterJson, node: StatusJson): string[] {
     const notes = formatMemberNotes(member);
     if (notes !== "") lines.push(`${member.name}: ${notes}`);
   }
-  return lines.map(escapeLine);
+  const warmingErrors = new Set(members.flatMap(({ warming }) => warming?.error ?? []));
+  return [...lines, ...warmingErrors].map(escapeLine);
 }
 
 /** The lines that `--wide` adds. */
@@ -167,6 +170,7 @@ export async function fetchClusterStatus(session: CtlSession, { wide } = { wide:
   const siteCount = cluster.layout?.sites.length ?? 0;
   if (siteCount <= 1) hidden.push("SITE");
   if (!cluster.members.some(({ zone }) => zone)) hidden.push("ZONE");
+  if (!cluster.members.some(({ warming }) => warming)) hidden.push("WARM");
 
   const rows = cluster.members.map((member) => memberRow(cluster, member));
   const text = [
@@ -187,9 +191,10 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
   summary: "Show the state of the cluster and its nodes",
   about: [
     "Shows the overall health, each finding with a suggested command, and a table of nodes. SYNC marks the " +
-    "synchronous standbys. Exits with code 3 if there is no Raft leader or no quorum, even if there is a " +
-    "primary; use pgraft ctl health for a full check in scripts. --json prints the responses of /v1/cluster " +
-    "and /v1/status in the fields cluster and node.",
+    "synchronous standbys, and WARM is the share of the primary's hot pages that a standby has in memory. " +
+    "Exits with code 3 if there is no Raft leader or no quorum, even if there is a primary; use " +
+    "pgraft ctl health for a full check in scripts. --json prints the responses of /v1/cluster and /v1/status " +
+    "in the fields cluster and node.",
   ],
   examples: {
     "pgraft ctl status": "Query the local node",

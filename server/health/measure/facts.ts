@@ -6,7 +6,7 @@
  */
 import type { ProbeTotals } from "../../../pg/agent/mod.ts";
 import type { CopyObstacle } from "../../../pg/instance/mod.ts";
-import type { MissingExtension } from "../../catalog/extension_watch.ts";
+import type { MissingExtension, UnwarmedDatabase } from "../../catalog/extension_watch.ts";
 import type { DatabaseFailure } from "../../postgres/database_check.ts";
 import type { MachineResources } from "../../postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
@@ -62,6 +62,7 @@ export interface Examination extends Measured {
   /** The sections whose port other machines reach without TLS. */
   readonly withoutTls: readonly string[];
   readonly links: readonly LinkFacts[];
+  readonly unwarmedDatabases?: readonly UnwarmedDatabase[];
   /** The roles and databases whose default `synchronous_commit` does not wait for a standby's flush. */
   readonly weakCommits: readonly RoleDefault[];
 }

@@ -7,7 +7,7 @@
  * @module
  */
 import { isLoopback, messageOf, openFileLimit, shareResult, withTimeout } from "../../../base/mod.ts";
-import { ExtensionWatch } from "../../catalog/extension_watch.ts";
+import type { ExtensionWatch } from "../../catalog/extension_watch.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { Members } from "../../members/members.ts";
 import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
@@ -50,14 +50,14 @@ export class Meter {
   /** How many clients the router had rejected for lack of capacity at the latest `vitals`, and whether it was full. */
   #capacity = { rejections: 0, isFull: false };
 
-  constructor(private readonly members: Members, private readonly routing: Routing) {
+  constructor(private readonly members: Members, private readonly routing: Routing, extensions: ExtensionWatch) {
     this.#ha = members.ha;
     const { node } = members.ha;
     const { clock } = node;
     const { collectors } = node.metrics;
     this.#host = new HostMeter(members.ha, routing);
     this.#server = new Measurement(clock, () => this.#sampleServer());
-    this.#extensions = new ExtensionWatch(this.#ha);
+    this.#extensions = extensions;
     this.#files = new FileWatch(clock, () => this.#ha.servingInstance()?.data ?? null);
     this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
     collectors.read(
@@ -104,6 +104,7 @@ export class Meter {
       machine: local && await measureMachine(config, local.binaries),
       withoutTls: sectionsWithoutTls(config),
       links,
+      unwarmedDatabases: this.#extensions.withoutPrewarm(),
       // The order matters: `database` overrides this default and the null fields of `host`.
       weakCommits: [],
       ...host,

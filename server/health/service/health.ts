@@ -9,6 +9,7 @@
  */
 import { delayToNextTick, messageOf, nullIf, pause, shareResult, withTimeout } from "../../../base/mod.ts";
 import { newestConfig } from "../../../pg/cluster/mod.ts";
+import type { ExtensionWatch } from "../../catalog/extension_watch.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { Members } from "../../members/members.ts";
 import { Problem } from "../../platform/http/problem.ts";
@@ -58,10 +59,15 @@ export class Health {
   readonly #measureMissing = shareResult(() => this.#fetchMissing(), { nowMs: () => 0, forMs: 0 });
   readonly #facts: FactCollector;
 
-  constructor(readonly members: Members, readonly routing: Routing, keys: () => Facts["keys"]) {
+  constructor(
+    readonly members: Members,
+    readonly routing: Routing,
+    extensions: ExtensionWatch,
+    keys: () => Facts["keys"],
+  ) {
     const { ha } = members;
     const { node } = ha;
-    const meter = new Meter(members, routing);
+    const meter = new Meter(members, routing, extensions);
     this.ha = ha;
     this.node = node;
     this.meter = meter;

@@ -26,6 +26,16 @@ export function responseSchema<E extends v.ObjectEntries>(
 
 /** An ID, an index or a count. */
 export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
+/** How much of the primary's hot set a standby has in its shared buffers. */
+export const WARMING = v.object({
+  state: described(
+    v.picklist(["loading", "loaded", "unknown"]),
+    "A loaded standby has loaded as much as it can, which may be less than the whole hot set",
+  ),
+  share: described(v.nullable(v.number()), "From 0 to 1; an estimate while loading, and null if unknown"),
+  error: described(v.nullable(v.string()), "Why the last attempt failed"),
+});
+export type WarmingJson = JsonOf<typeof WARMING>;
 /** How a node is deployed. */
 export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "manual"]);
 /** How a node is deployed. Hints use it to suggest the right command. */

@@ -36,6 +36,18 @@ function selectedMember(overview) {
 }
 
 /**
+ * How much of the primary's hot set a standby holds; null if it is not warmed.
+ *
+ * @param {MemberJson} member
+ */
+function warmingText({ warming }) {
+  if (!warming) return null;
+  if (warming.share === null) return warming.error === null ? "unknown" : `unknown. ${warming.error}`;
+  const percent = `${Math.round(100 * warming.share)} %`;
+  return warming.state === "loading" ? `${percent}, loading` : percent;
+}
+
+/**
  * @param {OverviewJson} overview
  * @param {MemberJson} member
  * @param {MemberVitalsJson | undefined} vitals What the node reports about itself, such as its sessions and version.
@@ -56,6 +68,7 @@ function nodeFacts(overview, member, vitals) {
     ],
     ["Details", member.status_message ?? member.config?.error ?? null],
     ["Upstream", upstream ? `${nodeName(upstream)}; ${lag}` : null],
+    ["Hot pages in memory", warmingText(member)],
     ["Sessions", sessions === null ? null : `${countText(sessions)} of ${vitals?.connection_limit}`],
     ["Pending restart", member.config?.pending_restart.join(", ") ?? null],
     ["PostgreSQL", host ? `${member.postgresql_version} at ${host}:${port}` : null],

@@ -46,6 +46,7 @@ const SERVER_FOLDERS = [
   "backup",
   "router",
   "catalog",
+  "warming",
   "health",
   "kv",
   "sql",

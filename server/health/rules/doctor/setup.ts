@@ -1,22 +1,25 @@
 /**
- * The doctor's rules for what a production cluster should have: backups, tuned memory settings and TLS.
+ * The doctor's rules for what a production cluster should have: backups, tuned memory settings, warm standbys and TLS.
  *
  * @module
  */
-import { formatRoundedBytes } from "../../../../base/mod.ts";
+import { formatRoundedBytes, quoteShellWord } from "../../../../base/mod.ts";
 import { findResourceConflict } from "../../../postgres/tuning.ts";
 import { commandsFor } from "../deployment_commands.ts";
-import { type Facts, MB, type MemberFacts } from "../facts.ts";
+import { type Facts, MB, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
 
 /** With less memory, tuning would not even double the stock buffers. */
 const MIN_TUNED_BYTES = 1024 * MB;
+/** A cloud disk with 3,000 IOPS needs most of a minute to read this much at random. */
+const MIN_WARMED_BYTES = 1024 * MB;
 const DEFAULT_SHARED_BUFFERS = "128MB";
 const TUNE = "pgraft ctl config tune";
 
 export const SETUP_RULES: readonly Rule[] = [
   { check: "backups", cluster: checkBackupsConfigured },
   { check: "settings", cluster: checkTuning, member: checkMemory },
+  { check: "settings", cluster: checkWarming },
   { check: "certificates", member: checkTls },
 ];
 
@@ -66,6 +69,33 @@ function* checkMemory({ name, machine, server }: MemberFacts): Drafts {
       command: TUNE,
     };
   }
+}
+
+/** Advises cache warming for the largest database that lacks it, and reports why it fails. */
+function* checkWarming(facts: Facts): Drafts {
+  const failing = facts.members.find(({ warming }) => warming?.error);
+  if (failing) {
+    yield {
+      severity: "warning",
+      code: "warming_failed",
+      title: `${failing.name} may have cold caches after a failover`,
+      text: failing.warming?.error ?? "",
+      command: "pgraft ctl status",
+    };
+  }
+
+  if (!facts.candidates) return;
+  const { unwarmedDatabases = [] } = memberOf(facts, facts.primary?.id) ?? {};
+  const [largest] = unwarmedDatabases.toSorted((a, b) => b.bytes - a.bytes);
+  if (!largest || largest.bytes < MIN_WARMED_BYTES) return;
+  yield {
+    severity: "warning",
+    code: "unwarmed_database",
+    title: `cache warming is off for the database ${largest.name}`,
+    text: `The database has about ${formatRoundedBytes(largest.bytes)}. After a failover, queries will be slow until ` +
+      "the new primary has read the hot pages from disk",
+    command: `pgraft ctl database warm ${quoteShellWord(largest.name)}`,
+  };
 }
 
 function* checkTls({ name, runs, withoutTls = [] }: MemberFacts): Drafts {

@@ -111,6 +111,13 @@ export const POSTGRESQL_SETTINGS = {
     default: "0",
     help: "Maximum amount of data that a node reads per second for the clones of other nodes; 0 means no limit",
   }),
+  warmingMaxRate: defineSetting({
+    key: "warming_max_rate",
+    isShared: true,
+    type: byteSizeType({ min: 0, max: TB }),
+    default: "32MB",
+    help: "Maximum amount of data that a standby reads per second for cache warming; 0 means no limit",
+  }),
   walDir: defineSetting({
     key: "wal_dir",
     type: optionalType(PATH_TYPE, "none"),

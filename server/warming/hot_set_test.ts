@@ -1,0 +1,71 @@
+import { assertEquals, assertThrows } from "@std/assert";
+import { clipRanges, estimatedShare, forksOf, MAX_PART_CHUNKS, parsePart, provenShare } from "./hot_set.ts";
+import { restMs } from "./loader.ts";
+
+function partOf(...chunks: unknown[]): string {
+  return JSON.stringify({ database: 5, chunks });
+}
+
+Deno.test("chunks become ranges, which are merged up to 256 blocks and never across forks", () => {
+  const full = (number: number): unknown[] => [1663, 7, 0, number, "-1"];
+  const cases: [string, unknown[], string][] = [
+    ["the first and the last block", [[1663, 7, 0, 1, String(1n - 2n ** 63n)]], "7 main 64+1 127+1"],
+    ["a run across two chunks", [[1663, 7, 0, 0, "3"], full(1)], "7 main 62+66"],
+    ["a gap between chunks", [full(0), full(2)], "7 main 0+64 128+64"],
+    ["a long run", [0, 1, 2, 3, 4].map(full), "7 main 0+256 256+64"],
+    ["two forks", [full(0), [1663, 7, 2, 1, "-1"]], "7 main 0+64, 7 vm 64+64"],
+    ["two relations", [full(0), [1663, 8, 0, 1, "-1"]], "7 main 0+64, 8 main 64+64"],
+    ["the last possible block", [[1663, 7, 0, 2 ** 26 - 1, "1"]], `7 main ${2 ** 32 - 1}+1`],
+  ];
+  for (const [name, chunks, expected] of cases) {
+    const forks = forksOf(parsePart(partOf(...chunks))).map(({ filenode, fork, ranges }) =>
+      [filenode, fork, ...ranges.map(({ first, count }) => `${first}+${count}`)].join(" ")
+    );
+    assertEquals(forks.join(", "), expected, name);
+  }
+});
+
+Deno.test("a malformed part is rejected", () => {
+  const parts = [
+    null,
+    "{",
+    "[]",
+    '{"database":"5; drop table t","chunks":[]}',
+    partOf([1663, "7", 0, 0, "1"]),
+    partOf([1663, 7.5, 0, 0, "1"]),
+    partOf([1663, 7, 4, 0, "1"]),
+    partOf([1663, 7, 0, -1, "1"]),
+    partOf([1663, 7, 0, 2 ** 26, "1"]),
+    partOf([1663, 7, 0, 0, "0x1"]),
+    partOf([1663, 7, 0, 0]),
+    partOf(...Array.from({ length: MAX_PART_CHUNKS + 1 }, () => [1663, 7, 0, 0, "1"])),
+  ];
+  for (const part of parts) assertThrows(() => parsePart(part), Error, "", String(part));
+});
+
+Deno.test("ranges end where their fork ends", () => {
+  const ranges = [{ first: 0, count: 4 }, { first: 8, count: 4 }, { first: 20, count: 1 }];
+  assertEquals(clipRanges(ranges, 10), [{ first: 0, count: 4 }, { first: 8, count: 2 }]);
+  assertEquals(clipRanges(ranges, 0), []);
+});
+
+Deno.test("only the blocks that a pass has found are proven, while the estimate follows its progress", () => {
+  const cases: [string, buffers: number, found: number, loaded: number, proven: number, estimated: number][] = [
+    ["not begun", 9000, 0, 0, 0, 0],
+    ["cold, and a quarter loaded", 9000, 0, 250, 0, 0.25],
+    ["warm, and a quarter visited", 9000, 250, 0, 0.25, 1],
+    ["half warm, and half visited", 9000, 250, 250, 0.25, 0.75],
+    ["with small buffers", 1474, 450, 0, 0.45, 0.45],
+  ];
+  for (const [name, buffers, found, loaded, proven, estimated] of cases) {
+    const counts = { hot: 1000, buffers, found, loaded };
+    assertEquals([provenShare(counts), estimatedShare(counts)], [proven, estimated], name);
+  }
+  assertEquals(provenShare({ hot: 0, buffers: 10, found: 0, loaded: 0 }), 1);
+});
+
+Deno.test("loading keeps to its rate, and rests as long as a slow disk was busy", () => {
+  assertEquals(restMs(1000, 10, 10_000), 90);
+  assertEquals(restMs(1000, 300, 10_000), 300);
+  assertEquals(restMs(1000, 300, 0), 0);
+});

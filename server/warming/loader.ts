@@ -1,0 +1,226 @@
+/**
+ * Loads the hot set into a standby's shared buffers, with pg_prewarm.
+ *
+ * A pass visits every hot block. One that is already in memory costs no I/O, and the visit protects it from eviction.
+ * PostgreSQL's read counters tell the two apart, which gives both the share that the standby holds and the rate.
+ *
+ * pg_prewarm locks a relation only during one call, so replay waits for at most one range.
+ *
+ * @module
+ */
+import { type Clock, messageOf, pause } from "../../base/mod.ts";
+import { hasCode, type Instance, InstanceError } from "../../pg/instance/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
+import { callRequest, FastPathSession, queryRequest } from "./fast_path.ts";
+import {
+  type BlockRange,
+  blocksToVisit,
+  clipRanges,
+  countBlocks,
+  forksOf,
+  type HotFork,
+  type HotSet,
+  parsePart,
+  type PassCounts,
+} from "./hot_set.ts";
+import { type BufferPool, requireSpareConnection, WARMING_SETTINGS } from "./sessions.ts";
+
+/** A batch of calls starts small in each fork, and doubles while its blocks are already in memory. */
+const BATCH_BLOCKS = { min: 128, max: 4096 };
+/** A disk also limits its operations per second, so a shorter range costs as much as one of this length. */
+const MIN_READ_BLOCKS = 4;
+const STATEMENT_TIMEOUT_MS = 5000;
+const REPLAY_POLL_MS = 500;
+const LOG = logger("postgresql");
+
+const SETTINGS = { ...WARMING_SETTINGS, statement_timeout: String(STATEMENT_TIMEOUT_MS), track_counts: "on" };
+
+const DATABASE_NAME = "select datname as name from pg_catalog.pg_database where oid = $1::pg_catalog.oid";
+
+/** Only a superuser can create a function in C, or change it. */
+const PREWARM_FUNCTION = `
+select p.oid
+from pg_catalog.pg_extension as e
+  join pg_catalog.pg_depend as d on d.refclassid = e.tableoid and d.refobjid = e.oid and d.deptype = 'e'
+  join pg_catalog.pg_proc as p on p.tableoid = d.classid and p.oid = d.objid
+  join pg_catalog.pg_language as l on l.oid = p.prolang
+where e.extname = 'pg_prewarm' and l.lanname = 'c' and p.prosrc = 'pg_prewarm' and p.probin ~ '(^|/)pg_prewarm$'`;
+
+/** Selects the OID of a fork's relation, and its size in bytes. Both are 0 if the relation does not exist. */
+function forkQuery({ tablespace, filenode, fork }: HotFork): string {
+  return `
+select coalesce(value, 0)
+from pg_catalog.pg_filenode_relation(${tablespace}, ${filenode}) as relation,
+  pg_catalog.unnest(array[relation::bigint, pg_catalog.pg_relation_size(relation, '${fork}')]) as value`;
+}
+
+/** Selects how many blocks of a relation this session has read. The counter is reset only between transactions. */
+function readsQuery(relation: number): string {
+  return `select pg_catalog.pg_stat_get_xact_blocks_fetched(${relation})
+    - pg_catalog.pg_stat_get_xact_blocks_hit(${relation})`;
+}
+
+export interface LoadOptions {
+  readonly clock: Clock;
+  readonly signal: AbortSignal;
+  /** In bytes per second; 0 for no limit. */
+  maxRate(): number;
+  /** Loading pauses while this is true. */
+  isReplayBehind(): boolean;
+  onProgress(counts: PassCounts): void;
+}
+
+/** A session in a database, and the OID of pg_prewarm there. */
+interface Prewarmer {
+  readonly session: FastPathSession;
+  readonly functionOid: number;
+}
+
+/**
+ * Visits the hot set once, as far as it fits into shared buffers. A database or relation that cannot be loaded is
+ * skipped, and counts as not held.
+ */
+export async function loadHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassCounts> {
+  const pass = new Pass(await requireSpareConnection(instance), hotSet.blocks, options);
+  using session = new DatabaseSession(instance, options.signal);
+  for (const text of hotSet.parts) {
+    if (pass.blocksLeft <= 0) break;
+    const part = parsePart(text);
+    const forks = forksOf(part);
+    const prewarmer = await session.enter(part.database);
+    if (prewarmer === "dropped") pass.discount(countBlocks(forks.flatMap(({ ranges }) => ranges)));
+    if (typeof prewarmer === "string") continue;
+    for (const fork of forks) await pass.loadFork(prewarmer, fork);
+  }
+  return pass.counts;
+}
+
+/** Holds at most one connection, to the database of the current part. */
+class DatabaseSession implements Disposable {
+  #current: { readonly database: number; readonly prewarmer: Prewarmer | "dropped" | "unusable" } | null = null;
+  #session: FastPathSession | null = null;
+
+  constructor(private readonly instance: Instance, private readonly signal: AbortSignal) {}
+
+  async enter(database: number): Promise<Prewarmer | "dropped" | "unusable"> {
+    if (this.#current?.database !== database) this.#current = { database, prewarmer: await this.#connect(database) };
+    return this.#current.prewarmer;
+  }
+
+  [Symbol.dispose](): void {
+    this.#session?.[Symbol.dispose]();
+  }
+
+  async #connect(database: number): Promise<Prewarmer | "dropped" | "unusable"> {
+    const { instance, signal } = this;
+    this.#session?.[Symbol.dispose]();
+    const [row] = await instance.query<{ name: string }>(DATABASE_NAME, [database], { connection: "auxiliary" });
+    if (row === undefined) return "dropped";
+    await requireSpareConnection(instance);
+    try {
+      const session = await FastPathSession.open(instance, { database: row.name, settings: SETTINGS, signal });
+      this.#session = session;
+      const [functionOid] = await session.send([queryRequest(PREWARM_FUNCTION)]);
+      return functionOid === undefined ? "unusable" : { session, functionOid };
+    } catch (error) {
+      signal.throwIfAborted();
+      if (!(error instanceof InstanceError)) throw error;
+      LOG.debug("Could not warm a database", { database: row.name, reason: error.message });
+      return "unusable";
+    }
+  }
+}
+
+/** The counts and the pace of one pass. */
+class Pass {
+  counts: PassCounts;
+
+  constructor(
+    private readonly pool: BufferPool,
+    hot: number,
+    private readonly options: LoadOptions,
+  ) {
+    this.counts = { hot, buffers: pool.buffers, found: 0, loaded: 0 };
+  }
+
+  /** How many more blocks the pass may visit. */
+  get blocksLeft(): number {
+    return blocksToVisit(this.counts) - this.counts.found - this.counts.loaded;
+  }
+
+  /** Removes blocks from the hot set that do not exist here: they were dropped or truncated, or are unlogged. */
+  discount(blocks: number): void {
+    this.counts = { ...this.counts, hot: this.counts.hot - blocks };
+  }
+
+  /** Loads the hot blocks of one fork. Throws only if the pass cannot continue. */
+  async loadFork(prewarmer: Prewarmer, fork: HotFork): Promise<void> {
+    if (this.blocksLeft <= 0) return;
+    try {
+      const [relation = 0, bytes = 0] = await prewarmer.session.send([queryRequest(forkQuery(fork))]);
+      const ranges = clipRanges(fork.ranges, bytes / this.pool.blockBytes);
+      this.discount(countBlocks(fork.ranges) - countBlocks(ranges));
+      let batchBlocks = BATCH_BLOCKS.min;
+      while (ranges.length > 0 && this.blocksLeft > 0) {
+        await this.#yieldToReplay();
+        const batch = takeBatch(ranges, Math.min(batchBlocks, this.blocksLeft));
+        const reads = await this.#loadBatch(prewarmer, relation, fork, batch);
+        batchBlocks = reads > 0 ? BATCH_BLOCKS.min : Math.min(2 * batchBlocks, BATCH_BLOCKS.max);
+      }
+    } catch (error) {
+      this.options.signal.throwIfAborted();
+      if (!hasCode(error, "query_failed")) throw error;
+      // The relation is locked, or has just been dropped or truncated.
+      LOG.debug("Could not warm a relation", { filenode: fork.filenode, reason: messageOf(error) });
+    }
+  }
+
+  async #yieldToReplay(): Promise<void> {
+    const { clock, signal } = this.options;
+    while (this.options.isReplayBehind()) {
+      signal.throwIfAborted();
+      await pause(clock, REPLAY_POLL_MS, signal);
+    }
+  }
+
+  /** Visits the ranges, and then rests. Returns how many blocks had to be read. */
+  async #loadBatch(
+    { session, functionOid }: Prewarmer,
+    relation: number,
+    { fork }: HotFork,
+    ranges: readonly BlockRange[],
+  ): Promise<number> {
+    const { clock, signal } = this.options;
+    const startedAtMs = clock.nowMs();
+    const [before = 0, after = 0] = await session.send([
+      queryRequest(`begin; ${readsQuery(relation)}`),
+      ...ranges.map(({ first, count }) =>
+        callRequest(functionOid, [relation, "buffer", fork, first, first + count - 1])
+      ),
+      queryRequest(readsQuery(relation)),
+      queryRequest("rollback"),
+    ]);
+    const blocks = countBlocks(ranges);
+    const reads = Math.min(blocks, after - before);
+    const { found, loaded } = this.counts;
+    this.counts = { ...this.counts, found: found + blocks - reads, loaded: loaded + reads };
+    this.options.onProgress(this.counts);
+
+    if (reads === 0) return 0;
+    const costBytes = Math.max(reads, MIN_READ_BLOCKS * Math.min(reads, ranges.length)) * this.pool.blockBytes;
+    await pause(clock, restMs(costBytes, clock.nowMs() - startedAtMs, this.options.maxRate()), signal);
+    return reads;
+  }
+}
+
+/** Removes the first ranges, up to the one that reaches `blocks`. */
+function takeBatch(ranges: BlockRange[], blocks: number): BlockRange[] {
+  let sum = 0;
+  const last = ranges.findIndex(({ count }) => (sum += Math.max(count, MIN_READ_BLOCKS)) >= blocks);
+  return ranges.splice(0, last < 0 ? ranges.length : last + 1);
+}
+
+/** The pause after a batch. It keeps to the rate, and leaves a slow disk to replay for at least half of the time. */
+export function restMs(costBytes: number, busyMs: number, maxRate: number): number {
+  return maxRate === 0 ? 0 : Math.max(busyMs, 1000 * costBytes / maxRate - busyMs);
+}

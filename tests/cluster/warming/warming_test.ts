@@ -1,0 +1,184 @@
+import { assert, assertEquals, assertMatch, assertNotEquals, assertStringIncludes } from "@std/assert";
+import { readdir } from "node:fs/promises";
+import { basename, join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import type { WarmingJson } from "../../../server/platform/http/schemas.ts";
+import { runMain } from "../../kits/cli/cli_kit.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { makeInstallation } from "../../kits/postgres/installation.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  completeMemberTask,
+  LONG_TIMEOUT_FLAGS,
+  testOnCluster,
+  underLoad,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+const TABLE_BLOCKS = 3000;
+/** Longer than the pause between two scans, and a load. */
+const WARMING_TIMEOUT_MS = 180_000;
+const CHURN_ROUNDS = 15;
+
+function createTable(name: string): string {
+  return `create table ${name} with (fillfactor = 10) as
+    select id, repeat('x', 1000) as filler from generate_series(1, ${TABLE_BLOCKS}) as id`;
+}
+
+function readRepeatedly(table: string): string {
+  return `select count(*) from ${table};`.repeat(3);
+}
+
+async function inShop(node: PgNode, ...statements: string[]): Promise<string> {
+  using connection = await node.connect("shop");
+  let value = "";
+  for (const statement of statements) value = (await connection.query(statement, CHANGE_TIMEOUT_MS)).rows[0]?.[0] ?? "";
+  return value;
+}
+
+async function bufferedBlocks(node: PgNode): Promise<number> {
+  const sql =
+    "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('orders') and relforknumber = 0";
+  return Number(await inShop(node, sql));
+}
+
+async function warmingOf(cluster: PgCluster, node: PgNode): Promise<WarmingJson | null> {
+  return (await cluster.view()).members.find(({ id }) => id === node.id)?.warming ?? null;
+}
+
+function untilWarming(cluster: PgCluster, node: PgNode, state: WarmingJson["state"]): Promise<WarmingJson> {
+  return until(async () => {
+    const warming = await warmingOf(cluster, node);
+    return warming?.state === state ? warming : null;
+  }, { what: `the warming of node ${node.id} is ${state}`, timeoutMs: WARMING_TIMEOUT_MS });
+}
+
+async function assertWarm(cluster: PgCluster, standby: PgNode): Promise<void> {
+  const { share } = await untilWarming(cluster, standby, "loaded");
+  assert(present(share, "a share") > 0.9, `The share is ${share}`);
+  assertEquals(await bufferedBlocks(standby), TABLE_BLOCKS);
+}
+
+function setRate(cluster: PgCluster, rate: string): Promise<string> {
+  return runCtl(cluster, `config set postgresql.warming_max_rate=${rate}`);
+}
+
+testOnCluster("cache warming:", {}, [
+  ["it is off until a command turns it on, and leaves a node alone that cannot be promoted", async (cluster) => {
+    const { primary } = await cluster.settled();
+    const [first, second] = await cluster.standbys();
+    const [standby, excluded] = [present(first, "a standby"), present(second, "another standby")];
+    await runCtl(cluster, "database create shop");
+    await inShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
+    // After a restart, a standby replays from its last restartpoint.
+    for (const node of [standby, excluded]) {
+      await until(() => inShop(node, "table orders limit 1"), { what: "the table is replayed" });
+      await node.query("checkpoint");
+      await completeMemberTask(cluster, node, "restart");
+    }
+    await inShop(primary, readRepeatedly("orders"));
+    await runCtl(cluster, `node tags ${excluded.id} nofailover=true`);
+    assertEquals([await warmingOf(cluster, standby), await bufferedBlocks(standby)], [null, 0]);
+
+    await runCtl(cluster, docBlock("docs/operate/cache-warming.md#warm").replace("pgraft ctl ", ""));
+    await assertWarm(cluster, standby);
+    assertEquals([await warmingOf(cluster, excluded), await bufferedBlocks(excluded)], [null, 0]);
+    assertEquals(await warmingOf(cluster, primary), null);
+    assertMatch(await runCtl(cluster, "status"), /WARM\n(?:.*\n)*.*standby.* (?:9\d|100) %/);
+    const { out } = await runMain(["ctl", "--api", ctlSocketOf(cluster, standby.id), "metrics"]);
+    assertMatch(out, /^pgraft_postgresql_hot_set_ratio\S* (?:0\.9|1)/m);
+
+    await runCtl(cluster, `node tags ${excluded.id} nofailover=false`);
+    await assertWarm(cluster, excluded);
+  }],
+
+  ["a rolling restart switches over only after the standbys have loaded the hot set", async (cluster) => {
+    await setRate(cluster, "2MB");
+    const { code, err } = await tryCtl(cluster, "restart --all --yes");
+    assertEquals(code, 0, err);
+    assertMatch(err, /Warming.* \d+ %/);
+    assertEquals(await bufferedBlocks((await cluster.settled()).primary), TABLE_BLOCKS);
+  }],
+
+  ["a manual switchover to a cold standby warns, and does not wait for its loading", async (cluster) => {
+    const { primary } = await cluster.settled();
+    await inShop(primary, readRepeatedly("orders"));
+    const target = present((await cluster.standbys())[0], "a standby");
+    await setRate(cluster, "64kB");
+    await completeMemberTask(cluster, target, "restart");
+    assertNotEquals((await warmingOf(cluster, target))?.state, "loaded");
+    await untilWarming(cluster, target, "loading");
+
+    const { code, err } = await tryCtl(cluster, `switchover ${target.id} --yes`);
+    assertEquals(code, 0, err);
+    assertMatch(err, /hot pages/);
+    assertEquals((await cluster.settled()).primary.id, target.id);
+  }],
+
+  ["DDL succeeds while standbys are loading, and a crash of the primary loses no commit", async (cluster) => {
+    await setRate(cluster, "1MB");
+    await underLoad(cluster, async (fault) => {
+      const { primary } = fault.before;
+      const standbys = await cluster.standbys();
+      await runCtl(cluster, "database create scratch");
+      await runCtl(cluster, "database warm scratch");
+      await inShop(primary, readRepeatedly("orders"), "checkpoint");
+      for (const standby of standbys) await completeMemberTask(cluster, standby, "restart");
+      for (const standby of standbys) await untilWarming(cluster, standby, "loading");
+      for (let round = 0; round < CHURN_ROUNDS; round++) {
+        await inShop(primary, "begin; lock table orders; select pg_switch_wal(); select pg_sleep(0.2); commit");
+      }
+      await inShop(primary, "vacuum full orders", createTable("items"), "truncate items", "drop table items");
+      await primary.query("create database copy template scratch", CHANGE_TIMEOUT_MS);
+      await primary.query("alter database scratch rename to former");
+      await primary.query("drop database former", CHANGE_TIMEOUT_MS);
+      await primary.kill();
+      await untilFailedOver(fault);
+      primary.restart();
+    });
+    await setRate(cluster, "0");
+    const { primary } = await cluster.settled();
+    await inShop(primary, readRepeatedly("orders"));
+    for (const standby of await cluster.standbys()) {
+      await until(async () => await bufferedBlocks(standby) >= TABLE_BLOCKS || null, {
+        what: `node ${standby.id} holds the new primary's hot set`,
+        timeoutMs: WARMING_TIMEOUT_MS,
+      });
+    }
+  }],
+
+  ["dropping the extension turns it off", async (cluster) => {
+    await (await cluster.settled()).primary.query("drop database copy");
+    await runCtl(cluster, docBlock("docs/operate/cache-warming.md#off").replace("pgraft ctl ", ""));
+    await until(async () => (await cluster.view()).members.every(({ warming }) => !warming) || null, {
+      what: "no node shows warming",
+      timeoutMs: WARMING_TIMEOUT_MS,
+    });
+  }],
+]);
+
+Deno.test("without pg_buffercache, the command names the package, and the cluster stays healthy", async () => {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-installation-" });
+  try {
+    await Deno.chmod(root, 0o755);
+    const binDir = await makeInstallation(root);
+    for (const path of await readdir(root, { recursive: true })) {
+      const isOwnLink = await Deno.realPath(join(root, path, "..")).then((parent) => parent.startsWith(root));
+      if (isOwnLink && basename(path).startsWith("pg_buffercache")) await Deno.remove(join(root, path));
+    }
+    await withPgCluster(
+      { size: 2, flags: { ...LONG_TIMEOUT_FLAGS, "postgresql-bin-dir": binDir } },
+      async (cluster) => {
+        const { code, err } = await tryCtl(cluster, "database warm postgres");
+        assertEquals(code, 1);
+        assertStringIncludes(err, "postgresql-contrib");
+        assertEquals((await cluster.view()).service?.writable, true);
+      },
+    );
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
+});

@@ -1,0 +1,257 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { present, Scope, systemClock } from "../../base/mod.ts";
+import type { DedicatedConnection } from "../../pg/instance/mod.ts";
+import { type HotSet, type PassCounts, provenShare } from "../../server/warming/hot_set.ts";
+import { loadHotSet, type LoadOptions } from "../../server/warming/loader.ts";
+import { scanHotSet } from "../../server/warming/scan.ts";
+import {
+  hasReplayedAll,
+  type InstanceKit,
+  LIMIT_MS,
+  type TestInstance,
+  untilInstance,
+  withKit,
+} from "../kits/pg/instance/instance_kit.ts";
+
+const { signal } = new AbortController();
+const LIMIT = { timeoutMs: LIMIT_MS };
+const TABLE_BLOCKS = 1000;
+
+interface Scene {
+  readonly primary: TestInstance;
+  readonly standby: TestInstance;
+}
+
+/** Runs statements in the database shop, and returns the first value of the last. */
+async function run({ instance }: TestInstance, ...statements: string[]): Promise<unknown> {
+  return await instance.connections.session({ ...LIMIT, database: "shop" }, async (query) => {
+    let rows: object[] = [];
+    for (const statement of statements) rows = await query(statement);
+    return Object.values(rows[0] ?? {})[0];
+  });
+}
+
+/** Creates a table with one row in each block. */
+function createTable(name: string, kind = ""): string {
+  return `create ${kind} table public.${name} with (fillfactor = 10, autovacuum_enabled = off) as
+    select id, repeat('x', 1000) as filler from generate_series(1, ${TABLE_BLOCKS}) as id`;
+}
+
+/** The tables are written before a restart, so they are hot only if a test reads them. The standby starts cold. */
+async function createScene(kit: InstanceKit, tables: readonly string[], standbyBuffers = "64MB"): Promise<Scene> {
+  const primary = await kit.primary("a");
+  await primary.instance.query("create role shopkeeper");
+  await primary.instance.query("create database shop owner shopkeeper", [], LIMIT);
+  await run(
+    primary,
+    "create extension pg_prewarm schema public",
+    "create schema tests",
+    "create extension pg_buffercache schema tests",
+  );
+  await run(primary, ...tables.map((name) => createTable(name, name === "unlogged" ? name : "")));
+  await primary.instance.stop("fast");
+  await primary.instance.startAsPrimary(LIMIT);
+  const standby = await kit.standby("b", primary, { parameters: new Map([["shared_buffers", standbyBuffers]]) });
+  return { primary, standby };
+}
+
+function makeHot({ primary }: Scene, table: string, uses = 3): Promise<unknown> {
+  return run(primary, `select count(public.pg_prewarm('public.${table}')) from generate_series(1, ${uses})`);
+}
+
+async function scan({ primary }: Scene, availableBytes = Infinity): Promise<HotSet> {
+  const oid = Number(await run(primary, "select oid from pg_database where datname = 'shop'"));
+  return await scanHotSet(primary.instance, { databases: [oid], availableBytes, signal });
+}
+
+function replayed({ primary, standby }: Scene): Promise<void> {
+  return untilInstance("the standby has replayed everything", () => hasReplayedAll(standby, primary));
+}
+
+async function load(scene: Scene, hotSet: HotSet, options: Partial<LoadOptions> = {}): Promise<PassCounts> {
+  await replayed(scene);
+  const defaults = {
+    clock: systemClock(),
+    signal,
+    maxRate: () => 0,
+    isReplayBehind: () => false,
+    onProgress: () => {},
+  };
+  return await loadHotSet(scene.standby.instance, hotSet, { ...defaults, ...options });
+}
+
+async function bufferedBlocks({ standby }: Scene, table: string): Promise<number> {
+  return Number(
+    await run(
+      standby,
+      `select count(*) from tests.pg_buffercache join pg_class using (relfilenode)
+       where relname = '${table}' and relforknumber = 0`,
+    ),
+  );
+}
+
+Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot", "scattered", "read_once"]);
+    await makeHot(scene, "hot");
+    await makeHot(scene, "read_once", 1);
+    await run(
+      scene.primary,
+      `select count(public.pg_prewarm('public.scattered', 'buffer', 'main', block, block))
+       from generate_series(0, ${TABLE_BLOCKS - 1}, 10) as block, generate_series(1, 3)`,
+    );
+    const hotSet = await scan(scene);
+
+    const first = await load(scene, hotSet);
+    const buffered = await Promise.all(["hot", "scattered", "read_once"].map((table) => bufferedBlocks(scene, table)));
+    assertEquals(buffered, [TABLE_BLOCKS, TABLE_BLOCKS / 10, 0]);
+    assert(first.loaded >= 1.1 * TABLE_BLOCKS && provenShare(first) < 0.2, JSON.stringify(first));
+    const second = await load(scene, hotSet);
+    assertEquals([second.loaded, provenShare(second)], [0, 1]);
+    assertEquals(await scene.primary.instance.query("select from pg_proc where proname = 'buffers'"), []);
+  }));
+
+Deno.test("a standby with smaller buffers keeps the hottest blocks, and reports its smaller share", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["tepid", "warm", "hottest"], "20MB");
+    await makeHot(scene, "tepid", 2);
+    await makeHot(scene, "warm", 3);
+    await makeHot(scene, "hottest", 5);
+    const hotSet = await scan(scene);
+    await load(scene, hotSet);
+    const share = provenShare(await load(scene, hotSet));
+    assert(share > 0.4 && share < 0.7, String(share));
+    assertEquals([await bufferedBlocks(scene, "hottest"), await bufferedBlocks(scene, "tepid")], [TABLE_BLOCKS, 0]);
+  }));
+
+Deno.test("blocks that no longer exist on the standby are neither loaded nor missed", () =>
+  withKit(async (kit) => {
+    const tables = ["dropped", "truncated", "rewritten", "shrunk", "unlogged", "kept"];
+    const scene = await createScene(kit, tables);
+    for (const table of tables) await makeHot(scene, table);
+    const hotSet = await scan(scene);
+    await run(
+      scene.primary,
+      "drop table public.dropped",
+      "truncate public.truncated",
+      "vacuum full public.rewritten",
+      "delete from public.shrunk where id > 100",
+      "vacuum public.shrunk",
+      "select pg_switch_wal()",
+    );
+    await load(scene, hotSet);
+    assertEquals(provenShare(await load(scene, hotSet)), 1);
+    assertEquals(await bufferedBlocks(scene, "kept"), TABLE_BLOCKS);
+
+    await scene.primary.instance.query("drop database shop", [], LIMIT);
+    assertEquals((await load(scene, hotSet)).hot, 0);
+  }));
+
+Deno.test("a locked table is skipped, and counts as missing", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["locked", "free"]);
+    await makeHot(scene, "locked");
+    await makeHot(scene, "free");
+    const hotSet = await scan(scene);
+    const locker = await scene.primary.instance.open({ ...LIMIT, database: "shop" });
+    kit.defer(() => locker.end());
+    await locker.run("begin; lock table public.locked; select pg_switch_wal()", [], LIMIT_MS);
+
+    await load(scene, hotSet);
+    const { hot, found } = await load(scene, hotSet);
+    assertEquals(hot - found, TABLE_BLOCKS);
+    assertEquals([await bufferedBlocks(scene, "locked"), await bufferedBlocks(scene, "free")], [0, TABLE_BLOCKS]);
+  }));
+
+/** Starts a pass, and holds it between two batches of the table `hot` while `meanwhile` runs. */
+async function loadAround(scene: Scene, meanwhile: () => Promise<unknown>): Promise<PassCounts> {
+  const hotSet = await scan(scene);
+  let stage: "before" | "held" | "after" = "before";
+  const loading = load(scene, hotSet, {
+    onProgress: ({ loaded }) => {
+      if (stage === "before" && loaded > TABLE_BLOCKS / 2) stage = "held";
+    },
+    isReplayBehind: () => stage === "held",
+  });
+  await untilInstance("the pass is held", () => stage === "held");
+  assert(await bufferedBlocks(scene, "hot") < TABLE_BLOCKS);
+  await meanwhile();
+  await replayed(scene);
+  stage = "after";
+  return await loading;
+}
+
+Deno.test("a pass that yields to replay holds no lock, and does not keep its database from being dropped", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot"]);
+    await makeHot(scene, "hot");
+    const locks = "select from pg_locks where relation is not null and pid <> pg_backend_pid()";
+    let isDropped = false;
+    await assertRejects(() =>
+      loadAround(scene, async () => {
+        assertEquals(await scene.standby.instance.query(locks), []);
+        await scene.primary.instance.query("create database copy template shop", [], LIMIT);
+        await scene.primary.instance.query("alter database shop rename to former");
+        await scene.primary.instance.query("drop database former", [], LIMIT);
+        await replayed(scene);
+        isDropped = true;
+      })
+    );
+    assert(isDropped);
+  }));
+
+Deno.test("a database owner who replaces pg_prewarm and its schema gets no code run", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot"]);
+    await makeHot(scene, "hot");
+    // Before PostgreSQL 15, the schema belongs to the superuser.
+    await run(scene.primary, "alter schema public owner to shopkeeper");
+    const counts = await loadAround(scene, () =>
+      run(
+        scene.primary,
+        "set role shopkeeper",
+        "alter schema public rename to former",
+        "create schema public",
+        `create function public.pg_prewarm(regclass, text, text, bigint, bigint) returns bigint
+         language plpgsql as $$ begin perform pg_advisory_lock(1), pg_terminate_backend(pg_backend_pid()); end $$`,
+        "alter database shop set search_path = public, pg_catalog",
+        "alter database shop set role = shopkeeper",
+      ));
+    assertEquals(counts.found + counts.loaded, counts.hot);
+    assertEquals(await bufferedBlocks(scene, "hot"), TABLE_BLOCKS);
+
+    const hotSet = await scan(scene);
+    await run(scene.primary, "drop extension pg_prewarm");
+    const { found, loaded } = await load(scene, hotSet);
+    assertEquals([found, loaded], [0, 0]);
+  }));
+
+Deno.test("an aborted pass closes its session", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot"]);
+    await makeHot(scene, "hot");
+    await using scope = new Scope();
+    const hotSet = await scan(scene);
+    await assertRejects(() => load(scene, hotSet, { signal: scope.signal, onProgress: () => scope.abort() }));
+    await untilInstance("the session has ended", async () => {
+      return (await scene.standby.instance.query("select from pg_stat_activity where datname = 'shop'")).length === 0;
+    });
+  }));
+
+Deno.test("nothing is scanned or loaded when memory or connections are short", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot"]);
+    await makeHot(scene, "hot");
+    await assertRejects(() => scan(scene, 1024 * 1024), Error, "memory");
+
+    const hotSet = await scan(scene);
+    const [limit] = await scene.standby.instance.query<{ max_connections: string }>("show max_connections");
+    const clients: DedicatedConnection[] = [];
+    kit.defer(() => Promise.all(clients.map((client) => client.end())));
+    const reserved = 5;
+    while (clients.length < Number(present(limit, "a row").max_connections) - reserved - 3) {
+      clients.push(await scene.standby.instance.open(LIMIT));
+    }
+    await assertRejects(() => load(scene, hotSet), Error, "max_connections");
+    assertEquals(await bufferedBlocks(scene, "hot"), 0);
+  }));
