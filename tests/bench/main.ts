@@ -22,7 +22,10 @@ const BENCHMARKS = {
   outages: ["which faults cause a failover, and the measured and reported downtime", "./outages/main.ts"],
   pgbackrest: ["the CPU time of a full backup, against pgBackRest", "./pgbackrest/main.ts"],
   raft: ["replicated puts and reads, against etcd", "./raft/main.ts"],
-  recovery: ["how long reads take to regain their throughput on a cold new primary", "./recovery/main.ts"],
+  recovery: [
+    "how long reads take to regain their throughput on a new primary, with and without cache warming",
+    "./recovery/main.ts",
+  ],
   router: ["logins and queries through the router, against PgBouncer", "./router/main.ts"],
   soak: ["memory, files and latency under long load", "./soak/main.ts"],
   upgrade: ["how long a major upgrade stops writes, against a bare pg_upgrade", "./upgrade/main.ts"],

@@ -1,6 +1,6 @@
 /**
- * Measures how long a read-heavy workload takes to regain its throughput on a new primary with cold caches. The old
- * primary has all data in shared buffers. Caches below the kernel, such as a hypervisor's, are not emptied.
+ * Measures how long a read-heavy workload takes to regain its throughput on a new primary. The standbys start cold, and
+ * each server has a slow disk. Caches below the kernel, such as a hypervisor's, are not emptied.
  *
  * @module
  */
@@ -8,159 +8,310 @@ import { parseArgs } from "@std/cli";
 import { setTimeout as delay } from "node:timers/promises";
 import { present } from "../../../base/mod.ts";
 import { print, printText } from "../../kits/base/print.ts";
-import { okValue, until } from "../../kits/nodes/mod.ts";
-import {
-  connectToWritable,
-  LEDGER_TABLE,
-  type PgCluster,
-  startPgCluster,
-  TEST_PASSWORD,
-  WireError,
-} from "../../kits/postgres/mod.ts";
-import { CHANGE_TIMEOUT_MS, post } from "../../kits/postgres/scenario_kit.ts";
-import { findProgram, runTool } from "../../kits/programs.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
 import { formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
-import { coolCaches, requireColdCaches, warmCaches } from "./caches.ts";
+import { DISK_LIMITS, limitDisks } from "./disk.ts";
+import { type Curve, drawCurves, FIRST_SECOND, LAST_SECOND } from "./plot.ts";
 import { firstSecondAtRate } from "./regain.ts";
+import {
+  coolStandbys,
+  type DataSet,
+  dropPageCache,
+  loadBuffers,
+  loadData,
+  queryServer,
+  readBufferedShare,
+  type Server,
+  type Site,
+  startPatroniSite,
+  startPgraftSite,
+} from "./site.ts";
+import { READERS, ROWS_PER_READ, Workload } from "./workload.ts";
 
-const USAGE = `Usage: deno task bench recovery [options]   (needs fincore, and TMPDIR on a disk)
+const USAGE = `Usage: deno task bench recovery [CASE[:ROUNDS]…] [options]
 
-  --rounds N       rounds for each fault (5)
-  --scale N        pgbench's scale, 15 MB each (20)
+It needs root, cgroup v1, fincore, and TMPDIR on a disk. The default cases are the first four.
+
+  warming   with cache warming
+  by-hand   the standbys' buffers are loaded with pg_prewarm
+  cold      without warming
+  patroni   Patroni, which needs Debian's patroni, python3-etcd and etcd-server
+  moved     with warming, after the hot set has moved to other tables
+  unfrozen  as by-hand, with rows that are vacuumed but not frozen
+  loading   only the downtime and the replay lag, while the standbys are loading
+  idle      the same without warming
+  steady    no fault: the throughput with warming on, to that with it off
+
+  --rounds N       rounds for each case and fault (3)
+  --scale N        pgbench's scale, 15 MB each (100)
+  --fault NAME     only "switchover" or "crash"
+  --plot FILE      draw the median round of the first four cases as SVG
   --command WORDS  the program under test, up to "serve" (a new bundle)
 `;
 
-const FAULTS = ["switchover", "node killed"] as const;
-const CLIENTS = 6;
-/** Enough work in a statement that PostgreSQL limits the throughput, and not the client. */
-const ROWS_PER_READ = 100;
-const STATEMENTS_PER_WRITE = 20;
-const ROWS_PER_SCALE = 100_000;
-const BUFFERS_MB_PER_SCALE = 18;
-const WARM_UP_MS = 2000;
-const BASELINE_MS = 4000;
-const RECONNECT_MS = 20;
+const PLOTTED: Readonly<Record<string, string>> = {
+  "warming": "pgraft, warming",
+  "by-hand": "loaded by hand",
+  "cold": "pgraft, cold",
+  "patroni": "Patroni",
+};
+const CASES = ["warming", "by-hand", "cold", "patroni", "moved", "unfrozen", "loading", "idle", "steady"] as const;
+const FAULTS = ["switchover", "crash"] as const;
+type Case = typeof CASES[number];
+type Fault = typeof FAULTS[number];
+
+const WARM_UP_MS = 5000;
+const BASELINE_MS = 5000;
+/** Each such window includes one scan of the primary, and one pass of each standby. */
+const STEADY_MS = 60_000;
 const POLL_MS = 250;
-const REGAIN_TIMEOUT_MS = 120_000;
+const REGAIN_TIMEOUT_MS = 180_000;
+/** How long the workload continues once it is back, for the plot. */
+const TAIL_MS = 3000;
+/** The time that the standbys get to follow a moved hot set. The round continues sooner if they have. */
+const WARMING_TIMEOUT_MS = 600_000;
+const MIN_WARM_SHARE = 0.99;
+const MAX_USAGE_COUNT = 5;
 const COLUMNS = [
-  { title: "fault", width: 12, isText: true },
-  ...["round", "before, per s", "cached %", "downtime s", "to 50% s", "to 90% s"].map((title) => (
-    { title, width: title.length + 2 }
+  { title: "case", width: 9, isText: true },
+  { title: "fault", width: 11, isText: true },
+  ...["round", "warm in s", "buffers %", "reads/s", "lag ms", "downtime s", "to 50% s", "to 90% s"].map((title) => (
+    { title, width: title.length + 1 }
   )),
 ];
 
-function statementOf(number: number, scale: number): string {
-  if (number % STATEMENTS_PER_WRITE === 0) {
-    return `insert into ${LEDGER_TABLE} values (0, ${number}) returning current_setting('port')`;
-  }
-  return `select current_setting('port'), sum(abalance) from pgbench_accounts where aid = any (array(
-    select 1 + floor(random() * ${scale * ROWS_PER_SCALE})::int from generate_series(1, ${ROWS_PER_READ})))`;
+interface Bench {
+  readonly site: Site;
+  /** Null for Patroni. */
+  readonly cluster: PgCluster | null;
+  readonly scale: number;
 }
 
-/** Starts clients on all routers. They report the port of the server that completed each statement. */
-function startWorkload(cluster: PgCluster, scale: number, onCompleted: (port: number) => void): AsyncDisposable {
-  const routers = cluster.routers();
-  let isRunning = true;
-  const clients = Array.from({ length: CLIENTS }, async (_, at) => {
-    while (isRunning) {
-      using session = await connectToWritable([...routers.slice(at % routers.length), ...routers]);
-      try {
-        for (let number = 1; session && isRunning; number++) {
-          onCompleted(Number((await session.query(statementOf(number, scale))).rows[0]?.[0]));
-        }
-      } catch (error) {
-        if (!(error instanceof WireError)) throw error;
-      }
-      await delay(RECONNECT_MS);
-    }
-  });
+interface Round {
+  /** In the order of the columns. A time is infinite if that throughput was not regained. */
+  readonly figures: readonly number[];
+  readonly shares: Curve["shares"];
+}
+
+async function setWarming({ cluster }: Bench, isOn: boolean): Promise<void> {
+  if (cluster === null) return;
+  if (isOn) return void await runCtl(cluster, "database warm postgres");
+  await tryCtl(cluster, "database extension drop pg_prewarm --yes");
+  await untilStandbys(cluster, "off");
+}
+
+async function untilStandbys(cluster: PgCluster, state: "off" | "loading" | "loaded"): Promise<void> {
+  await until(async () => {
+    const standbys = (await cluster.view()).members.filter(({ role }) => role === "standby");
+    return standbys.every(({ warming }) => (warming?.state ?? "off") === state) || null;
+  }, { what: `warming is ${state}`, timeoutMs: WARMING_TIMEOUT_MS, longestPauseMs: 1000 });
+}
+
+async function lowestBufferedShare(standbys: readonly Server[], dataSet: DataSet): Promise<number> {
+  return Math.min(...await Promise.all(standbys.map((standby) => readBufferedShare(standby, dataSet))));
+}
+
+/** Waits until the standbys really hold a data set, and the status agrees. */
+async function untilWarm(cluster: PgCluster, standbys: readonly Server[], dataSet: DataSet): Promise<void> {
+  const deadlineMs = performance.now() + WARMING_TIMEOUT_MS;
+  do {
+    await delay(WARM_UP_MS);
+    await untilStandbys(cluster, "loaded");
+  } while (await lowestBufferedShare(standbys, dataSet) < MIN_WARM_SHARE && performance.now() < deadlineMs);
+}
+
+/** The median replay lag of the standbys, while `work` runs. */
+async function measureReplayLag(primary: Server, work: Promise<unknown>): Promise<number> {
+  const sql = "select 1000 * extract(epoch from replay_lag) from pg_stat_replication where replay_lag is not null";
+  const lags: number[] = [];
+  const done = work.then(() => true);
+  while (!await Promise.race([done, delay(POLL_MS, false)])) {
+    lags.push(...(await queryServer(primary, sql)).map(Number));
+  }
+  return median(lags);
+}
+
+/** Brings the caches into the state that a case needs, under the running workload. */
+async function prepareCaches(bench: Bench, name: Case, standbys: readonly Server[], workload: Workload): Promise<void> {
+  const { cluster, site } = bench;
+  if (await workload.measureRate(WARM_UP_MS) === 0) throw new Error(`The workload fails: ${workload.lastError}`);
+  if (cluster === null || !["warming", "moved", "loading"].includes(name)) return;
+  await setWarming(bench, true);
+  if (name === "loading") return await untilStandbys(cluster, "loading");
+  await untilWarm(cluster, standbys, workload.dataSet);
+  if (name !== "moved") return;
+
+  // The workload itself would need minutes to read the other tables from the slow disk.
+  await loadBuffers(await site.settled(), "first", MAX_USAGE_COUNT);
+  workload.dataSet = "first";
+  await untilWarm(cluster, standbys, "first");
+}
+
+async function measureRound(bench: Bench, name: Case, fault: Fault): Promise<Round> {
+  const { site, scale } = bench;
+  const dataSet = name === "unfrozen" ? name : "first";
+  const initialSet = name === "moved" ? "second" : dataSet;
+  await setWarming(bench, false);
+  if (name === "unfrozen") await loadData(site, name, scale);
+  const standbys = await coolStandbys(site, dataSet);
+  const primary = await site.settled();
+  await loadBuffers(primary, dataSet);
+  // A former hot set with the highest usage count is the hardest to displace.
+  const isPreloaded = ["by-hand", "unfrozen", "moved"].includes(name);
+  for (const server of isPreloaded ? site.servers : []) await loadBuffers(server, initialSet, MAX_USAGE_COUNT);
+
+  await using stack = new AsyncDisposableStack();
+  stack.use(await limitDisks(standbys.map(({ dataDir }) => dataDir)));
+  const workload = stack.use(new Workload(site, initialSet, scale));
+  const startMs = performance.now();
+  await prepareCaches(bench, name, standbys, workload);
+  const warmedS = (performance.now() - startMs - WARM_UP_MS) / 1000;
+  // Only shared buffers count, since some hosts reclaim the page cache within a minute.
+  if (name !== "loading") { for (const standby of standbys) await dropPageCache(standby, dataSet); }
+  const buffered = await lowestBufferedShare(standbys, dataSet);
+
+  const baseline = workload.measureRate(BASELINE_MS);
+  const [perSecond, lagMs] = await Promise.all([baseline, measureReplayLag(primary, baseline)]);
+  const measuresOnlyDowntime = name === "loading" || name === "idle";
+  await (fault === "switchover" ? site.switchover() : primary.kill());
+  const { times, shares } = await awaitRecovery(workload, primary, measuresOnlyDowntime ? 0 : perSecond);
+
+  await stack.disposeAsync();
+  // Its recovery would have used the CPUs that it shares with the new primary.
+  if (fault === "crash") primary.restart();
+  await site.settled();
+  return { figures: [warmedS, 100 * buffered, perSecond, lagMs, ...times], shares };
+}
+
+/** Waits for 90 % of a rate on a new primary. The times are the downtime, and those to 50 and 90 %, in seconds. */
+async function awaitRecovery(
+  { reads, writes }: Workload,
+  former: Server,
+  perSecond: number,
+): Promise<{ times: number[]; shares: number[] }> {
+  const regainedMs = (share: number): number => {
+    const onNewPrimary = reads.filter(({ port }) => port !== former.port).map(({ atMs }) => atMs);
+    return firstSecondAtRate(onNewPrimary, share * perSecond) ?? Infinity;
+  };
+  const deadlineMs = performance.now() + REGAIN_TIMEOUT_MS;
+  while (regainedMs(0.9) === Infinity && performance.now() < deadlineMs) await delay(1000);
+  await delay(TAIL_MS);
+
+  const lastWriteMs = present(writes.findLast(({ port }) => port === former.port), "a write").atMs;
+  const firstWriteMs = writes.find(({ port }) => port !== former.port)?.atMs ?? Infinity;
+  const regained = [0.5, 0.9].map((share) => perSecond === 0 ? NaN : regainedMs(share));
+  const seconds = Math.min(LAST_SECOND, Math.floor((performance.now() - lastWriteMs) / 1000));
+  const counts = Map.groupBy(reads, ({ atMs }) => Math.floor((atMs - lastWriteMs) / 1000));
   return {
-    [Symbol.asyncDispose]: async () => {
-      isRunning = false;
-      await Promise.all(clients);
-    },
+    times: [firstWriteMs, ...regained].map((atMs) => (atMs - lastWriteMs) / 1000),
+    shares: Array.from(
+      { length: seconds - FIRST_SECOND },
+      (_, at) => (counts.get(FIRST_SECOND + at)?.length ?? 0) / perSecond,
+    ),
   };
 }
 
-/** Returns the figures of one row. A time is infinite if that throughput was not regained. */
-async function measureRound(cluster: PgCluster, fault: typeof FAULTS[number], scale: number): Promise<number[]> {
-  const { primary } = await cluster.settled();
-  const standbys = await cluster.standbys();
-  await primary.query("checkpoint", CHANGE_TIMEOUT_MS);
-  for (const standby of standbys) await coolCaches(cluster, standby);
-  await warmCaches(primary);
-
-  const onOld: number[] = [];
-  const onNew: number[] = [];
-  const record = (port: number): void => void (port === primary.port ? onOld : onNew).push(performance.now());
-  await using _workload = startWorkload(cluster, scale, record);
-  await delay(WARM_UP_MS + BASELINE_MS);
-  const baselineFromMs = performance.now() - BASELINE_MS;
-  const perSecond = onOld.filter((atMs) => atMs > baselineFromMs).length * 1000 / BASELINE_MS;
-  if (perSecond === 0 || onNew.length > 0) throw new Error(`The workload did not run on node ${primary.id}`);
-  const cached = await requireColdCaches(standbys);
-
-  if (fault === "switchover") okValue(await post(primary, "/v1/switchover", {}));
-  else await primary.kill();
-  const regainedMs = (share: number): number => firstSecondAtRate(onNew, share * perSecond) ?? Infinity;
-  const deadlineMs = performance.now() + REGAIN_TIMEOUT_MS;
-  while (regainedMs(0.9) === Infinity && performance.now() < deadlineMs) await delay(POLL_MS);
-  // Its recovery would have used the CPU and the disk that it shares with the new primary.
-  if (fault === "node killed") primary.restart();
-  const lastMs = present(onOld.at(-1), "a statement on the old primary");
-  return [perSecond, cached * 100, ...[0, 0.5, 0.9].map((share) => (regainedMs(share) - lastMs) / 1000)];
-}
-
-async function loadData(cluster: PgCluster, scale: number): Promise<void> {
-  const { primary } = await cluster.settled();
-  const server = ["-h", "127.0.0.1", "-p", String(primary.port), "-U", "postgres", "postgres"];
-  await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...server], {
-    env: { PGPASSWORD: TEST_PASSWORD },
-  });
-  const { rows } = await primary.query(
-    `create extension pg_prewarm; create extension pg_buffercache; grant select on pgbench_accounts to public;
-     select current_setting('server_version'), pg_size_pretty(pg_total_relation_size('pgbench_accounts'))`,
-  );
-  for (const { id, query } of await cluster.standbys()) {
-    await until(() => query("select 'pg_buffercache'::regclass"), { what: `node ${id} has replayed the data` });
+/** Measures with warming on, between two windows with it off, which cancels slow drift. */
+async function measureSteadyState(bench: Bench, rounds: number): Promise<void> {
+  const { site, cluster, scale } = bench;
+  await setWarming(bench, false);
+  for (const server of site.servers) await loadBuffers(server, "first");
+  await using workload = new Workload(site, "first", scale);
+  await delay(WARM_UP_MS);
+  const ratios: number[] = [];
+  let before = await workload.measureRate(STEADY_MS / 2);
+  while (ratios.length < rounds) {
+    await setWarming(bench, true);
+    await untilStandbys(present(cluster, "a pgraft cluster"), "loaded");
+    const on = await workload.measureRate(STEADY_MS);
+    await setWarming(bench, false);
+    const after = await workload.measureRate(STEADY_MS / 2);
+    ratios.push(2 * on / (before + after));
+    print(
+      `steady: ${[before, on, after].map((rate) => formatFigure(rate)).join(", ")} reads/s with warming off, on, off`,
+    );
+    before = after;
   }
-  print(`PostgreSQL ${rows[0]?.join(", ")}, ${CLIENTS} clients through the routers`);
+  print(`steady: median ratio ${formatFigure(median(ratios), 3)}`);
 }
 
-async function measureAll(cluster: PgCluster, rounds: number, scale: number): Promise<void> {
-  await loadData(cluster, scale);
-  print(`One statement in ${STATEMENTS_PER_WRITE} inserts a row; the others read ${ROWS_PER_READ} random rows.`);
-  print("Times run from the old primary's last response to the start of the first second at that throughput.");
+/** Prints the rounds of a case and their medians. Returns the curve of the median round. */
+async function measureCase(bench: Bench, name: Case, fault: Fault, count: number): Promise<Curve["shares"]> {
+  const printRow = (label: string, figures: readonly number[]): void =>
+    printText(
+      tableRow(COLUMNS, [name, fault, label, ...figures.map((figure, at) => formatFigure(figure, at < 3 ? 0 : 2))]),
+    );
+  const rounds: Round[] = [];
+  while (rounds.length < count) {
+    const round = await measureRound(bench, name, fault);
+    rounds.push(round);
+    printRow(String(rounds.length), round.figures);
+  }
+  const { figures, shares } = present(rounds.sort((a, b) => a.shares.length - b.shares.length)[count >> 1], "a round");
+  printRow("median", figures.map((_, at) => median(rounds.map((round) => round.figures[at] ?? NaN))));
+  return shares;
+}
+
+interface Plan {
+  readonly cases: readonly { readonly name: Case; readonly rounds: number }[];
+  readonly faults: readonly Fault[];
+  readonly scale: number;
+  readonly command: readonly string[];
+  readonly plot: string | undefined;
+}
+
+/** Only one of the two clusters runs at a time. */
+async function measureAll(stack: AsyncDisposableStack, { cases, faults, scale, command, plot }: Plan): Promise<void> {
+  print(`${READERS} clients read ${ROWS_PER_READ} random rows at a time, and one writes.`);
+  print(`Each standby's disk reads ${DISK_LIMITS.iops} times or ${DISK_LIMITS.bytesPerSecond / 1e6} MB a second.`);
+  print("Times run from the old primary's last commit to the start of the first second at that throughput.");
   printText(tableHead(COLUMNS));
-  for (const fault of FAULTS) {
-    const printRow = (label: string, [perSecond = NaN, ...others]: readonly number[]): void =>
-      printText(tableRow(COLUMNS, [fault, label, formatFigure(perSecond), ...others.map((n) => formatFigure(n, 2))]));
-    const rows: number[][] = [];
-    for (let round = 1; round <= rounds; round++) {
-      const row = await measureRound(cluster, fault, scale);
-      rows.push(row);
-      printRow(String(round), row);
+  const panels = new Map(faults.map((fault): [string, Curve[]] => [fault, []]));
+  for (const [isPatroni, group] of Map.groupBy(cases, ({ name }) => name === "patroni")) {
+    await using own = stack.use(new AsyncDisposableStack());
+    const pgraft = isPatroni ? null : await startPgraftSite(own, command, scale);
+    const bench = { site: pgraft ?? await startPatroniSite(own, scale), cluster: pgraft?.cluster ?? null, scale };
+    await loadData(bench.site, "first", scale);
+    for (const { name, rounds } of group) {
+      if (name === "moved") await loadData(bench.site, "second", scale);
+      if (name === "steady") await measureSteadyState(bench, rounds);
+      for (const fault of name === "steady" ? [] : faults) {
+        const shares = await measureCase(bench, name, fault, rounds);
+        const label = PLOTTED[name];
+        if (label !== undefined) panels.get(fault)?.push({ label, shares });
+      }
+      if (plot !== undefined) await Deno.writeTextFile(plot, drawCurves(panels));
     }
-    printRow("median", present(rows[0], "a round").map((_, at) => median(rows.map((row) => row[at] ?? NaN))));
   }
+}
+
+function parseCase(word: string, defaultRounds: number): Plan["cases"][number] {
+  const [text, count] = word.split(":");
+  const name = CASES.find((known) => known === text);
+  const rounds = Number(count ?? defaultRounds);
+  if (name === undefined || !(rounds >= 1)) throw new Error(`Unknown case or number of rounds: ${word}`);
+  return { name, rounds };
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: ["rounds", "scale", "command"],
+    string: ["rounds", "scale", "fault", "plot", "command"],
     alias: { help: "h" },
   });
   if (given.help) return printText(USAGE);
-  const [rounds, scale] = [Number(given.rounds ?? 5), Number(given.scale ?? 20)];
-  if (!(rounds >= 1 && scale >= 1)) throw new Error("--rounds and --scale take a positive number");
+  const words = given._.length > 0 ? given._.map(String) : Object.keys(PLOTTED);
+  const cases = words.map((word) => parseCase(word, Number(given.rounds ?? 3)));
+  const faults = FAULTS.filter((fault) => fault === (given.fault ?? fault));
+  const scale = Number(given.scale ?? 100);
+  if (!(scale >= 1) || faults.length === 0) throw new Error("--scale or --fault is invalid; see --help");
   await using stack = new AsyncDisposableStack();
   const command = await commandOrBundle(given.command, stack);
-  const parameters = { shared_buffers: `${scale * BUFFERS_MB_PER_SCALE}MB` };
-  const cluster = stack.use(await startPgCluster({ command, parameters, areServices: true }));
-  await Promise.race([interrupted, measureAll(cluster, rounds, scale)]);
+  await Promise.race([interrupted, measureAll(stack, { cases, faults, scale, command, plot: given.plot })]);
 }
 
 await runBenchmark(main);
