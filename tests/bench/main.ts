@@ -12,6 +12,7 @@ const BENCHMARKS = {
   compare: ["the same faults on pgraft, Patroni and pg_auto_failover", "./compare/main.ts"],
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
   files: ["how long Raft stalls during backups of a million files", "./files/main.ts"],
+  "hot-set": ["what it costs to list and to visit a large hot set for cache warming", "./hot_set/main.ts"],
   idle: ["what idle nodes use", "./idle/main.ts"],
   large: ["a failover, a rebuild, a backup and a restore of 10 GB", "./large/main.ts"],
   memory: ["whether memory levels off with PostgreSQL, new sessions and backups", "./memory/main.ts"],

@@ -33,8 +33,8 @@ async function run({ instance }: TestInstance, ...statements: string[]): Promise
 
 /** Creates a table with one row in each block. */
 function createTable(name: string, kind = ""): string {
-  return `create ${kind} table public.${name} with (fillfactor = 10, autovacuum_enabled = off) as
-    select id, repeat('x', 1000) as filler from generate_series(1, ${TABLE_BLOCKS}) as id`;
+  return `create ${kind} table public.${name} (id int, filler text) with (fillfactor = 10, autovacuum_enabled = off);
+    insert into public.${name} select id, repeat('x', 1000) from generate_series(1, ${TABLE_BLOCKS}) as id`;
 }
 
 /** The tables are written before a restart, so they are hot only if a test reads them. The standby starts cold. */

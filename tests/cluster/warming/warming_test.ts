@@ -24,8 +24,8 @@ const WARMING_TIMEOUT_MS = 180_000;
 const CHURN_ROUNDS = 15;
 
 function createTable(name: string): string {
-  return `create table ${name} with (fillfactor = 10) as
-    select id, repeat('x', 1000) as filler from generate_series(1, ${TABLE_BLOCKS}) as id`;
+  return `create table ${name} (id int, filler text) with (fillfactor = 10);
+    insert into ${name} select id, repeat('x', 1000) from generate_series(1, ${TABLE_BLOCKS}) as id`;
 }
 
 function readRepeatedly(table: string): string {

@@ -41,6 +41,7 @@ const OTHER_VERSIONS: Readonly<Record<string, readonly number[]>> = {
   "cluster/matrix": [POSTGRES.oldest, POSTGRES.newest],
   "cluster/router/router": [POSTGRES.newest],
   "cluster/upgrade/major": [POSTGRES.oldest],
+  "cluster/warming": [POSTGRES.oldest, POSTGRES.newest],
 };
 
 /** These run on the system's version instead of the image's. */
