@@ -137,10 +137,7 @@ export function provenShare({ hot, found }: PassCounts): number {
   return hot <= 0 ? 1 : Math.min(1, found / hot);
 }
 
-/** Estimates the share during a pass, by assuming the hit ratio so far for the remaining blocks. */
-export function estimatedShare(counts: PassCounts): number {
-  const visited = counts.found + counts.loaded;
-  if (visited === 0) return 0;
-  const remaining = Math.max(0, blocksToVisit(counts) - visited);
-  return provenShare({ ...counts, found: visited + remaining * counts.found / visited });
+/** The share that a pass has visited so far. The rest may be missing, since replay keeps mainly the first, hottest blocks. */
+export function visitedShare(counts: PassCounts): number {
+  return provenShare({ ...counts, found: counts.found + counts.loaded });
 }

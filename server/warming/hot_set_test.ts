@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { clipRanges, estimatedShare, forksOf, MAX_PART_CHUNKS, parsePart, provenShare } from "./hot_set.ts";
+import { clipRanges, forksOf, MAX_PART_CHUNKS, parsePart, provenShare, visitedShare } from "./hot_set.ts";
 import { restMs } from "./loader.ts";
 
 function partOf(...chunks: unknown[]): string {
@@ -49,17 +49,17 @@ Deno.test("ranges end where their fork ends", () => {
   assertEquals(clipRanges(ranges, 0), []);
 });
 
-Deno.test("only the blocks that a pass has found are proven, while the estimate follows its progress", () => {
-  const cases: [string, buffers: number, found: number, loaded: number, proven: number, estimated: number][] = [
+Deno.test("only the blocks that a pass has found are proven, and none that it has yet to visit are assumed", () => {
+  const cases: [string, buffers: number, found: number, loaded: number, proven: number, visited: number][] = [
     ["not begun", 9000, 0, 0, 0, 0],
     ["cold, and a quarter loaded", 9000, 0, 250, 0, 0.25],
-    ["warm, and a quarter visited", 9000, 250, 0, 0.25, 1],
-    ["half warm, and half visited", 9000, 250, 250, 0.25, 0.75],
+    ["warm, and a quarter visited", 9000, 250, 0, 0.25, 0.25],
+    ["half warm, and half visited", 9000, 250, 250, 0.25, 0.5],
     ["with small buffers", 1474, 450, 0, 0.45, 0.45],
   ];
-  for (const [name, buffers, found, loaded, proven, estimated] of cases) {
+  for (const [name, buffers, found, loaded, proven, visited] of cases) {
     const counts = { hot: 1000, buffers, found, loaded };
-    assertEquals([provenShare(counts), estimatedShare(counts)], [proven, estimated], name);
+    assertEquals([provenShare(counts), visitedShare(counts)], [proven, visited], name);
   }
   assertEquals(provenShare({ hot: 0, buffers: 10, found: 0, loaded: 0 }), 1);
 });

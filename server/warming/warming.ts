@@ -21,7 +21,7 @@ import type { WarmingJson } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { RemoteCall, SendNote } from "../platform/peers/peers.ts";
 import { replayLagOf } from "../status/node.ts";
-import { estimatedShare, hasLoadedMuch, type HotSet, MAX_PARTS, parsePart, provenShare } from "./hot_set.ts";
+import { hasLoadedMuch, type HotSet, MAX_PARTS, parsePart, provenShare, visitedShare } from "./hot_set.ts";
 import { loadHotSet } from "./loader.ts";
 import { scanHotSet } from "./scan.ts";
 
@@ -280,7 +280,7 @@ export class Warming {
           onProgress: (counts) => {
             // A routine pass leaves the last result in place until it has its own.
             const isRoutine = this.#measurement?.status.state === "loaded" && !hasLoadedMuch(counts);
-            if (!isRoutine) record({ state: "loading", share: estimatedShare(counts), error: null });
+            if (!isRoutine) record({ state: "loading", share: visitedShare(counts), error: null });
           },
         });
         if (hasLoadedMuch(counts) && pass < MAX_PASSES) continue;

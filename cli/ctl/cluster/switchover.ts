@@ -37,10 +37,15 @@ function describeTakeover(session: CtlSession, target: number | null, primaryId:
 /** Warns of each possible successor that is not known to have the primary's hot pages in memory. */
 function coldCacheLines(members: readonly MemberJson[], target: number | null): string[] {
   return members.filter(({ id }) => target === null || id === target).flatMap(({ name, warming }) => {
-    if (!warming || (warming.share ?? 0) >= MIN_WARM_SHARE) return [];
-    const fact = warming.share === null
-      ? `It is unknown whether ${name} has the primary's hot pages in memory`
-      : `${name} has only ${Math.round(100 * warming.share)} % of the primary's hot pages in memory`;
+    if (!warming) return [];
+    const { state, share } = warming;
+    if (state === "loaded" && (share ?? 0) >= MIN_WARM_SHARE) return [];
+    const percent = `${Math.round(100 * (share ?? 0))} %`;
+    const fact = {
+      unknown: `It is unknown whether ${name} has the primary's hot pages in memory`,
+      loading: `${name} is still loading the primary's hot pages, and has reached ${percent}`,
+      loaded: `${name} has only ${percent} of the primary's hot pages in memory`,
+    }[state];
     return `${fact}. If it is promoted now, queries may be slow at first.`;
   });
 }

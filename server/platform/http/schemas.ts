@@ -32,7 +32,7 @@ export const WARMING = v.object({
     v.picklist(["loading", "loaded", "unknown"]),
     "A loaded standby has loaded as much as it can, which may be less than the whole hot set",
   ),
-  share: described(v.nullable(v.number()), "From 0 to 1; an estimate while loading, and null if unknown"),
+  share: described(v.nullable(v.number()), "From 0 to 1, or null if unknown. While loading, it is the progress"),
   error: described(v.nullable(v.string()), "Why the last attempt failed"),
 });
 export type WarmingJson = JsonOf<typeof WARMING>;
