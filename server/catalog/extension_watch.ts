@@ -17,7 +17,8 @@ const PAUSE_PER_DATABASE_MS = 30_000;
 
 /** A connection limit of -2 marks a database whose drop was interrupted. */
 const DATABASES_SQL = `
-select datname as name from pg_catalog.pg_database where datallowconn and not datistemplate and datconnlimit <> -2`;
+select oid::bigint, datname as name from pg_catalog.pg_database
+where datallowconn and not datistemplate and datconnlimit <> -2`;
 
 /** The current database's extensions whose control file or libraries are missing. */
 const LACKING_SQL = `
@@ -44,10 +45,13 @@ select oid::bigint, datname as name, array(${LACKING_SQL}) as lacking,
     * pg_catalog.current_setting('block_size')::bigint as bytes
 from pg_catalog.pg_database where datname = pg_catalog.current_database()`;
 
-/** What a scan has found in one database. */
-interface DatabaseExtensions {
+interface Database {
   readonly oid: number;
   readonly name: string;
+}
+
+/** What a scan has found in one database. */
+interface DatabaseExtensions extends Database {
   /** The extensions whose files this member lacks. */
   readonly lacking: readonly string[];
   readonly hasPrewarm: boolean;
@@ -106,22 +110,31 @@ export class ExtensionWatch {
     if (found) this.#databases.set(name, found);
   }
 
-  async #scan(): Promise<void> {
-    const databases = await this.#query<{ name: string }>("postgres", DATABASES_SQL);
-    let pauseMs: number;
-    if (databases === null) {
-      // If PostgreSQL is not serving, scan as soon as it is.
-      pauseMs = this.ha.servingInstance() ? PAUSE_PER_DATABASE_MS : 0;
-    } else {
-      const names = new Set(databases.map(({ name }) => name));
-      for (const name of this.#databases.keys()) {
-        if (!names.has(name)) this.#databases.delete(name);
-      }
-      for (const name of names) await this.refreshDatabase(name);
-      pauseMs = databases.length * PAUSE_PER_DATABASE_MS;
+  /** Scans only the databases that were created or renamed since their last scan. Never rejects. */
+  async refreshNew(): Promise<void> {
+    for (const { oid, name } of await this.#listDatabases() ?? []) {
+      if (this.#databases.get(name)?.oid !== oid) await this.refreshDatabase(name);
     }
-    this.#dueAtMs = this.ha.node.clock.nowMs() + pauseMs;
+  }
+
+  async #scan(): Promise<void> {
+    const databases = await this.#listDatabases();
+    for (const { name } of databases ?? []) await this.refreshDatabase(name);
+    // If PostgreSQL is not serving, scan as soon as it is.
+    const pauses = databases?.length ?? (this.ha.servingInstance() ? 1 : 0);
+    this.#dueAtMs = this.ha.node.clock.nowMs() + pauses * PAUSE_PER_DATABASE_MS;
     this.#scanning = null;
+  }
+
+  /** Also forgets the databases that no longer exist under their name. */
+  async #listDatabases(): Promise<Database[] | null> {
+    const databases = await this.#query<Database>("postgres", DATABASES_SQL);
+    if (databases === null) return null;
+    const oids = new Map(databases.map(({ name, oid }) => [name, oid]));
+    for (const { name, oid } of this.#databases.values()) {
+      if (oids.get(name) !== oid) this.#databases.delete(name);
+    }
+    return databases;
   }
 
   /** Returns null if the server cannot be queried, which another finding reports. */

@@ -11,7 +11,15 @@
  *
  * @module
  */
-import { delayToNextTick, messageOf, pause, randomId, readAvailableMemory, Scope } from "../../base/mod.ts";
+import {
+  delayToNextTick,
+  messageOf,
+  pause,
+  randomId,
+  readAvailableMemory,
+  Scope,
+  withTimeout,
+} from "../../base/mod.ts";
 import { type ClusterState, type MemberId, primaryId } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { ExtensionWatch } from "../catalog/extension_watch.ts";
@@ -29,13 +37,15 @@ import { scanHotSet } from "./scan.ts";
 const NOTE = { everyMs: 5000, maxAgeMs: 15_000 };
 /** A new primary has better things to do at first, and its usage counts say little. */
 const FIRST_SCAN_DELAY_MS = 15_000;
-/** The pause between scans is a multiple of their duration, so that they take at most 2 % of one CPU. */
-const SCAN_PAUSE = { minMs: 60_000, factor: 50 };
+/** The pause between scans is a multiple of their duration, so that they take about 2 % of one CPU. */
+const SCAN_PAUSE = { minMs: 60_000, maxMs: 1_800_000, factor: 50 };
 /** A measurement is too old after this many pauses between scans. */
 const MAX_AGE_PAUSES = 3;
 /** A loaded block starts with a low usage count, so displacing a former hot set takes several passes. */
 const MAX_PASSES = 4;
 const MAX_REPLAY_LAG_BYTES = 16 * 1024 * 1024;
+/** How long a scan waits to learn which databases have pg_prewarm. It then uses what is known. */
+const CATALOG_TIMEOUT_MS = 30_000;
 const CALL_TIMEOUT_MS = 5000;
 const LOG = logger("postgresql");
 
@@ -186,9 +196,13 @@ export class Warming {
     return state.members.keys().some((id) => isWarmed(state, id)) ? this.extensions.withPrewarm() : [];
   }
 
+  /** Whether this primary has reason to scan. Its predecessor may have known of a database that it does not. */
+  #mayBeOn(): boolean {
+    return this.#databases().length > 0 || this.#announced.value.kind !== "off";
+  }
+
   #ownAnnouncement(): Announcement {
-    if (this.#databases().length === 0) return { kind: "off" };
-    return this.#scan?.announcement ?? { kind: "pending" };
+    return this.#scan?.announcement ?? { kind: this.#mayBeOn() ? "pending" : "off" };
   }
 
   /** Ends the work of a former role at once, and forgets the standbys that may have restarted. */
@@ -223,11 +237,10 @@ export class Warming {
     const duty = this.#duty;
     if (!duty?.scope.isIdle) return;
     if (duty.role === "primary") {
-      const databases = this.#databases();
-      const isOutdated = this.#scan !== null && this.#scan.databases !== String(databases);
-      const dueAtMs = this.#scan?.nextAtMs ?? duty.sinceMs + FIRST_SCAN_DELAY_MS;
-      if (databases.length === 0) this.#scan = null;
-      else if (isOutdated || this.ha.node.clock.nowMs() >= dueAtMs) duty.scope.spawn(() => this.#list(duty, databases));
+      const isOutdated = this.#scan !== null && this.#scan.databases !== String(this.#databases());
+      const isDue = this.ha.node.clock.nowMs() >= (this.#scan?.nextAtMs ?? duty.sinceMs + FIRST_SCAN_DELAY_MS);
+      if (!this.#mayBeOn()) this.#scan = null;
+      else if (isOutdated || isDue) duty.scope.spawn(() => this.#list(duty));
       return;
     }
 
@@ -236,28 +249,42 @@ export class Warming {
     else if (listing.id !== this.#measurement?.listId) duty.scope.spawn(() => this.#load(duty, listing));
   }
 
-  async #list({ instance, scope: { signal } }: Duty, databases: readonly number[]): Promise<void> {
+  async #list({ instance, scope: { signal } }: Duty): Promise<void> {
     const { clock } = this.ha.node;
+    const refreshed = this.#scan === null ? this.extensions.refresh() : this.extensions.refreshNew();
+    await withTimeout(refreshed, { clock, signal, timeoutMs: CATALOG_TIMEOUT_MS });
+    const databases = this.#databases();
     const startedAtMs = clock.nowMs();
-    let result: HotSet | string;
-    try {
-      result = await scanHotSet(instance, { databases, availableBytes: await readAvailableMemory(), signal });
-    } catch (error) {
-      result = `The primary could not list its hot pages: ${messageOf(error)}`;
-    }
+    const result = await this.#scanOrExplain(instance, databases, signal);
     if (signal.aborted) return;
 
-    const pauseMs = Math.max(SCAN_PAUSE.minMs, SCAN_PAUSE.factor * (clock.nowMs() - startedAtMs));
+    const scanMs = clock.nowMs() - startedAtMs;
+    const pauseMs = Math.min(SCAN_PAUSE.maxMs, Math.max(SCAN_PAUSE.minMs, SCAN_PAUSE.factor * scanMs));
     const schedule = { databases: String(databases), nextAtMs: clock.nowMs() + pauseMs };
-    if (typeof result === "string") {
-      if (this.#scan?.announcement.kind !== "failed") logFailure(result);
-      this.#scan = { ...schedule, announcement: { kind: "failed", error: result }, parts: [] };
+    if ("kind" in result) {
+      this.#scan = { ...schedule, announcement: result, parts: [] };
     } else {
       const { blocks, parts } = result;
       const announcement: Listing = { kind: "listed", id: randomId(), blocks, parts: parts.length, pauseMs };
       this.#scan = { ...schedule, announcement, parts };
     }
     this.#broadcast();
+  }
+
+  /** Returns the hot set, or announces why there is none. */
+  async #scanOrExplain(
+    instance: Instance,
+    databases: readonly number[],
+    signal: AbortSignal,
+  ): Promise<HotSet | Announcement> {
+    if (databases.length === 0 || signal.aborted) return { kind: "off" };
+    try {
+      return await scanHotSet(instance, { databases, availableBytes: await readAvailableMemory(), signal });
+    } catch (cause) {
+      const error = `The primary could not list its hot pages: ${messageOf(cause)}`;
+      if (!signal.aborted && this.#scan?.announcement.kind !== "failed") logFailure(error);
+      return { kind: "failed", error };
+    }
   }
 
   /** Loads one list. After a failure, the next list is the next attempt. */

@@ -41,7 +41,8 @@ async function inShop(node: PgNode, ...statements: string[]): Promise<string> {
 
 async function bufferedBlocks(node: PgNode): Promise<number> {
   const sql =
-    "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('orders') and relforknumber = 0";
+    "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('orders') and relforknumber = 0" +
+    " and reldatabase = (select oid from pg_database where datname = current_database())";
   return Number(await inShop(node, sql));
 }
 
@@ -150,8 +151,30 @@ testOnCluster("cache warming:", {}, [
     }
   }],
 
+  ["a database that is replaced under its name is warmed by the next list", async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.query("drop database copy", CHANGE_TIMEOUT_MS);
+    await primary.query("create database restored template shop", CHANGE_TIMEOUT_MS);
+    await primary.query("drop database shop", CHANGE_TIMEOUT_MS);
+    await primary.query("alter database restored rename to shop");
+    await inShop(primary, readRepeatedly("orders"), "checkpoint");
+    const standby = present((await cluster.standbys())[0], "a standby");
+    const [[lsn] = []] = (await primary.query("select pg_current_wal_lsn()")).rows;
+    await until(
+      async () => (await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`)).rows[0] ?? null,
+      {
+        what: "the checkpoint is replayed",
+      },
+    );
+    await standby.query("checkpoint");
+    await completeMemberTask(cluster, standby, "restart");
+    await until(async () => await bufferedBlocks(standby) >= TABLE_BLOCKS || null, {
+      what: "the standby holds the new database's hot set",
+      timeoutMs: WARMING_TIMEOUT_MS,
+    });
+  }],
+
   ["dropping the extension turns it off", async (cluster) => {
-    await (await cluster.settled()).primary.query("drop database copy");
     await runCtl(cluster, docBlock("docs/operate/cache-warming.md#off").replace("pgraft ctl ", ""));
     await until(async () => (await cluster.view()).members.every(({ warming }) => !warming) || null, {
       what: "no node shows warming",
