@@ -31,6 +31,8 @@ const BATCH_BLOCKS = { min: 128, max: 4096 };
 const MIN_READ_BLOCKS = 4;
 const STATEMENT_TIMEOUT_MS = 5000;
 const REPLAY_POLL_MS = 500;
+/** How often a pass checks that clients do not need its connection slot. */
+const SLOT_CHECK_MS = 1000;
 const LOG = logger("postgresql");
 
 const SETTINGS = { ...WARMING_SETTINGS, statement_timeout: String(STATEMENT_TIMEOUT_MS), track_counts: "on" };
@@ -81,7 +83,7 @@ interface Prewarmer {
  * skipped, and counts as not held.
  */
 export async function loadHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassCounts> {
-  const pass = new Pass(await requireSpareConnection(instance), hotSet.blocks, options);
+  const pass = new Pass(instance, await requireSpareConnection(instance), hotSet.blocks, options);
   using session = new DatabaseSession(instance, options.signal);
   for (const text of hotSet.parts) {
     if (pass.blocksLeft <= 0) break;
@@ -92,6 +94,8 @@ export async function loadHotSet(instance: Instance, hotSet: HotSet, options: Lo
     if (typeof prewarmer === "string") continue;
     for (const fork of forks) await pass.loadFork(prewarmer, fork);
   }
+  const { hot, found, loaded } = pass.counts;
+  if (hot > 0 && found + loaded === 0) throw new Error("No page could be loaded: check pg_prewarm on this node");
   return pass.counts;
 }
 
@@ -134,13 +138,16 @@ class DatabaseSession implements Disposable {
 /** The counts and the pace of one pass. */
 class Pass {
   counts: PassCounts;
+  #slotCheckedAtMs: number;
 
   constructor(
+    private readonly instance: Instance,
     private readonly pool: BufferPool,
     hot: number,
     private readonly options: LoadOptions,
   ) {
     this.counts = { hot, buffers: pool.buffers, found: 0, loaded: 0 };
+    this.#slotCheckedAtMs = options.clock.nowMs();
   }
 
   /** How many more blocks the pass may visit. */
@@ -162,7 +169,7 @@ class Pass {
       this.discount(countBlocks(fork.ranges) - countBlocks(ranges));
       let batchBlocks = BATCH_BLOCKS.min;
       while (ranges.length > 0 && this.blocksLeft > 0) {
-        await this.#yieldToReplay();
+        await this.#yieldToOthers();
         const batch = takeBatch(ranges, Math.min(batchBlocks, this.blocksLeft));
         const reads = await this.#loadBatch(prewarmer, relation, fork, batch);
         batchBlocks = reads > 0 ? BATCH_BLOCKS.min : Math.min(2 * batchBlocks, BATCH_BLOCKS.max);
@@ -175,10 +182,16 @@ class Pass {
     }
   }
 
-  async #yieldToReplay(): Promise<void> {
+  /** Waits while replay is behind. Throws if connections run short. */
+  async #yieldToOthers(): Promise<void> {
     const { clock, signal } = this.options;
-    while (this.options.isReplayBehind()) {
+    while (true) {
       signal.throwIfAborted();
+      if (clock.nowMs() - this.#slotCheckedAtMs >= SLOT_CHECK_MS) {
+        await requireSpareConnection(this.instance, { isConnected: true });
+        this.#slotCheckedAtMs = clock.nowMs();
+      }
+      if (!this.options.isReplayBehind()) return;
       await pause(clock, REPLAY_POLL_MS, signal);
     }
   }

@@ -29,12 +29,15 @@ export interface BufferPool {
   readonly buffers: number;
 }
 
-/** Reads the size of the buffer pool. Call it before each login: it throws if the server has no connection to spare. */
-export async function requireSpareConnection(instance: Instance): Promise<BufferPool> {
+/**
+ * Reads the size of the buffer pool. Call it before each login, and now and then during a long session: it throws if the
+ * server has no connection to spare.
+ */
+export async function requireSpareConnection(instance: Instance, { isConnected = false } = {}): Promise<BufferPool> {
   const [row] = await instance.query<BufferPool & { freeConnections: number }>(CAPACITY, [], {
     connection: "auxiliary",
   });
   const { freeConnections, ...pool } = present(row, "one row");
-  if (freeConnections > SPARE_CONNECTIONS) return pool;
+  if (freeConnections + Number(isConnected) > SPARE_CONNECTIONS) return pool;
   throw new Error("PostgreSQL has almost reached max_connections");
 }

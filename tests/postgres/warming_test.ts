@@ -222,8 +222,7 @@ Deno.test("a database owner who replaces pg_prewarm and its schema gets no code 
 
     const hotSet = await scan(scene);
     await run(scene.primary, "drop extension pg_prewarm");
-    const { found, loaded } = await load(scene, hotSet);
-    assertEquals([found, loaded], [0, 0]);
+    await assertRejects(() => load(scene, hotSet), Error, "pg_prewarm");
   }));
 
 Deno.test("an aborted pass closes its session", () =>
@@ -238,6 +237,29 @@ Deno.test("an aborted pass closes its session", () =>
     });
   }));
 
+/** Leaves clients at most one free slot. */
+async function fillConnections(kit: InstanceKit, { instance }: TestInstance): Promise<void> {
+  const [limit] = await instance.query<{ free: number }>(
+    `select (current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+       - count(*))::int as free from pg_stat_activity where backend_type = 'client backend'`,
+  );
+  const clients: DedicatedConnection[] = [];
+  kit.defer(() => Promise.all(clients.map((client) => client.end())));
+  while (clients.length < present(limit, "a row").free - 1) clients.push(await instance.open(LIMIT));
+}
+
+Deno.test("a pass gives up its connection when clients need it", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot"]);
+    await makeHot(scene, "hot");
+    let isHeld = false;
+    const loading = load(scene, await scan(scene), { isReplayBehind: () => isHeld = true });
+    const rejection = assertRejects(() => loading, Error, "max_connections");
+    await untilInstance("the pass is held", () => isHeld);
+    await fillConnections(kit, scene.standby);
+    await rejection;
+  }));
+
 Deno.test("nothing is scanned or loaded when memory or connections are short", () =>
   withKit(async (kit) => {
     const scene = await createScene(kit, ["hot"]);
@@ -245,13 +267,7 @@ Deno.test("nothing is scanned or loaded when memory or connections are short", (
     await assertRejects(() => scan(scene, 1024 * 1024), Error, "memory");
 
     const hotSet = await scan(scene);
-    const [limit] = await scene.standby.instance.query<{ max_connections: string }>("show max_connections");
-    const clients: DedicatedConnection[] = [];
-    kit.defer(() => Promise.all(clients.map((client) => client.end())));
-    const reserved = 5;
-    while (clients.length < Number(present(limit, "a row").max_connections) - reserved - 3) {
-      clients.push(await scene.standby.instance.open(LIMIT));
-    }
+    await fillConnections(kit, scene.standby);
     await assertRejects(() => load(scene, hotSet), Error, "max_connections");
     assertEquals(await bufferedBlocks(scene, "hot"), 0);
   }));
