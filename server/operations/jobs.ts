@@ -45,7 +45,7 @@ const LOG = logger("postgresql");
  */
 const MAX_JOB_DELAY_MS = 600_000;
 /** How long a rolling restart lets the standbys load the hot set before it switches over. */
-const MAX_WARMING_MS = MAX_JOB_DELAY_MS / 2;
+const MAX_WARMING_MS = 300_000;
 /** How far ahead a job may be scheduled. */
 const MAX_AHEAD_MS = 366 * 86_400_000;
 
@@ -155,10 +155,13 @@ async function saveProgress(
 export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
   const step = job.state === "waiting" ? startJob(job, view) : continueJob(job, view);
   const isFinal = step.kind === "update" && step.progress.state !== "running";
-  if (isFinal || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
+  // The primary's turn is the last, and may begin with a wait for the standbys' caches.
+  const mayAwaitWarming = job.queue.length === 1 && view.state.members.keys().some((id) => view.warmingOf(id) !== null);
+  const limitMs = MAX_JOB_DELAY_MS + (mayAwaitWarming ? MAX_WARMING_MS : 0);
+  if (isFinal || view.nowMs - job.sinceMs <= limitMs) return step;
 
   const reason = step.kind === "wait" ? step.why : "the cluster was down or busy";
-  return finish("failed", `Timed out after waiting ${MAX_JOB_DELAY_MS / 60_000} minutes: ${reason}`);
+  return finish("failed", `Timed out after waiting ${limitMs / 60_000} minutes: ${reason}`);
 }
 
 function continueJob(job: ScheduledJob, view: JobView): JobStep {

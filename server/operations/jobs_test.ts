@@ -70,6 +70,7 @@ const CASES: readonly [string, ScheduledJob, JobView, RegExp][] = [
   ["switches over to a standby that holds what it can", running([1]), warming({ state: "loaded" }), /"restart"/],
   ["does not wait for failed warming", running([1]), warming({ state: "unknown", error: "no" }), /"restart"/],
   ["waits for warming only for a while", running([1]), { ...warming({}), nowMs: 400_000 }, /"restart"/],
+  ["has its full time after that wait", running([1]), { ...warming({}), nowMs: 800_000 }, /"restart"/],
   ["restarts a standby while another warms up", running([2, 1]), warming({}), /"restart"/],
   ["asks the first node", running([2, 3]), view(), /"restart","id":2/],
   ["does not ask again under a new leader", running([2, 3]), view(ASKED), /"kind":"wait"/],
