@@ -18,12 +18,12 @@ import { formatFigure, tableHead, tableRow } from "../measure/figures.ts";
 
 const USAGE = `Usage: deno task bench hot-set [--gigabytes N]
 
-  --gigabytes N   the size of the hot set, which must fit into memory (8)
+  --gigabytes N   the size of the hot set, which must fit into memory (2)
 `;
 
 const BLOCKS_PER_GB = 131_072;
-/** Every block is hot, or one in eight. */
-const STRIDES = [1, 8];
+/** Every block is hot, or one in four. */
+const STRIDES = [1, 4];
 const LIMIT = { timeoutMs: 600_000 };
 const SAMPLE_MS = 50;
 const { signal } = new AbortController();
@@ -85,7 +85,7 @@ async function measure(instance: Instance): Promise<number[]> {
 async function main(): Promise<void> {
   const given = parseArgs(Deno.args, { boolean: ["help"], string: ["gigabytes"], alias: { help: "h" } });
   if (given.help) return printText(USAGE);
-  const gigabytes = Number(given.gigabytes ?? 8);
+  const gigabytes = Number(given.gigabytes ?? 2);
   const account = nodeAccount();
   if (account) {
     process.setgid?.(account.gid);

@@ -8,11 +8,13 @@ import { parseArgs } from "@std/cli";
 import { setTimeout as delay } from "node:timers/promises";
 import { print, printText } from "../../kits/base/print.ts";
 import { type ClusterNode, type ClusterOptions, startCluster } from "../../kits/nodes/mod.ts";
-import { startPgCluster } from "../../kits/postgres/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
+import { coolStandbys, loadBuffers, loadData, startPgraftSite } from "../recovery/site.ts";
 
 const USAGE = `Usage: deno task bench idle [options]
 
@@ -20,6 +22,7 @@ const USAGE = `Usage: deno task bench idle [options]
   --seconds N       the duration of each (20)
   --settle N        how long the nodes run before the first (60)
   --raft-only       nodes without PostgreSQL, router and TLS
+  --hot-scale N     a hot set of this many times 15 MB, which cache warming keeps on the standbys; use --seconds 60
   --dir DIR         where the nodes' directories are created (the system's temporary directory)
   --command WORDS   the program under test, up to "serve" (a new bundle)
   --baseline WORDS  another build, whose cluster is measured at the same time
@@ -39,13 +42,26 @@ interface IdleUsage {
   readonly anonymousMb: number;
 }
 
-/** Starts a cluster, and returns its nodes with the Raft leader first. */
+/** Starts a cluster whose servers all hold a hot set. */
+async function startWithHotSet(
+  stack: AsyncDisposableStack,
+  command: readonly string[],
+  { scale, isWarmed }: { readonly scale: number; readonly isWarmed: boolean },
+): Promise<PgCluster> {
+  const site = await startPgraftSite(stack, command, scale);
+  await loadData(site, "first", scale);
+  await coolStandbys(site, "first");
+  for (const server of site.servers) await loadBuffers(server, "first", 2);
+  if (isWarmed) await runCtl(site.cluster, "database warm postgres");
+  return site.cluster;
+}
+
+/** Returns a cluster's nodes with the Raft leader first. Without `postgres`, it starts nodes that only run Raft. */
 async function startNodes(
   stack: AsyncDisposableStack,
   options: Pick<ClusterOptions, "command" | "directory">,
-  isRaftOnly: boolean,
+  postgres: PgCluster | null,
 ): Promise<ClusterNode[]> {
-  const postgres = isRaftOnly ? null : stack.use(await startPgCluster(options));
   const cluster = postgres?.cluster ?? stack.use(await startCluster(options));
   // The primary's node also leads, so it shows the most that a node uses.
   await postgres?.lead((await postgres.opened()).primary.agent);
@@ -85,17 +101,24 @@ function totalCpu(usages: readonly IdleUsage[]): number {
 async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
     boolean: ["help", "raft-only"],
-    string: ["rounds", "seconds", "settle", "dir", "command", "baseline"],
+    string: ["rounds", "seconds", "settle", "hot-scale", "dir", "command", "baseline"],
     alias: { help: "h" },
     default: { rounds: "5", seconds: "20", settle: "60" },
   });
   if (given.help) return printText(USAGE);
   await using stack = new AsyncDisposableStack();
   const location = given.dir === undefined ? {} : { directory: given.dir };
-  const start = (command: string[]): Promise<ClusterNode[]> =>
-    startNodes(stack, { command, ...location }, given["raft-only"] === true);
-  const baselineNodes = given.baseline === undefined ? [] : await start(given.baseline.split(" "));
-  const nodes = await start(await commandOrBundle(given.command, stack));
+  const scale = Number(given["hot-scale"] ?? 0);
+  const start = async (command: string[], isWarmed: boolean): Promise<ClusterNode[]> => {
+    const options = { command, ...location };
+    if (given["raft-only"]) return await startNodes(stack, options, null);
+    const postgres = scale > 0
+      ? await startWithHotSet(stack, command, { scale, isWarmed })
+      : stack.use(await startPgCluster(options));
+    return await startNodes(stack, options, postgres);
+  };
+  const baselineNodes = given.baseline === undefined ? [] : await start(given.baseline.split(" "), false);
+  const nodes = await start(await commandOrBundle(given.command, stack), true);
   await Promise.race([interrupted, delay(Number(given.settle) * 1000)]);
 
   const measure = (group: readonly ClusterNode[]): Promise<IdleUsage[]> =>

@@ -76,6 +76,8 @@ const TAIL_MS = 3000;
 const WARMING_TIMEOUT_MS = 600_000;
 const MIN_WARM_SHARE = 0.99;
 const MAX_USAGE_COUNT = 5;
+/** The first figures of a row have no decimals. */
+const WHOLE_FIGURES = 3;
 const COLUMNS = [
   { title: "case", width: 9, isText: true },
   { title: "fault", width: 11, isText: true },
@@ -239,21 +241,40 @@ async function measureSteadyState(bench: Bench, rounds: number): Promise<void> {
   print(`steady: median ratio ${formatFigure(median(ratios), 3)}`);
 }
 
-/** Prints the rounds of a case and their medians. Returns the curve of the median round. */
-async function measureCase(bench: Bench, name: Case, fault: Fault, count: number): Promise<Curve["shares"]> {
-  const printRow = (label: string, figures: readonly number[]): void =>
-    printText(
-      tableRow(COLUMNS, [name, fault, label, ...figures.map((figure, at) => formatFigure(figure, at < 3 ? 0 : 2))]),
-    );
-  const rounds: Round[] = [];
-  while (rounds.length < count) {
-    const round = await measureRound(bench, name, fault);
-    rounds.push(round);
-    printRow(String(rounds.length), round.figures);
+/** The rounds of one case and fault. */
+interface Series {
+  readonly name: Case;
+  readonly fault: Fault;
+  readonly count: number;
+  readonly rounds: Round[];
+}
+
+function printRow({ name, fault }: Series, label: string, figures: readonly number[]): void {
+  const cells = figures.map((figure, at) => formatFigure(figure, at < WHOLE_FIGURES ? 0 : 2));
+  printText(tableRow(COLUMNS, [name, fault, label, ...cells]));
+}
+
+/** Takes turns between the series, because a machine's speed drifts. */
+async function measureSeries(bench: Bench, all: readonly Series[]): Promise<void> {
+  const isIncomplete = ({ rounds, count }: Series): boolean => rounds.length < count;
+  while (all.some(isIncomplete)) {
+    for (const series of all.filter(isIncomplete)) {
+      const round = await measureRound(bench, series.name, series.fault);
+      series.rounds.push(round);
+      printRow(series, String(series.rounds.length), round.figures);
+    }
   }
-  const { figures, shares } = present(rounds.sort((a, b) => a.shares.length - b.shares.length)[count >> 1], "a round");
-  printRow("median", figures.map((_, at) => median(rounds.map((round) => round.figures[at] ?? NaN))));
-  return shares;
+  for (const series of all) {
+    const { figures } = present(series.rounds[0], "a round");
+    printRow(series, "median", figures.map((_, at) => median(series.rounds.map((round) => round.figures[at] ?? NaN))));
+  }
+}
+
+/** Returns the curve of the median round, if the case is plotted. A curve ends soon after throughput is back. */
+function curvesOf({ name, rounds }: Series): Curve[] {
+  const label = PLOTTED[name];
+  const middle = rounds.toSorted((a, b) => a.shares.length - b.shares.length)[rounds.length >> 1];
+  return label === undefined || middle === undefined ? [] : [{ label, shares: middle.shares }];
 }
 
 interface Plan {
@@ -276,16 +297,19 @@ async function measureAll(stack: AsyncDisposableStack, { cases, faults, scale, c
     const pgraft = isPatroni ? null : await startPgraftSite(own, command, scale);
     const bench = { site: pgraft ?? await startPatroniSite(own, scale), cluster: pgraft?.cluster ?? null, scale };
     await loadData(bench.site, "first", scale);
-    for (const { name, rounds } of group) {
-      if (name === "moved") await loadData(bench.site, "second", scale);
-      if (name === "steady") await measureSteadyState(bench, rounds);
-      for (const fault of name === "steady" ? [] : faults) {
-        const shares = await measureCase(bench, name, fault, rounds);
-        const label = PLOTTED[name];
-        if (label !== undefined) panels.get(fault)?.push({ label, shares });
-      }
-      if (plot !== undefined) await Deno.writeTextFile(plot, drawCurves(panels));
-    }
+    if (group.some(({ name }) => name === "moved")) await loadData(bench.site, "second", scale);
+    const series = faults.flatMap((fault) =>
+      group.filter(({ name }) => name !== "steady").map(({ name, rounds }) => ({
+        name,
+        fault,
+        count: rounds,
+        rounds: [],
+      }))
+    );
+    await measureSeries(bench, series);
+    for (const one of series) panels.get(one.fault)?.push(...curvesOf(one));
+    if (plot !== undefined) await Deno.writeTextFile(plot, drawCurves(panels));
+    for (const { name, rounds } of group) if (name === "steady") await measureSteadyState(bench, rounds);
   }
 }
 
