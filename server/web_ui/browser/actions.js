@@ -75,6 +75,19 @@ function choiceArgument(choice = "") {
   return /^\d+$/.test(choice) ? nodeName(Number(choice)) : choice;
 }
 
+/** As in `pgraft ctl switchover`. */
+const MIN_WARM_SHARE = 0.8;
+
+/**
+ * Whether cache warming applies to a standby, but it is not known to hold the primary's hot pages.
+ *
+ * @param {MemberJson} standby
+ */
+function mayBeCold({ warming }) {
+  if (!warming) return false;
+  return warming.state !== "loaded" || (warming.share ?? 0) < MIN_WARM_SHARE;
+}
+
 /**
  * @param {ClusterJson} cluster
  * @param {number} [chosen] The ID of the preselected standby. By default, the cluster picks one.
@@ -99,8 +112,15 @@ export function switchoverAction(cluster, chosen) {
       // The dry run lists the current primary first. Sending it back ties the request to this preview.
       const [from = 0] = nodes;
       const successor = to.target ? nodeName(to.target) : "The best standby";
+      const cold = standbys.filter((standby) => (!to.target || standby.id === to.target) && mayBeCold(standby));
       return {
-        effects: [`${successor} takes over from ${nodeName(from)}.`, ...await describeSwitchoverImpact()],
+        effects: [
+          `${successor} takes over from ${nodeName(from)}.`,
+          ...await describeSwitchoverImpact(),
+          ...cold.map(({ name }) =>
+            `${name} may have cold caches. If it is promoted now, queries may be slow at first.`
+          ),
+        ],
         async run() {
           const { primary } = await call("POST /v1/switchover", { body: { ...to, from } });
           return `${nodeName(primary)} is the primary.`;
