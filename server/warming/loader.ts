@@ -72,6 +72,11 @@ export interface LoadOptions {
   onProgress(counts: PassCounts): void;
 }
 
+export interface PassResult extends PassCounts {
+  /** How long PostgreSQL worked on it, without the pauses. */
+  readonly busyMs: number;
+}
+
 /** A session in a database, and the OID of pg_prewarm there. */
 interface Prewarmer {
   readonly session: FastPathSession;
@@ -82,7 +87,7 @@ interface Prewarmer {
  * Visits the hot set once, as far as it fits into shared buffers. A database or relation that cannot be loaded is
  * skipped, and counts as not held.
  */
-export async function loadHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassCounts> {
+export async function loadHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassResult> {
   const pass = new Pass(instance, await requireSpareConnection(instance), hotSet.blocks, options);
   using session = new DatabaseSession(instance, options.signal);
   for (const text of hotSet.parts) {
@@ -96,7 +101,7 @@ export async function loadHotSet(instance: Instance, hotSet: HotSet, options: Lo
   }
   const { hot, found, loaded } = pass.counts;
   if (hot > 0 && found + loaded === 0) throw new Error("No page could be loaded: check pg_prewarm on this node");
-  return pass.counts;
+  return { ...pass.counts, busyMs: pass.busyMs };
 }
 
 /** Holds at most one connection, to the database of the current part. */
@@ -138,6 +143,7 @@ class DatabaseSession implements Disposable {
 /** The counts and the pace of one pass. */
 class Pass {
   counts: PassCounts;
+  busyMs = 0;
   #slotCheckedAtMs: number;
 
   constructor(
@@ -213,6 +219,8 @@ class Pass {
       queryRequest(readsQuery(relation)),
       queryRequest("rollback"),
     ]);
+    const busyMs = clock.nowMs() - startedAtMs;
+    this.busyMs += busyMs;
     const blocks = countBlocks(ranges);
     const reads = Math.min(blocks, after - before);
     const { found, loaded } = this.counts;
@@ -221,7 +229,7 @@ class Pass {
 
     if (reads === 0) return 0;
     const costBytes = Math.max(reads, MIN_READ_BLOCKS * Math.min(reads, ranges.length)) * this.pool.blockBytes;
-    await pause(clock, restMs(costBytes, clock.nowMs() - startedAtMs, this.options.maxRate()), signal);
+    await pause(clock, restMs(costBytes, busyMs, this.options.maxRate()), signal);
     return reads;
   }
 }

@@ -39,7 +39,9 @@ const NOTE = { everyMs: 5000, maxAgeMs: 15_000 };
 const FIRST_SCAN_DELAY_MS = 15_000;
 /** The pause between scans is a multiple of their duration, so that they take about 2 % of one CPU. */
 const SCAN_PAUSE = { minMs: 60_000, maxMs: 1_800_000, factor: 50 };
-/** A measurement is too old after this many pauses between scans. */
+/** The same for a standby's passes. One over scattered blocks needs a call for each, even if all are in memory. */
+const PASS_PAUSE = { maxMs: 1_800_000, factor: 20 };
+/** A measurement is too old after this many pauses. */
 const MAX_AGE_PAUSES = 3;
 /** A loaded block starts with a low usage count, so displacing a former hot set takes several passes. */
 const MAX_PASSES = 4;
@@ -98,6 +100,8 @@ interface Measurement {
   readonly listId: string;
   readonly status: WarmingJson;
   readonly expiresAtMs: number;
+  /** No newer list is loaded before then. */
+  readonly restsUntilMs: number;
 }
 
 /** Whether a node keeps the primary's hot set. That includes another site, to which the operator may switch. */
@@ -245,8 +249,13 @@ export class Warming {
     }
 
     const { epoch, value: listing } = this.#announced;
-    if (listing.kind !== "listed" || epoch !== duty.epoch) this.#measurement = null;
-    else if (listing.id !== this.#measurement?.listId) duty.scope.spawn(() => this.#load(duty, listing));
+    if (listing.kind !== "listed" || epoch !== duty.epoch) {
+      this.#measurement = null;
+      return;
+    }
+    const { listId, restsUntilMs = 0 } = this.#measurement ?? {};
+    const isDue = listing.id !== listId && this.ha.node.clock.nowMs() >= restsUntilMs;
+    if (isDue) duty.scope.spawn(() => this.#load(duty, listing));
   }
 
   async #list({ instance, scope: { signal } }: Duty): Promise<void> {
@@ -291,9 +300,10 @@ export class Warming {
   async #load({ instance, scope: { signal } }: Duty, listing: Listing): Promise<void> {
     const { node, reports } = this.ha;
     const { clock } = node;
-    const record = (status: WarmingJson): void => {
-      const expiresAtMs = clock.nowMs() + MAX_AGE_PAUSES * listing.pauseMs;
-      if (!signal.aborted) this.#measurement = { listId: listing.id, status, expiresAtMs };
+    const record = (status: WarmingJson, restMs = 0): void => {
+      const expiresAtMs = clock.nowMs() + MAX_AGE_PAUSES * Math.max(listing.pauseMs, restMs);
+      const restsUntilMs = clock.nowMs() + restMs;
+      if (!signal.aborted) this.#measurement = { listId: listing.id, status, expiresAtMs, restsUntilMs };
     };
 
     try {
@@ -311,7 +321,8 @@ export class Warming {
           },
         });
         if (hasLoadedMuch(counts) && pass < MAX_PASSES) continue;
-        record({ state: "loaded", share: provenShare(counts), error: null });
+        const restMs = Math.min(PASS_PAUSE.maxMs, PASS_PAUSE.factor * counts.busyMs);
+        record({ state: "loaded", share: provenShare(counts), error: null }, restMs);
         break;
       }
     } catch (error) {
