@@ -36,6 +36,8 @@ const OID = integerBelow(2 ** 32);
 const MASK = v.pipe(v.string(), v.regex(/^-?\d{1,19}$/));
 const CHUNK = v.tuple([OID, OID, integerBelow(FORKS.length), integerBelow(2 ** 32 / CHUNK_BLOCKS), MASK]);
 const PART = v.object({ database: OID, chunks: v.pipe(v.array(CHUNK), v.maxLength(MAX_PART_CHUNKS)) });
+const SIZE = v.object({ blocks: integerBelow(2 ** 32), parts: integerBelow(MAX_PARTS + 1) });
+const MALFORMED = "The primary's list of hot pages is malformed";
 
 export interface HotSet {
   /** How many blocks are hot, including those that exceed the list's bounds. */
@@ -59,11 +61,31 @@ export interface HotFork {
   readonly ranges: BlockRange[];
 }
 
+/**
+ * Fetches and checks a whole list before anything is loaded, since a pass may outlast the primary's copy.
+ *
+ * @param fetchPart Returns null if the primary no longer has this list.
+ */
+export async function fetchHotSet(
+  size: { readonly blocks: number; readonly parts: number },
+  fetchPart: (index: number) => Promise<string | null>,
+): Promise<HotSet> {
+  if (!v.is(SIZE, size)) throw new Error(MALFORMED);
+  const parts: string[] = [];
+  while (parts.length < size.parts) {
+    const part = await fetchPart(parts.length);
+    if (part === null) throw new Error("The primary has replaced its list of hot pages");
+    parsePart(part);
+    parts.push(part);
+  }
+  return { blocks: size.blocks, parts };
+}
+
 /** Parses a part from another node. Throws if it is malformed. */
 export function parsePart(text: unknown): HotPart {
   const parsed = v.safeParse(PART, typeof text === "string" ? parseJsonOrNull(text) : null);
   if (parsed.success) return parsed.output;
-  throw new Error("The primary's list of hot pages is malformed");
+  throw new Error(MALFORMED);
 }
 
 function parseJsonOrNull(text: string): unknown {

@@ -1,5 +1,14 @@
-import { assertEquals, assertThrows } from "@std/assert";
-import { clipRanges, forksOf, MAX_PART_CHUNKS, parsePart, provenShare, visitedShare } from "./hot_set.ts";
+import { assertEquals, assertRejects, assertThrows } from "@std/assert";
+import {
+  clipRanges,
+  fetchHotSet,
+  forksOf,
+  MAX_PART_CHUNKS,
+  MAX_PARTS,
+  parsePart,
+  provenShare,
+  visitedShare,
+} from "./hot_set.ts";
 import { restMs } from "./loader.ts";
 
 function partOf(...chunks: unknown[]): string {
@@ -41,6 +50,17 @@ Deno.test("a malformed part is rejected", () => {
     partOf(...Array.from({ length: MAX_PART_CHUNKS + 1 }, () => [1663, 7, 0, 0, "1"])),
   ];
   for (const part of parts) assertThrows(() => parsePart(part), Error, "", String(part));
+});
+
+Deno.test("a list is rejected as a whole if it is stale, too long or partly malformed", async () => {
+  const valid = partOf([1663, 7, 0, 0, "1"]);
+  const fetchAll = (blocks: number, parts: (string | null)[]): Promise<unknown> =>
+    fetchHotSet({ blocks, parts: parts.length }, (index) => Promise.resolve(parts[index] ?? null));
+  assertEquals(await fetchAll(2, [valid, valid]), { blocks: 2, parts: [valid, valid] });
+  await assertRejects(() => fetchAll(2, [valid, null]), Error, "replaced");
+  await assertRejects(() => fetchAll(2, [valid, "{"]), Error, "malformed");
+  await assertRejects(() => fetchAll(-1, [valid]), Error, "malformed");
+  await assertRejects(() => fetchAll(2, new Array(MAX_PARTS + 1).fill(valid)), Error, "malformed");
 });
 
 Deno.test("ranges end where their fork ends", () => {

@@ -29,7 +29,7 @@ import type { WarmingJson } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { RemoteCall, SendNote } from "../platform/peers/peers.ts";
 import { replayLagOf } from "../status/node.ts";
-import { hasLoadedMuch, type HotSet, MAX_PARTS, parsePart, provenShare, visitedShare } from "./hot_set.ts";
+import { fetchHotSet, hasLoadedMuch, type HotSet, provenShare, visitedShare } from "./hot_set.ts";
 import { loadHotSet } from "./loader.ts";
 import { scanHotSet } from "./scan.ts";
 
@@ -333,20 +333,11 @@ export class Warming {
     this.#broadcast();
   }
 
-  /** Fetches and checks the whole list before anything is loaded. A pass may outlast the primary's copy. */
-  async #download({ id, blocks, parts: count }: Listing, signal: AbortSignal): Promise<HotSet> {
+  #download(listing: Listing, signal: AbortSignal): Promise<HotSet> {
     const primary = this.ha.node.otherMembers().find((member) => member.id === primaryId(this.ha.state()));
-    const isValid = Number.isSafeInteger(blocks) && Number.isInteger(count) && count <= MAX_PARTS;
-    if (!primary || !isValid) throw new Error("The primary's list of hot pages is malformed");
-
-    const parts: string[] = [];
-    while (parts.length < count) {
-      const part = await this.#fetchPart(primary, { id, index: parts.length }, { timeoutMs: CALL_TIMEOUT_MS, signal });
-      if (part === null) throw new Error("The primary has replaced its list of hot pages");
-      parsePart(part);
-      parts.push(part);
-    }
-    return { blocks, parts };
+    if (!primary) throw new Error("The cluster has no primary");
+    const options = { timeoutMs: CALL_TIMEOUT_MS, signal };
+    return fetchHotSet(listing, (index) => this.#fetchPart(primary, { id: listing.id, index }, options));
   }
 }
 
