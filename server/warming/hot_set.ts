@@ -24,6 +24,8 @@ export const MAX_RANGE_BLOCKS = 256;
 const SPARE_BUFFERS = { share: 0.1, min: 1024 };
 /** A pass that reads less than this share of the blocks has only followed the usual turnover. */
 const TURNOVER_SHARE = 0.05;
+/** If a sample misses more than this share, the workload has moved to other pages. */
+const MOVED_SHARE = 0.1;
 
 /** By PostgreSQL's fork number. */
 const FORKS = ["main", "fsm", "vm", "init"] as const;
@@ -132,6 +134,18 @@ export function clipRanges(ranges: readonly BlockRange[], forkBlocks: number): B
     .map(({ first, count }) => ({ first, count: Math.min(count, forkBlocks - first) }));
 }
 
+/** Selects every `stride`th block of the ranges. The count continues from `position` earlier blocks. */
+export function sampleRanges(ranges: BlockRange[], stride: number, position: number): BlockRange[] {
+  if (stride === 1) return ranges;
+  const sample: BlockRange[] = [];
+  let offset = stride - 1 - position % stride;
+  for (const { first, count } of ranges) {
+    for (; offset < count; offset += stride) sample.push({ first: first + offset, count: 1 });
+    offset -= count;
+  }
+  return sample;
+}
+
 /** What a standby has seen so far in one pass over the hot set, in blocks. */
 export interface PassCounts {
   /** The size of the hot set, without the blocks that turned out not to exist on the standby. */
@@ -152,6 +166,11 @@ export function blocksToVisit({ hot, buffers }: PassCounts): number {
 /** Whether a pass has loaded so much that the new blocks may have evicted each other. Only another pass can tell. */
 export function hasLoadedMuch(counts: PassCounts): boolean {
   return counts.loaded > TURNOVER_SHARE * blocksToVisit(counts);
+}
+
+/** Whether so much is missing that a standby should load it now, whatever its last pass has cost. */
+export function hasMoved(counts: PassCounts): boolean {
+  return counts.loaded > MOVED_SHARE * blocksToVisit(counts);
 }
 
 /** The share of the hot set that a complete pass has proven to be in memory. What it had to load does not count. */

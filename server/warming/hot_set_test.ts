@@ -7,6 +7,7 @@ import {
   MAX_PARTS,
   parsePart,
   provenShare,
+  sampleRanges,
   visitedShare,
 } from "./hot_set.ts";
 import { restMs } from "./loader.ts";
@@ -67,6 +68,20 @@ Deno.test("ranges end where their fork ends", () => {
   const ranges = [{ first: 0, count: 4 }, { first: 8, count: 4 }, { first: 20, count: 1 }];
   assertEquals(clipRanges(ranges, 10), [{ first: 0, count: 4 }, { first: 8, count: 2 }]);
   assertEquals(clipRanges(ranges, 0), []);
+});
+
+Deno.test("a sample takes evenly spaced blocks, counting across ranges and forks", () => {
+  const ranges = [{ first: 0, count: 4 }, { first: 10, count: 1 }, { first: 20, count: 4 }];
+  const cases: [stride: number, position: number, blocks: number[]][] = [
+    [3, 0, [2, 20, 23]],
+    [3, 1, [1, 10, 22]],
+    [3, 5, [0, 3, 21]],
+    [10, 0, []],
+    [10, 1, [23]],
+  ];
+  for (const [stride, position, blocks] of cases) {
+    assertEquals(sampleRanges(ranges, stride, position), blocks.map((first) => ({ first, count: 1 })));
+  }
 });
 
 Deno.test("only the blocks that a pass has found are proven, and none that it has yet to visit are assumed", () => {

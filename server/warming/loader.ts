@@ -4,11 +4,14 @@
  * A pass visits every hot block. One that is already in memory costs no I/O, and the visit protects it from eviction.
  * PostgreSQL's read counters tell the two apart, which gives both the share that the standby holds and the rate.
  *
+ * Each call of pg_prewarm reopens all segment files of its relation, so a pass over scattered blocks of a large table
+ * is expensive even without I/O. A sample estimates the same counts with a bounded number of calls.
+ *
  * pg_prewarm locks a relation only during one call, so replay waits for at most one range.
  *
  * @module
  */
-import { type Clock, messageOf, pause } from "../../base/mod.ts";
+import { type Clock, messageOf, pause, type Random, randomBelow } from "../../base/mod.ts";
 import { hasCode, type Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { callRequest, FastPathSession, queryRequest } from "./fast_path.ts";
@@ -22,6 +25,7 @@ import {
   type HotSet,
   parsePart,
   type PassCounts,
+  sampleRanges,
 } from "./hot_set.ts";
 import { type BufferPool, requireSpareConnection, WARMING_SETTINGS } from "./sessions.ts";
 
@@ -29,6 +33,8 @@ import { type BufferPool, requireSpareConnection, WARMING_SETTINGS } from "./ses
 const BATCH_BLOCKS = { min: 128, max: 4096 };
 /** A disk also limits its operations per second, so a shorter range costs as much as one of this length. */
 const MIN_READ_BLOCKS = 4;
+/** Enough to estimate a share within about three percentage points. */
+const SAMPLE_BLOCKS = 1000;
 const STATEMENT_TIMEOUT_MS = 5000;
 const REPLAY_POLL_MS = 500;
 /** How often a pass checks that clients do not need its connection slot. */
@@ -64,12 +70,13 @@ function readsQuery(relation: number): string {
 
 export interface LoadOptions {
   readonly clock: Clock;
+  readonly random: Random;
   readonly signal: AbortSignal;
   /** In bytes per second; 0 for no limit. */
   maxRate(): number;
   /** Loading pauses while this is true. */
   isReplayBehind(): boolean;
-  onProgress(counts: PassCounts): void;
+  onProgress?(counts: PassCounts): void;
 }
 
 export interface PassResult extends PassCounts {
@@ -87,20 +94,35 @@ interface Prewarmer {
  * Visits the hot set once, as far as it fits into shared buffers. A database or relation that cannot be loaded is
  * skipped, and counts as not held.
  */
-export async function loadHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassResult> {
-  const pass = new Pass(instance, await requireSpareConnection(instance), hotSet.blocks, options);
+export function loadHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassResult> {
+  return visitHotSet(instance, hotSet, 1, options);
+}
+
+/** Estimates the counts of {@linkcode loadHotSet} from evenly spaced blocks, and loads only those. */
+export function sampleHotSet(instance: Instance, hotSet: HotSet, options: LoadOptions): Promise<PassResult> {
+  return visitHotSet(instance, hotSet, Math.max(1, Math.floor(hotSet.blocks / SAMPLE_BLOCKS)), options);
+}
+
+async function visitHotSet(
+  instance: Instance,
+  hotSet: HotSet,
+  stride: number,
+  options: LoadOptions,
+): Promise<PassResult> {
+  const pass = new Pass(instance, await requireSpareConnection(instance), hotSet.blocks, stride, options);
   using session = new DatabaseSession(instance, options.signal);
   for (const text of hotSet.parts) {
     if (pass.blocksLeft <= 0) break;
     const part = parsePart(text);
-    const forks = forksOf(part);
+    const forks = pass.select(forksOf(part));
+    if (forks.length === 0) continue;
     const prewarmer = await session.enter(part.database);
     if (prewarmer === "dropped") pass.discount(countBlocks(forks.flatMap(({ ranges }) => ranges)));
     if (typeof prewarmer === "string") continue;
     for (const fork of forks) await pass.loadFork(prewarmer, fork);
   }
   const { hot, found, loaded } = pass.counts;
-  if (hot > 0 && found + loaded === 0) throw new Error("No page could be loaded: check pg_prewarm on this node");
+  if (hot >= stride && found + loaded === 0) throw new Error("No page could be loaded: check pg_prewarm on this node");
   return { ...pass.counts, busyMs: pass.busyMs };
 }
 
@@ -140,30 +162,43 @@ class DatabaseSession implements Disposable {
   }
 }
 
-/** The counts and the pace of one pass. */
+/** The counts and the pace of one pass. It visits one block in `stride`, which counts for all of them. */
 class Pass {
   counts: PassCounts;
   busyMs = 0;
   #slotCheckedAtMs: number;
+  /** Starts at random, because a repeated sample would find the blocks that it has loaded itself. */
+  #position: number;
 
   constructor(
     private readonly instance: Instance,
     private readonly pool: BufferPool,
     hot: number,
+    private readonly stride: number,
     private readonly options: LoadOptions,
   ) {
     this.counts = { hot, buffers: pool.buffers, found: 0, loaded: 0 };
     this.#slotCheckedAtMs = options.clock.nowMs();
+    this.#position = randomBelow(options.random, stride);
+  }
+
+  /** Reduces the next forks of the list to the blocks that this pass visits. */
+  select(forks: readonly HotFork[]): HotFork[] {
+    return forks.flatMap((fork) => {
+      const ranges = sampleRanges(fork.ranges, this.stride, this.#position);
+      this.#position += countBlocks(fork.ranges);
+      return ranges.length === 0 ? [] : [{ ...fork, ranges }];
+    });
   }
 
   /** How many more blocks the pass may visit. */
   get blocksLeft(): number {
-    return blocksToVisit(this.counts) - this.counts.found - this.counts.loaded;
+    return (blocksToVisit(this.counts) - this.counts.found - this.counts.loaded) / this.stride;
   }
 
   /** Removes blocks from the hot set that do not exist here: they were dropped or truncated, or are unlogged. */
   discount(blocks: number): void {
-    this.counts = { ...this.counts, hot: this.counts.hot - blocks };
+    this.counts = { ...this.counts, hot: this.counts.hot - blocks * this.stride };
   }
 
   /** Loads the hot blocks of one fork. Throws only if the pass cannot continue. */
@@ -224,8 +259,12 @@ class Pass {
     const blocks = countBlocks(ranges);
     const reads = Math.min(blocks, after - before);
     const { found, loaded } = this.counts;
-    this.counts = { ...this.counts, found: found + blocks - reads, loaded: loaded + reads };
-    this.options.onProgress(this.counts);
+    this.counts = {
+      ...this.counts,
+      found: found + (blocks - reads) * this.stride,
+      loaded: loaded + reads * this.stride,
+    };
+    this.options.onProgress?.(this.counts);
 
     if (reads === 0) return 0;
     const costBytes = Math.max(reads, MIN_READ_BLOCKS * Math.min(reads, ranges.length)) * this.pool.blockBytes;

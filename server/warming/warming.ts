@@ -18,6 +18,7 @@ import {
   randomId,
   readAvailableMemory,
   Scope,
+  systemRandom,
   withTimeout,
 } from "../../base/mod.ts";
 import { type ClusterState, type MemberId, primaryId } from "../../pg/cluster/mod.ts";
@@ -29,8 +30,16 @@ import type { WarmingJson } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { RemoteCall, SendNote } from "../platform/peers/peers.ts";
 import { replayLagOf } from "../status/node.ts";
-import { fetchHotSet, hasLoadedMuch, type HotSet, provenShare, visitedShare } from "./hot_set.ts";
-import { loadHotSet } from "./loader.ts";
+import {
+  fetchHotSet,
+  hasLoadedMuch,
+  hasMoved,
+  type HotSet,
+  type PassCounts,
+  provenShare,
+  visitedShare,
+} from "./hot_set.ts";
+import { loadHotSet, type LoadOptions, sampleHotSet } from "./loader.ts";
 import { scanHotSet } from "./scan.ts";
 
 /** How often notes are repeated, and how long one is believed. */
@@ -41,7 +50,7 @@ const FIRST_SCAN_DELAY_MS = 15_000;
 const SCAN_PAUSE = { minMs: 60_000, maxMs: 1_800_000, factor: 50 };
 /** The same for a standby's passes. One over scattered blocks needs a call for each, even if all are in memory. */
 const PASS_PAUSE = { maxMs: 1_800_000, factor: 20 };
-/** A measurement is too old after this many pauses. */
+/** A measurement is too old after this many pauses between scans. */
 const MAX_AGE_PAUSES = 3;
 /** A loaded block starts with a low usage count, so displacing a former hot set takes several passes. */
 const MAX_PASSES = 4;
@@ -100,7 +109,7 @@ interface Measurement {
   readonly listId: string;
   readonly status: WarmingJson;
   readonly expiresAtMs: number;
-  /** No newer list is loaded before then. */
+  /** Until then, a newer list is only sampled, unless the hot set has moved. */
   readonly restsUntilMs: number;
 }
 
@@ -253,9 +262,7 @@ export class Warming {
       this.#measurement = null;
       return;
     }
-    const { listId, restsUntilMs = 0 } = this.#measurement ?? {};
-    const isDue = listing.id !== listId && this.ha.node.clock.nowMs() >= restsUntilMs;
-    if (isDue) duty.scope.spawn(() => this.#load(duty, listing));
+    if (listing.id !== this.#measurement?.listId) duty.scope.spawn(() => this.#load(duty, listing));
   }
 
   async #list({ instance, scope: { signal } }: Duty): Promise<void> {
@@ -300,37 +307,46 @@ export class Warming {
   async #load({ instance, scope: { signal } }: Duty, listing: Listing): Promise<void> {
     const { node, reports } = this.ha;
     const { clock } = node;
-    const record = (status: WarmingJson, restMs = 0): void => {
-      const expiresAtMs = clock.nowMs() + MAX_AGE_PAUSES * Math.max(listing.pauseMs, restMs);
-      const restsUntilMs = clock.nowMs() + restMs;
+    const record = (status: WarmingJson, restsUntilMs = 0): void => {
+      const expiresAtMs = clock.nowMs() + MAX_AGE_PAUSES * listing.pauseMs;
       if (!signal.aborted) this.#measurement = { listId: listing.id, status, expiresAtMs, restsUntilMs };
+    };
+    const options: LoadOptions = {
+      clock,
+      random: systemRandom(),
+      signal,
+      maxRate: () => node.config.postgresql.warmingMaxRate,
+      isReplayBehind: () => (replayLagOf(reports.report(node.id)) ?? 0) > MAX_REPLAY_LAG_BYTES,
+    };
+    const onProgress = (counts: PassCounts): void => {
+      // A routine pass leaves the last result in place until it has its own.
+      const isRoutine = this.#measurement?.status.state === "loaded" && !hasLoadedMuch(counts);
+      if (!isRoutine) record({ state: "loading", share: visitedShare(counts), error: null });
     };
 
     try {
       const hotSet = await this.#download(listing, signal);
+      const restsUntilMs = this.#measurement?.restsUntilMs ?? 0;
+      if (clock.nowMs() < restsUntilMs) {
+        const sample = await sampleHotSet(instance, hotSet, options);
+        const state = hasMoved(sample) ? "loading" : "loaded";
+        record({ state, share: provenShare(sample), error: null }, restsUntilMs);
+        if (state === "loaded") return;
+      }
       for (let pass = 1; pass <= MAX_PASSES; pass++) {
-        const counts = await loadHotSet(instance, hotSet, {
-          clock,
-          signal,
-          maxRate: () => node.config.postgresql.warmingMaxRate,
-          isReplayBehind: () => (replayLagOf(reports.report(node.id)) ?? 0) > MAX_REPLAY_LAG_BYTES,
-          onProgress: (counts) => {
-            // A routine pass leaves the last result in place until it has its own.
-            const isRoutine = this.#measurement?.status.state === "loaded" && !hasLoadedMuch(counts);
-            if (!isRoutine) record({ state: "loading", share: visitedShare(counts), error: null });
-          },
-        });
+        const counts = await loadHotSet(instance, hotSet, { ...options, onProgress });
         if (hasLoadedMuch(counts) && pass < MAX_PASSES) continue;
         const restMs = Math.min(PASS_PAUSE.maxMs, PASS_PAUSE.factor * counts.busyMs);
-        record({ state: "loaded", share: provenShare(counts), error: null }, restMs);
+        record({ state: "loaded", share: provenShare(counts), error: null }, clock.nowMs() + restMs);
         break;
       }
     } catch (error) {
       const text = `The standby could not load the hot pages: ${messageOf(error)}`;
       if (!signal.aborted && !this.#measurement?.status.error) logFailure(text);
       record({ ...PENDING, error: text });
+    } finally {
+      this.#broadcast();
     }
-    this.#broadcast();
   }
 
   #download(listing: Listing, signal: AbortSignal): Promise<HotSet> {

@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
-import { present, Scope, systemClock } from "../../base/mod.ts";
+import { present, Scope, seededRandom, systemClock } from "../../base/mod.ts";
 import type { DedicatedConnection } from "../../pg/instance/mod.ts";
-import { type HotSet, type PassCounts, provenShare } from "../../server/warming/hot_set.ts";
-import { loadHotSet, type LoadOptions } from "../../server/warming/loader.ts";
+import { hasMoved, type HotSet, type PassCounts, provenShare } from "../../server/warming/hot_set.ts";
+import { loadHotSet, type LoadOptions, sampleHotSet } from "../../server/warming/loader.ts";
 import { scanHotSet } from "../../server/warming/scan.ts";
 import {
   hasReplayedAll,
@@ -16,6 +16,13 @@ import {
 const { signal } = new AbortController();
 const LIMIT = { timeoutMs: LIMIT_MS };
 const TABLE_BLOCKS = 1000;
+const UNLIMITED: LoadOptions = {
+  clock: systemClock(),
+  random: seededRandom(1),
+  signal,
+  maxRate: () => 0,
+  isReplayBehind: () => false,
+};
 
 interface Scene {
   readonly primary: TestInstance;
@@ -70,14 +77,7 @@ function replayed({ primary, standby }: Scene): Promise<void> {
 
 async function load(scene: Scene, hotSet: HotSet, options: Partial<LoadOptions> = {}): Promise<PassCounts> {
   await replayed(scene);
-  const defaults = {
-    clock: systemClock(),
-    signal,
-    maxRate: () => 0,
-    isReplayBehind: () => false,
-    onProgress: () => {},
-  };
-  return await loadHotSet(scene.standby.instance, hotSet, { ...defaults, ...options });
+  return await loadHotSet(scene.standby.instance, hotSet, { ...UNLIMITED, ...options });
 }
 
 async function bufferedBlocks({ standby }: Scene, table: string): Promise<number> {
@@ -109,6 +109,21 @@ Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
     const second = await load(scene, hotSet);
     assertEquals([second.loaded, provenShare(second)], [0, 1]);
     assertEquals(await scene.primary.instance.query("select from pg_proc where proname = 'buffers'"), []);
+  }));
+
+Deno.test("a sample estimates the share that a standby holds, and notices a hot set that has moved", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["a", "b", "c", "d"]);
+    for (const table of ["a", "b", "c"]) await makeHot(scene, table);
+    const former = await scan(scene);
+    await load(scene, former);
+    const stable = await sampleHotSet(scene.standby.instance, former, UNLIMITED);
+    assert(!hasMoved(stable) && provenShare(stable) > 0.99, JSON.stringify(stable));
+
+    await makeHot(scene, "d");
+    const moved = await sampleHotSet(scene.standby.instance, await scan(scene), UNLIMITED);
+    assert(hasMoved(moved) && Math.abs(provenShare(moved) - 0.75) < 0.03, JSON.stringify(moved));
+    assertEquals(await bufferedBlocks(scene, "d"), TABLE_BLOCKS / 4);
   }));
 
 Deno.test("a standby with smaller buffers keeps the hottest blocks, and reports its smaller share", () =>

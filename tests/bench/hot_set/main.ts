@@ -6,10 +6,10 @@
  */
 import { parseArgs } from "@std/cli";
 import process from "node:process";
-import { present, systemClock } from "../../../base/mod.ts";
+import { present, systemClock, systemRandom } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import type { Instance } from "../../../pg/instance/mod.ts";
-import { loadHotSet } from "../../../server/warming/loader.ts";
+import { loadHotSet, sampleHotSet } from "../../../server/warming/loader.ts";
 import { scanHotSet, scanMemoryBytes } from "../../../server/warming/scan.ts";
 import { print, printText } from "../../kits/base/print.ts";
 import { withKit } from "../../kits/pg/instance/instance_kit.ts";
@@ -27,7 +27,9 @@ const STRIDES = [1, 4];
 const LIMIT = { timeoutMs: 600_000 };
 const SAMPLE_MS = 50;
 const { signal } = new AbortController();
-const COLUMNS = ["one block in", "scan s", "backend MB", "list MB", "parts", "pass s", "node CPU s"].map((title) => (
+const COLUMNS = ["one block in", "scan s", "backend MB", "list MB", "parts", "pass s", "node CPU s", "sample s"].map((
+  title,
+) => (
   { title, width: title.length + 2 }
 ));
 
@@ -67,18 +69,20 @@ async function measure(instance: Instance): Promise<number[]> {
   const scannedMs = performance.now();
 
   const before = process.cpuUsage();
-  const pace = { maxRate: () => 0, isReplayBehind: () => false, onProgress: () => {} };
-  await loadHotSet(instance, hotSet, { clock: systemClock(), signal, ...pace });
+  const pace = { clock: systemClock(), random: systemRandom(), signal, maxRate: () => 0, isReplayBehind: () => false };
+  await loadHotSet(instance, hotSet, pace);
   const { user, system } = process.cpuUsage(before);
   const listBytes = hotSet.parts.reduce((sum, part) => sum + part.length, 0);
-  const passS = (performance.now() - scannedMs) / 1000;
+  const passedMs = performance.now();
+  await sampleHotSet(instance, hotSet, pace);
   return [
     (scannedMs - startMs) / 1000,
     backendBytes / 1e6,
     listBytes / 1e6,
     hotSet.parts.length,
-    passS,
+    (passedMs - scannedMs) / 1000,
     (user + system) / 1e6,
+    (performance.now() - passedMs) / 1000,
   ];
 }
 
