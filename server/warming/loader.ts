@@ -36,7 +36,8 @@ const MIN_READ_BLOCKS = 4;
 /** Enough to estimate a share within about three percentage points. */
 const SAMPLE_BLOCKS = 1000;
 const STATEMENT_TIMEOUT_MS = 5000;
-const REPLAY_POLL_MS = 500;
+/** After this wait the list may be outdated, and the operator should learn why nothing is loaded. */
+const REPLAY_WAIT = { pollMs: 500, maxPolls: 120 };
 /** How often a pass checks that clients do not need its connection slot. */
 const SLOT_CHECK_MS = 1000;
 const LOG = logger("postgresql");
@@ -223,18 +224,19 @@ class Pass {
     }
   }
 
-  /** Waits while replay is behind. Throws if connections run short. */
+  /** Waits while replay is behind. Throws if it stays behind, or if connections run short. */
   async #yieldToOthers(): Promise<void> {
     const { clock, signal } = this.options;
-    while (true) {
+    for (let poll = 0; poll < REPLAY_WAIT.maxPolls; poll++) {
       signal.throwIfAborted();
       if (clock.nowMs() - this.#slotCheckedAtMs >= SLOT_CHECK_MS) {
         await requireSpareConnection(this.instance, { isConnected: true });
         this.#slotCheckedAtMs = clock.nowMs();
       }
       if (!this.options.isReplayBehind()) return;
-      await pause(clock, REPLAY_POLL_MS, signal);
+      await pause(clock, REPLAY_WAIT.pollMs, signal);
     }
+    throw new Error("Replay is lagging, and takes precedence");
   }
 
   /** Visits the ranges, and then rests. Returns how many blocks had to be read. */

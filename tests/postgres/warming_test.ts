@@ -12,6 +12,7 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
+import { createSkippingClock } from "../kits/server/store/skipping_clock.ts";
 
 const { signal } = new AbortController();
 const LIMIT = { timeoutMs: LIMIT_MS };
@@ -238,6 +239,16 @@ Deno.test("a database owner who replaces pg_prewarm and its schema gets no code 
     const hotSet = await scan(scene);
     await run(scene.primary, "drop extension pg_prewarm");
     await assertRejects(() => load(scene, hotSet), Error, "pg_prewarm");
+  }));
+
+Deno.test("a pass gives up its list if replay stays behind", () =>
+  withKit(async (kit) => {
+    const scene = await createScene(kit, ["hot"]);
+    await makeHot(scene, "hot");
+    const hotSet = await scan(scene);
+    const options = { clock: createSkippingClock(), isReplayBehind: () => true };
+    await assertRejects(() => load(scene, hotSet, options), Error, "Replay");
+    assertEquals(await bufferedBlocks(scene, "hot"), 0);
   }));
 
 Deno.test("an aborted pass closes its session", () =>
