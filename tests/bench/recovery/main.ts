@@ -10,7 +10,7 @@ import { present } from "../../../base/mod.ts";
 import { print, printText } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
 import { formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
@@ -23,7 +23,6 @@ import {
   dropPageCache,
   loadBuffers,
   loadData,
-  queryServer,
   readBufferedShare,
   type Server,
   type Site,
@@ -68,7 +67,7 @@ const WARM_UP_MS = 5000;
 const BASELINE_MS = 5000;
 /** Each such window includes one scan of the primary, and one pass of each standby. */
 const STEADY_MS = 60_000;
-const POLL_MS = 250;
+const POLL_MS = 25;
 const REGAIN_TIMEOUT_MS = 180_000;
 /** How long the workload continues once it is back, for the plot. */
 const TAIL_MS = 3000;
@@ -129,10 +128,11 @@ async function untilWarm(cluster: PgCluster, standbys: readonly Server[], dataSe
 /** The median replay lag of the standbys, while `work` runs. */
 async function measureReplayLag(primary: Server, work: Promise<unknown>): Promise<number> {
   const sql = "select 1000 * extract(epoch from replay_lag) from pg_stat_replication where replay_lag is not null";
+  using connection = await connectPostgres({ place: { host: "127.0.0.1", port: primary.port } });
   const lags: number[] = [];
   const done = work.then(() => true);
   while (!await Promise.race([done, delay(POLL_MS, false)])) {
-    lags.push(...(await queryServer(primary, sql)).map(Number));
+    lags.push(...(await connection.query(sql)).rows.map(([lag]) => Number(lag)));
   }
   return median(lags);
 }
