@@ -26,6 +26,8 @@ const SPARE_BUFFERS = { share: 0.1, min: 1024 };
 const TURNOVER_SHARE = 0.05;
 /** If a sample misses more than this share, the workload has moved to other pages. */
 const MOVED_SHARE = 0.1;
+/** The rest after a pass is a multiple of its duration. Even a hot set that never stops moving gets some. */
+const PASS_REST = { factor: 20, factorIfMoved: 4, maxMs: 1_800_000 };
 
 /** By PostgreSQL's fork number. */
 const FORKS = ["main", "fsm", "vm", "init"] as const;
@@ -168,9 +170,15 @@ export function hasLoadedMuch(counts: PassCounts): boolean {
   return counts.loaded > TURNOVER_SHARE * blocksToVisit(counts);
 }
 
-/** Whether so much is missing that a standby should load it now, whatever its last pass has cost. */
+/** Whether a sample has missed more than the usual turnover explains. */
 export function hasMoved(counts: PassCounts): boolean {
   return counts.loaded > MOVED_SHARE * blocksToVisit(counts);
+}
+
+/** How long a standby starts no new pass after one that took `busyMs`, given a sample of the current list, if any. */
+export function restAfterPassMs(busyMs: number, sample: PassCounts | null): number {
+  const factor = sample !== null && hasMoved(sample) ? PASS_REST.factorIfMoved : PASS_REST.factor;
+  return Math.min(PASS_REST.maxMs, factor * busyMs);
 }
 
 /** The share of the hot set that a complete pass has proven to be in memory. What it had to load does not count. */

@@ -7,6 +7,7 @@ import {
   MAX_PARTS,
   parsePart,
   provenShare,
+  restAfterPassMs,
   sampleRanges,
   visitedShare,
 } from "./hot_set.ts";
@@ -97,6 +98,13 @@ Deno.test("only the blocks that a pass has found are proven, and none that it ha
     assertEquals([provenShare(counts), visitedShare(counts)], [proven, visited], name);
   }
   assertEquals(provenShare({ hot: 0, buffers: 10, found: 0, loaded: 0 }), 1);
+});
+
+Deno.test("a hot set that has moved shortens the rest after a pass, but does not cancel it", () => {
+  const restIfMissing = (loaded: number): number =>
+    restAfterPassMs(10_000, { hot: 1000, buffers: 9000, found: 1000 - loaded, loaded });
+  assertEquals([0, 100, 101, 1000].map(restIfMissing), [200_000, 200_000, 40_000, 40_000]);
+  assertEquals(restAfterPassMs(1_000_000, null), 1_800_000);
 });
 
 Deno.test("loading keeps to its rate, and rests as long as a slow disk was busy", () => {

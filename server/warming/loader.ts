@@ -36,8 +36,8 @@ const MIN_READ_BLOCKS = 4;
 /** Enough to estimate a share within about three percentage points. */
 const SAMPLE_BLOCKS = 1000;
 const STATEMENT_TIMEOUT_MS = 5000;
-/** After this wait the list may be outdated, and the operator should learn why nothing is loaded. */
-const REPLAY_WAIT = { pollMs: 500, maxPolls: 120 };
+/** After ten minutes the list is outdated. An earlier error would also end a rolling restart's wait for warming. */
+const REPLAY_WAIT = { pollMs: 500, maxPolls: 1200 };
 /** How often a pass checks that clients do not need its connection slot. */
 const SLOT_CHECK_MS = 1000;
 const LOG = logger("postgresql");

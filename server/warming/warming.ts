@@ -33,10 +33,10 @@ import { replayLagOf } from "../status/node.ts";
 import {
   fetchHotSet,
   hasLoadedMuch,
-  hasMoved,
   type HotSet,
   type PassCounts,
   provenShare,
+  restAfterPassMs,
   visitedShare,
 } from "./hot_set.ts";
 import { loadHotSet, type LoadOptions, sampleHotSet } from "./loader.ts";
@@ -48,8 +48,6 @@ const NOTE = { everyMs: 5000, maxAgeMs: 15_000 };
 const FIRST_SCAN_DELAY_MS = 15_000;
 /** The pause between scans is a multiple of their duration, so that they take about 2 % of one CPU. */
 const SCAN_PAUSE = { minMs: 60_000, maxMs: 1_800_000, factor: 50 };
-/** The same for a standby's passes. One over scattered blocks needs a call for each, even if all are in memory. */
-const PASS_PAUSE = { maxMs: 1_800_000, factor: 20 };
 /** A measurement is too old after this many pauses between scans. */
 const MAX_AGE_PAUSES = 3;
 /** A loaded block starts with a low usage count, so displacing a former hot set takes several passes. */
@@ -109,8 +107,6 @@ interface Measurement {
   readonly listId: string;
   readonly status: WarmingJson;
   readonly expiresAtMs: number;
-  /** Until then, a newer list is only sampled, unless the hot set has moved. */
-  readonly restsUntilMs: number;
 }
 
 /** Whether a node keeps the primary's hot set. That includes another site, to which the operator may switch. */
@@ -131,6 +127,8 @@ export class Warming {
   #duty: Duty | null = null;
   #scan: Scan | null = null;
   #measurement: Measurement | null = null;
+  /** A standby rests after an expensive pass, and meanwhile only samples each new list. */
+  #lastPass: { readonly endedAtMs: number; readonly busyMs: number } | null = null;
 
   constructor(private readonly ha: Ha, private readonly extensions: ExtensionWatch) {
     const { peers } = ha.node;
@@ -233,6 +231,7 @@ export class Warming {
     this.#duty = next && { ...next, scope: new Scope(), sinceMs: node.clock.nowMs() };
     this.#scan = null;
     this.#measurement = null;
+    this.#lastPass = null;
   }
 
   #currentRole(): Pick<Duty, "role" | "epoch" | "instance"> | null {
@@ -307,9 +306,9 @@ export class Warming {
   async #load({ instance, scope: { signal } }: Duty, listing: Listing): Promise<void> {
     const { node, reports } = this.ha;
     const { clock } = node;
-    const record = (status: WarmingJson, restsUntilMs = 0): void => {
+    const record = (status: WarmingJson): void => {
       const expiresAtMs = clock.nowMs() + MAX_AGE_PAUSES * listing.pauseMs;
-      if (!signal.aborted) this.#measurement = { listId: listing.id, status, expiresAtMs, restsUntilMs };
+      if (!signal.aborted) this.#measurement = { listId: listing.id, status, expiresAtMs };
     };
     const options: LoadOptions = {
       clock,
@@ -320,24 +319,24 @@ export class Warming {
     };
     const onProgress = (counts: PassCounts): void => {
       // A routine pass leaves the last result in place until it has its own.
-      const isRoutine = this.#measurement?.status.state === "loaded" && !hasLoadedMuch(counts);
-      if (!isRoutine) record({ state: "loading", share: visitedShare(counts), error: null });
+      const last = this.#measurement?.status;
+      const isRoutine = last?.state === "loaded" && !hasLoadedMuch(counts);
+      record(isRoutine ? last : { state: "loading", share: visitedShare(counts), error: null });
     };
 
     try {
       const hotSet = await this.#download(listing, signal);
-      const restsUntilMs = this.#measurement?.restsUntilMs ?? 0;
-      if (clock.nowMs() < restsUntilMs) {
+      if (this.#isResting(null)) {
         const sample = await sampleHotSet(instance, hotSet, options);
-        const state = hasMoved(sample) ? "loading" : "loaded";
-        record({ state, share: provenShare(sample), error: null }, restsUntilMs);
-        if (state === "loaded") return;
+        record({ state: "loaded", share: provenShare(sample), error: null });
+        if (this.#isResting(sample)) return;
       }
       for (let pass = 1; pass <= MAX_PASSES; pass++) {
         const counts = await loadHotSet(instance, hotSet, { ...options, onProgress });
         if (hasLoadedMuch(counts) && pass < MAX_PASSES) continue;
-        const restMs = Math.min(PASS_PAUSE.maxMs, PASS_PAUSE.factor * counts.busyMs);
-        record({ state: "loaded", share: provenShare(counts), error: null }, clock.nowMs() + restMs);
+        signal.throwIfAborted();
+        this.#lastPass = { endedAtMs: clock.nowMs(), busyMs: counts.busyMs };
+        record({ state: "loaded", share: provenShare(counts), error: null });
         break;
       }
     } catch (error) {
@@ -347,6 +346,12 @@ export class Warming {
     } finally {
       this.#broadcast();
     }
+  }
+
+  #isResting(sample: PassCounts | null): boolean {
+    if (this.#lastPass === null) return false;
+    const { endedAtMs, busyMs } = this.#lastPass;
+    return this.ha.node.clock.nowMs() < endedAtMs + restAfterPassMs(busyMs, sample);
   }
 
   #download(listing: Listing, signal: AbortSignal): Promise<HotSet> {
