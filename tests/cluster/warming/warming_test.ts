@@ -3,6 +3,8 @@ import { readdir } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import type { WarmingJson } from "../../../server/platform/http/schemas.ts";
+import { startBrowser } from "../../kits/browser/browser.ts";
+import { openPageOf, planAction, scriptComplaints, showView } from "../../kits/browser/page_kit.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -17,6 +19,7 @@ import {
   underLoad,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
 const TABLE_BLOCKS = 3000;
 /** Longer than the pause between two scans, and a load. */
@@ -61,6 +64,16 @@ async function assertWarm(cluster: PgCluster, standby: PgNode): Promise<void> {
   const { share } = await untilWarming(cluster, standby, "loaded");
   assert(present(share, "a share") > 0.9, `The share is ${share}`);
   assertEquals(await bufferedBlocks(standby), TABLE_BLOCKS);
+}
+
+async function assertWebUiShowsLoading(primary: PgNode, standby: PgNode): Promise<void> {
+  await using browser = await startBrowser();
+  const tab = await openPageOf(browser, primary);
+  await showView(tab, `node/${standby.id}`);
+  await tab.untilText(".view", WEB_UI.warmingProgress);
+  await showView(tab, "");
+  assertMatch(await planAction(tab, WEB_UI.switchoverButton), WEB_UI.coldSuccessor);
+  assertEquals(scriptComplaints(tab), []);
 }
 
 function setRate(cluster: PgCluster, rate: string): Promise<string> {
@@ -112,12 +125,13 @@ testOnCluster("cache warming:", {}, [
     await completeMemberTask(cluster, target, "restart");
     assertNotEquals((await warmingOf(cluster, target))?.state, "loaded");
     await untilWarming(cluster, target, "loading");
+    await assertWebUiShowsLoading(primary, target);
 
     const { code, err } = await tryCtl(cluster, `switchover ${target.id} --yes`);
     assertEquals(code, 0, err);
     assertMatch(err, /hot pages/);
     assertEquals((await cluster.settled()).primary.id, target.id);
-  }],
+  }, "chromium"],
 
   ["DDL succeeds while standbys are loading, and a crash of the primary loses no commit", async (cluster) => {
     await setRate(cluster, "1MB");

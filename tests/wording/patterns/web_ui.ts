@@ -29,6 +29,8 @@ export const WEB_UI = {
   failoverSteps: /Detect\s+[\d.]+ m?s[^]*Compare[^]*Promote[^]*is promoted[^]*Verify[^]*Open/,
   healthyHeadline: /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/,
   lagDetails: /since [^]* s behind[^]*paused replay[^]*pgraft ctl database session list node\d/,
+  warmingProgress: /Hot pages in memory\s*\d+ %, loading/,
+  coldSuccessor: /may have cold caches/,
   lagHeadline: /^Writable, but the standby node\d is lagging\.$/,
   linkAudited: /POST \/v1\/ui\/links\s+name=bob permission=read/,
   linkExpired: "expired or was revoked",
