@@ -44,6 +44,10 @@ class Release {
     return JSON.parse(await this.run("kubectl exec db-0 -- pgraft ctl leader --json")).primary.name;
   }
 
+  async untilStandbysAreWarm(): Promise<void> {
+    await this.retry("test $(kubectl exec db-0 -- pgraft ctl status | grep -cE ' (9[0-9]|100) %( |$)') = 2");
+  }
+
   async startApplication(): Promise<void> {
     const variable = docBlock("docs/start/kubernetes.md#variable");
     const env = variable + variable.replace("DATABASE_URL", "READ_URL").replace("uri", "ro-uri");
@@ -168,6 +172,10 @@ containerTest("the chart keeps an application writing through a cluster's life",
   };
 
   await step("it installs under the restricted profile, with TLS and tuning", () => install(release));
+  await step("the standbys load the hot set within the pods' memory limit", async () => {
+    await release.run("kubectl exec db-0 -- pgraft ctl database warm app");
+    await release.untilStandbysAreWarm();
+  });
   await step("every cancel arrives through the Service", () => cancelStatements(release));
   await step(
     "a new image, with backups, costs no client an error",
@@ -232,6 +240,7 @@ containerTest("the chart keeps an application writing through a cluster's life",
     await release.check();
   });
   await step("all is destroyed, and comes back from the backups", () => destroyAndRestore(release));
+  await step("cache warming continues after the restore", () => release.untilStandbysAreWarm());
   await step("a lost volume is cloned, although restore.to is still set", async () => {
     await release.untilHealthy();
     const claimUid = "kubectl get pvc/data-db-0 -o 'jsonpath={.metadata.uid}'";
