@@ -1,5 +1,7 @@
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { loadAll } from "js-yaml";
+import postgres from "postgres";
+import { present } from "../../base/mod.ts";
 import { stagingFolder } from "../../deploy/packaging/tools.ts";
 import { needing, runTool } from "../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../kits/repository.ts";
@@ -66,6 +68,20 @@ Deno.test(needing("the limit alone sets a server's memory, since no request stan
     'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}',
   );
 });
+
+Deno.test(needing("a driver without libpq sends no option of a user's URI to the server", "helm"), async () => {
+  const objects = loadAll(await template("pgbouncer.enabled=true")) as (RenderedSecret | null)[];
+  const { data } = present(objects.find((one) => one?.metadata.name === "db-app"), "the user's Secret");
+  for (const key of ["uri", "ro-uri", "pool-uri"]) {
+    const { connection, ssl } = postgres(atob(present(data[key], key))).options;
+    assertEquals([Object.keys(connection), ssl], [["application_name"], "require"], key);
+  }
+});
+
+interface RenderedSecret {
+  readonly metadata: { readonly name: string };
+  readonly data: Readonly<Record<string, string>>;
+}
 
 Deno.test(needing("a request may reach its limit, in any unit", "helm"), async () => {
   await template("resources.requests.memory=1024Mi,resources.limits.cpu=0.5");

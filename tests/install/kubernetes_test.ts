@@ -49,8 +49,8 @@ class Release {
   }
 
   async startApplication(): Promise<void> {
-    const variable = docBlock("docs/start/kubernetes.md#variable");
-    const env = variable + variable.replace("DATABASE_URL", "READ_URL").replace("uri", "ro-uri");
+    const variable = docBlock("docs/start/kubernetes.md#variable").replace("key: uri", "key: libpq-uri");
+    const env = variable + variable.replace("DATABASE_URL", "READ_URL").replace("key: ", "key: ro-");
     await this.run(`kubectl create -f - <<'END'
 apiVersion: v1
 kind: Pod
@@ -199,7 +199,7 @@ containerTest("the chart keeps an application writing through a cluster's life",
     assertMatch(await release.run("kubectl logs job/db-apply"), SETTINGS.parameterSuggestion);
     await release.upgrade("parameters: { max_connections: 200 }\npgbouncer: { enabled: true, replicas: 1 }");
     assertNotEquals(await release.sql("show work_mem"), "16MB");
-    const uri = await release.run("kubectl get secret db-app -o 'jsonpath={.data.pool-uri}' | base64 -d");
+    const uri = await release.run("kubectl get secret db-app -o 'jsonpath={.data.pool-libpq-uri}' | base64 -d");
     await release.retry(`kubectl exec app -- psql '${uri}' -c 'table ledger'`);
   });
   await step("a new password survives a rollback, and a lost Secret is not replaced", async () => {

@@ -74,9 +74,11 @@ data: {{ toJson $data }}
 {{- if $.Values.pgbouncer.enabled }}{{ $_ := set $services "pool-" "pool" }}{{ end }}
 {{- range $prefix, $service := $services }}
 {{- $host := printf "%s-%s.%s.svc" $.Release.Name $service $.Release.Namespace }}
-{{- /* Channel binding proves the server by the password, so the strings need no file with the authority. */}}
 {{- $_ := set $login (print $prefix "host") $host }}
-{{- $_ := set $login (print $prefix "uri") (printf "postgresql://%s:%s@%s:5432/%s?sslmode=require%s&connect_timeout=%d&keepalives_idle=1&keepalives_interval=1&keepalives_count=%d&tcp_user_timeout=%d" $user $password $host $database (eq $service "pool" | ternary "" "&channel_binding=require") (add 14 $silence) (min 127 (sub $silence 1)) (mul 1000 $silence)) }}
+{{- $uri := printf "postgresql://%s:%s@%s:5432/%s?sslmode=require" $user $password $host $database }}
+{{- $_ := set $login (print $prefix "uri") $uri }}
+{{- /* Other drivers reject these options. Channel binding authenticates the server without the CA's certificate. */}}
+{{- $_ := set $login (print $prefix "libpq-uri") (printf "%s%s&connect_timeout=%d&keepalives_idle=1&keepalives_interval=1&keepalives_count=%d&tcp_user_timeout=%d" $uri (eq $service "pool" | ternary "" "&channel_binding=require") (add 14 $silence) (min 127 (sub $silence 1)) (mul 1000 $silence)) }}
 {{- $_ := set $login (print $prefix "jdbc-uri") (printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=%d&tcpKeepAlive=true" $host $database $user $password (add 14 $silence)) }}
 {{- end }}
 {{- $_ := merge $login (dict "username" $user "dbname" $database "port" "5432") }}
