@@ -129,8 +129,8 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     "Run it on the surviving node with the most recent data; pgraft may be running there. It reports the possible " +
     "data loss and asks for confirmation. It fails if the WAL archive is ahead of this node or is still growing. " +
     "The result is a single-node cluster. Add the other nodes back with pgraft init --replace.",
-    "With --site, all nodes of that site remain in the cluster and must be running; all other nodes are removed. " +
-    "The node with the most recent data becomes the primary.",
+    "With --site, the nodes of that site remain in the cluster and must be running. All other nodes, and all read " +
+    "replicas, must be stopped and are removed. The node with the most recent data becomes the primary.",
   ],
   examples: {
     "pgraft recover --config /etc/pgraft/pgraft.conf": "Show the possible data loss, and prompt for the lost nodes",

@@ -130,9 +130,9 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   path: "ctl dsn",
   summary: "Print the connection string for applications",
   about: [
-    "The connection string names router.public_host if that is set, and otherwise the routers of all nodes, so it " +
-    "remains valid after a failover. It contains no " +
-    "password. With --role or --node, the direct address of one PostgreSQL server is printed instead.",
+    "The connection string names router.public_host if that is set, and otherwise the routers of all nodes except " +
+    "read replicas, so it remains valid after a failover. It contains no password. " +
+    "With --role or --node, the direct address of one PostgreSQL server is printed instead.",
     "With the libpq format, connections to an unreachable host time out shortly after failover_timeout. " +
     "See docs/operate/connect.md for the options to add to other formats, and the option to omit for large " +
     "uploads.",
