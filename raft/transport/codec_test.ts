@@ -1,4 +1,4 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { FormatError, present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import { encodeFrames, sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Entry } from "../core/mod.ts";
@@ -130,7 +130,7 @@ Deno.test("FrameDecoder takes nothing more after a refusal", () => {
   const first = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 0, 1, 99)));
   const ping = encodeFrames([{ kind: "ping", sentAtUs: 1 }]);
   assert(first instanceof FormatError);
-  assertEquals(thrownBy(() => decoder.decode(ping)), first);
+  assertThrows(() => decoder.decode(ping), FormatError, first.message);
 });
 
 const codeOf = (kind: Frame["kind"]): number => FRAME_KINDS.indexOf(kind);
