@@ -15,7 +15,7 @@ const BENCHMARKS = {
   "hot-set": ["what it costs to list and to visit a large hot set for cache warming", "./hot_set/main.ts"],
   idle: ["what idle nodes use", "./idle/main.ts"],
   large: ["a failover, a rebuild, a backup and a restore of 10 GB", "./large/main.ts"],
-  memory: ["whether memory levels off with PostgreSQL, new sessions and backups", "./memory/main.ts"],
+  memory: ["whether memory levels off in a compressed month", "./memory/main.ts"],
   operations: [
     "failover, switchover, power cut and clone of a large, busy database, against doing them by hand",
     "./operations/main.ts",

@@ -1,53 +1,83 @@
 /**
- * Checks that the memory of three nodes levels off under light load: a writer, new sessions through the routers,
- * monitoring requests, WAL archiving and scheduled backups. The nodes run the bundle, set up by `pgraft init`.
+ * Checks that the memory of three nodes levels off, in a month that is compressed into less than an hour. Each day
+ * brings a real day's logins, scrapes and key-value writes, a backup, and a change of the primary. The nodes are set up
+ * by `pgraft init`, and never restart.
+ *
+ * A real day's polls would take longer than the whole run, so they are only accelerated.
  *
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { dirname, join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { messageOf, present } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { print, printText } from "../../kits/base/print.ts";
+import { okValue } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, startLedger, startPgCluster } from "../../kits/postgres/mod.ts";
+import { post } from "../../kits/postgres/scenario_kit.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
 import { formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
-import { secondHalfGrowth } from "./growth.ts";
+import { lastThirdGrowth } from "./growth.ts";
+import { drawCurves } from "./plot.ts";
+import { MemorySampler } from "./usage.ts";
 
 const USAGE = `Usage: deno task bench memory [options]
 
-  --minutes N      the duration (120)
-  --command WORDS  the program under test, up to "serve" (a new bundle)
+  --days N         how many days to compress (30)
+  --day-seconds N  the duration of a day; it lasts longer if the machine cannot keep up (80)
+  --poll-ms N      the interval of the nodes' polls and reports, which is 500 in the shipped code (50)
+  --plot FILE      draw each day's median as SVG
+  --command WORDS  the program under test, up to "serve"; --poll-ms does not apply to it (a new bundle)
 `;
 
-const MAX_GROWTH = 0.05;
+const MAX_GROWTH = 0.02;
 const WRITE_EVERY_MS = 500;
-/** Each step opens two sessions on one node, scrapes that node, and samples the memory of all nodes. */
-const STEP_MS = 4000;
-const STEPS_PER_MINUTE = 60_000 / STEP_MS;
-const MAX_BACKUP_INTERVAL_SECONDS = 300;
-/** A short run takes its backups more often. */
-const MIN_BACKUPS = 4;
+const KEYS = 1000;
+const VALUE_BYTES = 256;
+/** The most calls of one activity that are in flight. */
+const CONCURRENCY = 4;
 const MAX_ARCHIVE_LAG_MS = 60_000;
-/** The share of steps and of writes that may fail, such as by a timeout on a busy machine. */
+/** The share of calls that may fail, as during a failover. */
 const MAX_FAILED_SHARE = 0.01;
-/** Column titles, and their fields in /proc/PID/status. */
-const MEMORY_FIELDS = { RSS: "VmRSS", anonymous: "RssAnon" };
+/** The share of the days that must complete a backup. A change of the primary can interrupt one. */
+const MIN_BACKUP_SHARE = 0.8;
+/** The definitions of the idle poll intervals and of the write probe's, as the bundler writes them. */
+const POLL_INTERVALS = /^( *(?:\w*IDLE_POLL_MS|PROBE_INTERVAL_MS)\d*) = 500;$/gm;
 
-function readMegabytes({ agent }: PgNode, field: string): number {
-  if (!agent.isUp()) throw new Error(`Node ${agent.id} has exited\n${agent.output()}`);
-  const status = Deno.readTextFileSync(`/proc/${agent.process().pid}/status`);
-  return Number(new RegExp(`^${field}:\\s+(\\d+) kB$`, "m").exec(status)?.[1]) * 1024 / 1_000_000;
+/** Something that applications and monitoring do all day. The calls take turns between the nodes. */
+interface Activity {
+  readonly name: string;
+  readonly callsPerDay: number;
+  call(node: PgNode, number: number): Promise<unknown>;
 }
 
-async function visit({ router, agent }: PgNode): Promise<void> {
-  for (const port of [router.readWrite, router.readOnly]) {
-    using session = await connectPostgres({ place: { host: "127.0.0.1", port, user: "app" } });
-    await session.query("select 1");
-  }
-  for (const path of ["/metrics", "/v1/cluster"]) await agent.client.read(path);
+const ACTIVITIES: readonly Activity[] = [
+  {
+    name: "logins",
+    callsPerDay: 1440,
+    async call({ router }, number): Promise<void> {
+      const port = number % 2 === 0 ? router.readWrite : router.readOnly;
+      using session = await connectPostgres({ place: { host: "127.0.0.1", port, user: "app" } });
+      await session.query("select 1");
+    },
+  },
+  { name: "scrapes", callsPerDay: 3 * 1440, call: ({ agent }) => agent.client.read("/metrics") },
+  { name: "status requests", callsPerDay: 1440, call: ({ agent }) => agent.client.read("/v1/cluster") },
+  {
+    name: "key-value writes",
+    callsPerDay: 8640,
+    call: async ({ agent }, number) => okValue(await agent.client.put(`key${number % KEYS}`, "x".repeat(VALUE_BYTES))),
+  },
+];
+
+interface Plan {
+  readonly days: number;
+  readonly dayMs: number;
+  readonly plot: string | undefined;
 }
 
 function check(isMet: boolean, text: string): void {
@@ -55,75 +85,130 @@ function check(isMet: boolean, text: string): void {
   if (!isMet) Deno.exitCode = 1;
 }
 
-async function soak(cluster: PgCluster, minutes: number, backupSeconds: number): Promise<void> {
-  const { primary, epoch } = await cluster.settled();
-  const readBackups = (): Promise<BackupsJson> => primary.agent.client.read("/v1/backups");
-  const series = cluster.nodes.flatMap((node) =>
-    Object.entries(MEMORY_FIELDS).map(([name, field]) => (
-      { title: `node${node.id} ${name}`, node, field, samples: new Array<number>() }
-    ))
-  );
-  const titles = ["minute", ...series.map(({ title }) => title), "backups"];
-  const columns = titles.map((title) => ({ title, width: title.length + 1 }));
-  printText(`Each minute's median in MB; node${primary.id} is the primary\n${tableHead(columns)}`);
+/** Spreads an activity's calls over a day. Returns the messages of those that failed. */
+async function runActivity({ nodes }: PgCluster, { call, callsPerDay }: Activity, dayMs: number): Promise<string[]> {
+  const startMs = performance.now();
+  const errors: string[] = [];
+  let next = 0;
+  await Promise.all(Array.from({ length: CONCURRENCY }, async () => {
+    while (next < callsPerDay) {
+      const number = next++;
+      await delay(Math.max(0, startMs + dayMs * number / callsPerDay - performance.now()));
+      const node = present(nodes[number % nodes.length], "a node");
+      await call(node, number).catch((error) => errors.push(messageOf(error)));
+    }
+  }));
+  return errors;
+}
 
-  await using ledger = startLedger({ hosts: cluster.routers(), writers: 1, everyMs: WRITE_EVERY_MS });
+/** Alternates between a crash of the postmaster and a switchover to the next node. */
+async function changePrimary(cluster: PgCluster, day: number): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  if (day % 2 === 0) primary.killPostmaster();
+  else okValue(await post(primary, "/v1/switchover", { target: primary.id % cluster.nodes.length + 1 }));
+  await cluster.opened(epoch);
+  await cluster.settled();
+}
+
+function checkMemory({ name, samples }: MemorySampler): void {
+  for (const kind of ["resident", "anonymous"] as const) {
+    const { before, end, growth } = lastThirdGrowth(samples.map((sample) => sample[kind]));
+    const [from, to, percent] = [before, end, growth * 100].map((value) => formatFigure(value, 1));
+    check(growth < MAX_GROWTH, `${name} ${kind}: ${from} to ${to} MB, ${percent}%`);
+  }
+  const [alone, withWorkers] = (["resident", "withWorkers"] as const).map((kind) =>
+    formatFigure(samples.reduce((peak, sample) => Math.max(peak, sample[kind]), 0))
+  );
+  print(`       ${name} peaked at ${alone} MB, and at ${withWorkers} MB with its backup workers`);
+}
+
+async function runMonth(cluster: PgCluster, { days, dayMs, plot }: Plan): Promise<void> {
+  const readBackups = async (): Promise<BackupsJson> =>
+    await (await cluster.opened()).primary.agent.client.read("/v1/backups");
+  await using stack = new AsyncDisposableStack();
+  await runCtl(cluster, "database warm postgres");
+  stack.use(startLedger({ hosts: cluster.routers(), writers: 1, everyMs: WRITE_EVERY_MS }));
+  const series = cluster.nodes.map((node) => {
+    const sampler = stack.use(new MemorySampler(node));
+    return { sampler, label: sampler.name, megabytes: new Array<number>() };
+  });
+  const titles = ["day", "seconds", "primary", ...series.map(({ label }) => `${label} MB`), "backups", "failed calls"];
+  const columns = titles.map((title) => ({ title, width: title.length + 1 }));
+  printText(`Each day's median of anonymous memory\n${tableHead(columns)}`);
+
   // Old backups expire during the run.
   const backupIds = new Set<string>();
-  const steps = minutes * STEPS_PER_MINUTE;
-  const startMs = performance.now();
-  let failedSteps = 0;
-  for (let step = 1; step <= steps; step++) {
-    await delay(Math.max(0, startMs + step * STEP_MS - performance.now()));
-    for (const { node, field, samples } of series) samples.push(readMegabytes(node, field));
-    try {
-      if (step % STEPS_PER_MINUTE === 0) {
-        for (const { id } of (await readBackups()).backups) backupIds.add(id);
-        const medians = series.map(({ samples }) => formatFigure(median(samples.slice(-STEPS_PER_MINUTE)), 1));
-        printText(tableRow(columns, [String(step / STEPS_PER_MINUTE), ...medians, String(backupIds.size)]));
-      }
-      await visit(present(cluster.nodes[step % cluster.nodes.length], "a node"));
-    } catch (error) {
-      failedSteps++;
-      print(`Step ${step} failed: ${messageOf(error)}`);
+  const errors: string[] = [];
+  for (let day = 1; day <= days; day++) {
+    const startMs = performance.now();
+    const firstSample = Math.min(...series.map(({ sampler }) => sampler.samples.length));
+    const [failures] = await Promise.all([
+      Promise.all(ACTIVITIES.map((activity) => runActivity(cluster, activity, dayMs))),
+      delay(dayMs / 2).then(() => changePrimary(cluster, day)),
+    ]);
+    errors.push(...failures.flat());
+    for (const { agent } of cluster.nodes) {
+      if (!agent.isUp()) throw new Error(`Node ${agent.id} has exited\n${agent.output()}`);
     }
+    for (const { id } of (await readBackups()).backups) backupIds.add(id);
+    for (const { sampler, megabytes } of series) {
+      megabytes.push(median(sampler.samples.slice(firstSample).map(({ anonymous }) => anonymous)));
+    }
+    printText(tableRow(columns, [
+      ...[day, (performance.now() - startMs) / 1000, (await cluster.opened()).primary.id].map((n) => formatFigure(n)),
+      ...series.map(({ megabytes }) => formatFigure(megabytes.at(-1) ?? NaN, 1)),
+      ...[backupIds.size, errors.length].map(String),
+    ]));
   }
+  if (plot !== undefined) await Deno.writeTextFile(plot, drawCurves(series));
 
-  print(`\nGrowth in the second half (bar: ${MAX_GROWTH * 100}%)`);
-  for (const { title, samples } of series) {
-    const { halfway, end, growth } = secondHalfGrowth(samples);
-    const [from, to, percent] = [halfway, end, growth * 100].map((value) => formatFigure(value, 1));
-    check(growth <= MAX_GROWTH, `${title}: ${from} to ${to} MB, ${percent}%`);
-  }
-  check((await cluster.opened()).epoch === epoch, "no failover");
-  const due = Math.floor(minutes * 60 / backupSeconds);
-  // The last one may still be running.
-  check(backupIds.size >= due - 1, `${backupIds.size} backups completed in ${due} intervals`);
-  const { archive } = await readBackups();
-  const lagMs = Date.now() - (archive?.archived_at_ms ?? NaN);
+  print(`\nGrowth in the last third (bar: ${MAX_GROWTH * 100}%)`);
+  for (const { sampler } of series) checkMemory(sampler);
+  check(backupIds.size >= MIN_BACKUP_SHARE * days, `${backupIds.size} backups completed in ${days} days`);
+  const lagMs = Date.now() - ((await readBackups()).archive?.archived_at_ms ?? NaN);
   check(lagMs <= MAX_ARCHIVE_LAG_MS, `WAL is archived up to ${formatFigure(lagMs / 1000)} s ago`);
-  check(failedSteps <= steps * MAX_FAILED_SHARE, `${failedSteps} of ${steps} steps with logins and scrapes failed`);
-  const writes = ledger.rows().length;
-  const failedWrites = ledger.rows().filter(({ outcome }) => outcome !== "acknowledged").length;
-  check(failedWrites < writes * MAX_FAILED_SHARE, `${failedWrites} of ${writes} writes failed`);
+  const calls = days * ACTIVITIES.reduce((sum, { callsPerDay }) => sum + callsPerDay, 0);
+  const counts = ACTIVITIES.map(({ name, callsPerDay }) => `${days * callsPerDay} ${name}`);
+  check(errors.length <= MAX_FAILED_SHARE * calls, `${errors.length} calls failed, of ${counts.join(", ")}`);
+  if (errors.length > 0) print(`The last error: ${errors.at(-1)}`);
+}
+
+/** Edits a bundle, because the polls have no setting. */
+async function acceleratePolls(launcher: string, pollMs: number): Promise<void> {
+  const path = join(dirname(launcher), "pgraft.js");
+  const script = await Deno.readTextFile(path);
+  if (script.match(POLL_INTERVALS) === null) throw new Error("The bundle has no poll interval: update POLL_INTERVALS");
+  await Deno.writeTextFile(path, script.replace(POLL_INTERVALS, `$1 = ${pollMs};`));
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
-  const given = parseArgs(Deno.args, { boolean: ["help"], string: ["minutes", "command"], alias: { help: "h" } });
+  const given = parseArgs(Deno.args, {
+    boolean: ["help"],
+    string: ["days", "day-seconds", "poll-ms", "plot", "command"],
+    alias: { help: "h" },
+  });
   if (given.help) return printText(USAGE);
-  const minutes = Number(given.minutes ?? 120);
-  if (!Number.isInteger(minutes) || minutes < 1) throw new Error("--minutes takes a positive integer");
-  const backupSeconds = Math.min(MAX_BACKUP_INTERVAL_SECONDS, minutes * 60 / MIN_BACKUPS);
+  const days = Number(given.days ?? 30);
+  const daySeconds = Number(given["day-seconds"] ?? 80);
+  const pollMs = Number(given["poll-ms"] ?? 50);
+  if (![days, daySeconds, pollMs].every((value) => Number.isInteger(value) && value > 0)) {
+    throw new Error("--days, --day-seconds and --poll-ms take positive integers");
+  }
   await using stack = new AsyncDisposableStack();
   const command = await commandOrBundle(given.command, stack);
+  if (given.command === undefined) await acceleratePolls(present(command[0], "the launcher"), pollMs);
+  // The default schedule, in compressed days.
   const flags = {
     "backup-repository": stack.use(await makeTestTarget()).path,
-    "backup-interval": `${backupSeconds}s`,
-    "backup-full-interval": `${2 * backupSeconds}s`,
-    "backup-keep-for": `${MIN_BACKUPS * backupSeconds}s`,
+    "backup-upload-interval": "1s",
+    "backup-audit-interval": `${Math.ceil(daySeconds / 24)}s`,
+    "backup-interval": `${daySeconds}s`,
+    "backup-full-interval": `${7 * daySeconds}s`,
+    "backup-test-interval": `${7 * daySeconds}s`,
+    "backup-keep-for": `${14 * daySeconds}s`,
   };
   const cluster = stack.use(await startPgCluster({ command, flags }));
-  await Promise.race([interrupted, soak(cluster, minutes, backupSeconds)]);
+  await Promise.race([interrupted, runMonth(cluster, { days, dayMs: 1000 * daySeconds, plot: given.plot })]);
 }
 
 await runBenchmark(main);
