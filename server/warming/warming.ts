@@ -318,10 +318,9 @@ export class Warming {
       isReplayBehind: () => (replayLagOf(reports.report(node.id)) ?? 0) > MAX_REPLAY_LAG_BYTES,
     };
     const onProgress = (counts: PassCounts): void => {
-      // A routine pass leaves the last result in place until it has its own.
-      const last = this.#measurement?.status;
-      const isRoutine = last?.state === "loaded" && !hasLoadedMuch(counts);
-      record(isRoutine ? last : { state: "loading", share: visitedShare(counts), error: null });
+      // A routine pass leaves the last result in place, but does not renew it: a slow pass must let it expire.
+      const isRoutine = this.#measurement?.status.state === "loaded" && !hasLoadedMuch(counts);
+      if (!isRoutine) record({ state: "loading", share: visitedShare(counts), error: null });
     };
 
     try {
