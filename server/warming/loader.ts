@@ -36,7 +36,7 @@ const MIN_READ_BLOCKS = 4;
 /** Enough to estimate a share within about three percentage points. */
 const SAMPLE_BLOCKS = 1000;
 const STATEMENT_TIMEOUT_MS = 5000;
-/** After ten minutes the list is outdated. An earlier error would also end a rolling restart's wait for warming. */
+/** A pass waits ten minutes in all, and its list is then outdated. An earlier error would end a rolling restart's wait. */
 const REPLAY_WAIT = { pollMs: 500, maxPolls: 1200 };
 /** How often a pass checks that clients do not need its connection slot. */
 const SLOT_CHECK_MS = 1000;
@@ -168,6 +168,7 @@ class Pass {
   counts: PassCounts;
   busyMs = 0;
   #slotCheckedAtMs: number;
+  #replayPolls = 0;
   /** Starts at random, because a repeated sample would find the blocks that it has loaded itself. */
   #position: number;
 
@@ -227,7 +228,7 @@ class Pass {
   /** Waits while replay is behind. Throws if it stays behind, or if connections run short. */
   async #yieldToOthers(): Promise<void> {
     const { clock, signal } = this.options;
-    for (let poll = 0; poll < REPLAY_WAIT.maxPolls; poll++) {
+    for (; this.#replayPolls < REPLAY_WAIT.maxPolls; this.#replayPolls++) {
       signal.throwIfAborted();
       if (clock.nowMs() - this.#slotCheckedAtMs >= SLOT_CHECK_MS) {
         await requireSpareConnection(this.instance, { isConnected: true });

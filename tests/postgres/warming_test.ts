@@ -251,6 +251,18 @@ Deno.test("a pass gives up its list if replay stays behind", () =>
     assertEquals(await bufferedBlocks(scene, "hot"), 0);
   }));
 
+Deno.test("a pass also gives up if replay catches up only for moments", () =>
+  withKit(async (kit) => {
+    const tables = ["a", "b", "c"];
+    const scene = await createScene(kit, tables);
+    for (const table of tables) await makeHot(scene, table);
+    const hotSet = await scan(scene);
+    const pollsPerLag = 600;
+    let polls = 0;
+    const options = { clock: createSkippingClock(), isReplayBehind: () => ++polls % pollsPerLag !== 0 };
+    await assertRejects(() => load(scene, hotSet, options), Error, "Replay");
+  }));
+
 Deno.test("an aborted pass closes its session", () =>
   withKit(async (kit) => {
     const scene = await createScene(kit, ["hot"]);
