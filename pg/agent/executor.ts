@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { type AgentStep, assertStepIsSafe, type LocalView } from "../policy/mod.ts";
+import { type AgentStep, assertStepIsSafe, type LocalView, UNGRANTED } from "../policy/mod.ts";
 import type { Components } from "./components.ts";
 import { moveDataAside } from "./steps/incarnation.ts";
 import { setReplicationRoles } from "./steps/replication_roles.ts";
@@ -37,6 +37,9 @@ export async function executeStep(components: Components, step: AgentStep, view:
       if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
       return;
     case "own":
+      if (step.epoch === UNGRANTED) {
+        ctx.log("warning", "ungranted_primary", "PostgreSQL has run as a primary outside pgraft, and must be cloned");
+      }
       return await store.enterEpoch(step.epoch);
     case "propose":
       // A plan cannot read the clock, so the timestamp is filled in here.

@@ -10,7 +10,7 @@
 import { messageOf } from "../../../base/mod.ts";
 import type { Draft } from "../../cluster/mod.ts";
 import type { DataState } from "../../instance/mod.ts";
-import { type DataView, isServerUp, type ServerView } from "../../policy/mod.ts";
+import { type DataView, type DurableState, isServerUp, type ServerView } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 
 const FOREIGN_DATA: DataView = {
@@ -19,6 +19,9 @@ const FOREIGN_DATA: DataView = {
   why: "The data directory belongs to another cluster or PostgreSQL version. Correct data_dir in [postgresql], or " +
     "move the directory away so that this node is cloned",
 };
+
+/** The only states in the control file of a standby that has once been consistent, even after a crash. */
+const STANDBY_CONTROL_STATES: readonly string[] = ["in archive recovery", "shut down in recovery"];
 
 /** Inspects the data directory. The last result is reused while a server runs on it, or a job may be changing it. */
 export async function observeData(ctx: Context, server: ServerView): Promise<DataView> {
@@ -45,7 +48,7 @@ async function inspectData(ctx: Context, server: ServerView): Promise<DataView> 
     if (why !== null) return inaccessibleData(ctx, why);
   }
 
-  const data = toDataView(content, server);
+  const data = toDataView(content, server, saved);
   const isDatabase = content.kind === "present" || (content.kind === "unusable" && content.cause === "other_version");
   if (!isDatabase) return data;
 
@@ -74,7 +77,7 @@ function inaccessibleData({ state, options }: Context, why: string): DataView {
   return isReinitPending ? { kind: "unusable", why } : { kind: "unusable", why, barsClone: true };
 }
 
-function toDataView(content: DataState, server: ServerView): DataView {
+function toDataView(content: DataState, server: ServerView, { isStandby }: DurableState): DataView {
   switch (content.kind) {
     case "empty":
       return { kind: "empty" };
@@ -86,12 +89,14 @@ function toDataView(content: DataState, server: ServerView): DataView {
     }
     case "present": {
       const isCleanlyStopped = !isServerUp(server) && content.controlState === "shut down";
-      return {
+      const data: Draft<DataView> = {
         kind: "present",
         systemId: content.systemId,
         timeline: Math.max(content.timeline, content.minRecoveryTimeline),
         shutdownLsn: isCleanlyStopped ? content.checkpointLsn : null,
       };
+      if (isStandby && !STANDBY_CONTROL_STATES.includes(content.controlState)) data.hasLeftRecovery = true;
+      return data;
     }
   }
 }

@@ -49,7 +49,7 @@ export class Streaming {
 
   /** Saves the epoch and upstream, then starts streaming (R15). */
   async follow(upstream: UpstreamMember): Promise<void> {
-    await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
+    await this.#ctx.store.enterEpoch(upstream.epoch, { upstream, isStandby: true });
     await this.#stream(upstream);
     this.#ctx.log("info", "replication_started", `Replicating from ${this.#ctx.nameOf(upstream.id)}`, {
       epoch: upstream.epoch,

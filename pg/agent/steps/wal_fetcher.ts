@@ -86,7 +86,7 @@ export class WalFetcher {
       fromLsn,
       ports.readMemberWal(catchUp, fromLsn),
     );
-    await store.update({ epoch: catchUp.epoch });
+    await store.update({ epoch: catchUp.epoch, isStandby: true });
 
     // Install the history file only together with WAL of its timeline. Otherwise a promotion before the fork would name
     // that timeline as its parent.

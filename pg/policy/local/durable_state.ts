@@ -36,6 +36,11 @@ export interface DurableState {
    * needs the source's WAL, and this field alone shows which history the data directory is on.
    */
   readonly rewound: Epoch;
+  /**
+   * Set if the data entered its epoch as a running standby. pgraft does not end its recovery before it has saved another
+   * epoch, so a control file that shows a primary proves a start or a promotion outside pgraft (R14).
+   */
+  readonly isStandby?: true;
   /** The timeline to which this node was last about to promote; absent for none. */
   readonly promotesTo?: Timeline;
   /** The operator's last `reinit` whose clone has begun, so that it continues after a restart; absent for none. */
@@ -73,6 +78,9 @@ export function patchDurableState(saved: DurableState, patch: Partial<DurableSta
 
   // A fork point describes the history that the data was on before this patch.
   if (patch.epoch !== undefined && patch.forkLsn === undefined) delete next.forkLsn;
+  // So does `isStandby`. A winner's or a new directory's control file shows a primary for good reason.
+  const changesHistory = patch.epoch !== undefined || patch.incarnation !== undefined;
+  if (changesHistory && !patch.isStandby) delete next.isStandby;
 
   if (patch.incarnation !== undefined) {
     // A new data directory does not inherit the past of the one that it replaces (R3).

@@ -73,10 +73,21 @@ export function markDataUngranted(state: ClusterState, view: LocalView, timeline
 }
 
 /**
+ * Whether a standby has run as a primary outside pgraft, and that is not recorded yet. Without `standby.signal` it
+ * writes WAL on its primary's timeline, so the control file is the only evidence, and the next start erases it (R14).
+ */
+export function hasRunAsPrimary({ data, saved }: LocalView): boolean {
+  const hasLeftRecovery = data.kind === "present" && data.hasLeftRecovery === true;
+  return hasLeftRecovery && saved.isStandby === true && saved.epoch !== UNGRANTED;
+}
+
+/**
  * Whether a timeline is outside the history of the saved epoch, because the server was promoted without a grant. Such
  * WAL cannot be compared with the cluster's, so the data directory has no position and must be cloned (R14).
  */
-export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, timeline: Timeline): boolean {
+export function isUngrantedTimeline(state: ClusterState, view: LocalView, timeline: Timeline): boolean {
+  const { saved } = view;
+  if (hasRunAsPrimary(view)) return true;
   if (saved.epoch === UNGRANTED) return true;
   let grant = grantOf(state, saved.epoch);
   if (!grant) {

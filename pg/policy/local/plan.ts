@@ -14,7 +14,7 @@ import {
   isSameDataDir,
   newestGrant,
 } from "../../cluster/mod.ts";
-import { hasData, isShutDown, localDataDirId } from "./local_data.ts";
+import { hasData, hasRunAsPrimary, isShutDown, localDataDirId, UNGRANTED } from "./local_data.ts";
 import { planFollowing } from "./plan_following.ts";
 import { FENCE, isFenced, planPrimary } from "./plan_primary.ts";
 import { planRestart } from "./plan_restart.ts";
@@ -120,6 +120,7 @@ export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
   // A background job, such as a clone, owns the data directory until it ends.
   if (view.job) return awaitJob(view.job.kind);
+  if (hasRunAsPrimary(view)) return { kind: "own", epoch: UNGRANTED };
 
   // The planners below assume that the data and the binaries match the cluster.
   const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
@@ -148,6 +149,8 @@ function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
   if (view.upgrade?.linked) return false;
   // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
   if (isShutDown(view)) return false;
+  // A start would erase the evidence from the control file (R14).
+  if (hasRunAsPrimary(view)) return false;
   const isKeptStopped = state.members.get(view.id)?.stopped === true;
   return view.server.kind === "stopped" && hasData(state, view) && !isKeptStopped;
 }

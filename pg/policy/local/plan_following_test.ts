@@ -19,7 +19,8 @@ import {
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, GrantProof, SyncRule } from "../../cluster/mod.ts";
-import { nextStep } from "./plan.ts";
+import { UNGRANTED } from "./local_data.ts";
+import { nextStep, plan } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
 import type { PrimaryServer, StandbyServer } from "./server_view.ts";
 import type { AgentStep } from "./steps.ts";
@@ -299,6 +300,22 @@ Deno.test("WAL on an ungranted timeline needs a clone, however its numbers compa
   const at = (timeline: number): AgentStep["kind"] => nextStepKind(state, returning(cutStandby({ timeline })));
   assertEquals([at(1), at(2)], ["follow", "follow"]);
   assertEquals([at(3), at(4)], ["clone", "clone"]);
+});
+
+Deno.test("a standby that ran as a primary on its primary's timeline has no position, and is cloned (R14)", () => {
+  const state = followed({ rules: [] });
+  const data = { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: null, hasLeftRecovery: true } as const;
+  const stopped = testView(3, {
+    data,
+    server: { kind: "stopped", end: { lsn: 100, timeline: 2, isShort: false } },
+    saved: { pledge: 2, upstream: null, isStandby: true },
+  });
+  assertEquals(reportOf(state, stopped).position, null);
+  assertEquals(plan(state, { ...stopped, standing: "unconfirmed", isFirst: true }).steps[0].kind, "idle");
+  assertEquals(nextStep(state, stopped), { kind: "own", epoch: UNGRANTED });
+
+  const marked = testView(3, { data, server: cutStandby(), saved: { pledge: 2, upstream: null, epoch: UNGRANTED } });
+  assertEquals(nextStepKind(state, marked), "clone");
 });
 
 Deno.test("a grant that is forgotten moves nothing", () => {

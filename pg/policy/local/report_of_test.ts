@@ -267,3 +267,16 @@ Deno.test("a primary closes itself when it is cut off, and mere elections cost n
   const off = openState({ rules: [rule([], 0)], mode: "off" });
   assertEquals(fenced(900_000, 900_000, off), false);
 });
+
+Deno.test("a data directory counts as a standby until it enters another epoch or is replaced (R14)", () => {
+  const following = patchDurableState(EMPTY_DURABLE_STATE, { incarnation: 7, epoch: 1, isStandby: true });
+  const cases: [string, Partial<DurableState>, boolean][] = [
+    ["it seals", { upstream: null, pledge: 2 }, true],
+    ["it follows the next primary", { epoch: 2, isStandby: true }, true],
+    ["it wins", { epoch: 2 }, false],
+    ["it is replaced", { incarnation: null }, false],
+  ];
+  for (const [name, patch, expected] of cases) {
+    assertEquals(patchDurableState(following, patch).isStandby === true, expected, name);
+  }
+});

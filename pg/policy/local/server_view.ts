@@ -20,6 +20,8 @@ export type DataView =
     readonly timeline: Timeline;
     /** The LSN of the shutdown checkpoint; null after an unclean stop, or while PostgreSQL runs. */
     readonly shutdownLsn: Lsn | null;
+    /** Set if pgraft left it as a standby, and its control file shows that it has since run as a primary. */
+    readonly hasLeftRecovery?: true;
   }
   /** Incomplete, or not usable by this PostgreSQL version. */
   | {
