@@ -167,9 +167,10 @@ export class Meter {
     // Without a current result the counters are stale. The rate then needs two new readings.
     const counters = measured.server ? this.#counters : null;
     this.#previousCounters = counters;
-    const rejections = router?.refused.too_many ?? this.#capacity.rejections;
+    const { too_many: overLimit = 0, logins_full: overQuota = 0 } = router?.refused ?? {};
+    const rejections = router ? overLimit + overQuota : this.#capacity.rejections;
     const sessions = router?.sessions.reduce((sum, { count }) => sum + count, 0) ?? 0;
-    // Only rejections reveal a lack of file descriptors.
+    // Only rejections reveal a lack of file descriptors, or an address that has used up its quota.
     const isFull = sessions >= this.#ha.node.config.router.maxConnections || rejections > this.#capacity.rejections;
     this.#capacity = { rejections, isFull };
     return {

@@ -38,7 +38,7 @@ function* checkRouter(member: MemberFacts): Drafts {
       code: "router_full",
       title: `the router on ${member.name} is rejecting new connections`,
       text:
-        "It has reached its connection limit or the open file limit. Close the connections that an application has leaked, or raise max_connections in [router] and the open file limit. To see the router's sessions, run this on that node",
+        "It has reached a connection limit or the open file limit. Close the connections that an application has leaked, or raise max_connections in [router] and the open file limit. To see the router's sessions, run this on that node",
       command: "pgraft ctl node router status",
     };
   }
