@@ -21,7 +21,7 @@ function healthProblems({ findings }: ClusterJson): string[] {
   return findings.filter(({ severity }) => severity === "problem").map(({ title, text }) => `${title}. ${text}`);
 }
 
-/** Waits until the cluster is healthy, and prints its problems meanwhile. */
+/** Waits until the cluster is healthy and its fault tolerance is known, and prints its problems meanwhile. */
 async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
   return await followOperation(session, {
     name: "Cluster startup or recovery",
@@ -30,7 +30,11 @@ async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
       try {
         const cluster = await session.client.cluster();
         const [problem] = healthProblems(cluster);
-        return problem === undefined ? { state: "done", result: cluster } : { state: "running", text: problem };
+        if (problem !== undefined) return { state: "running", text: problem };
+        // Just after a node has rejoined, nothing shows yet that the next one can be stopped.
+        const { service } = cluster;
+        if (service?.code === "fault_tolerance_unknown") return { state: "running", text: service.text };
+        return { state: "done", result: cluster };
       } catch (error) {
         if (!(error instanceof CommandFailure)) throw error;
         // Waiting does not help against rejected credentials.

@@ -207,3 +207,15 @@ Deno.test("status accepts the new fields and states of a later version, and --js
   const { out } = await ctl(["status", "--json"], node);
   assertEquals(JSON.stringify(JSON.parse(out).cluster), JSON.stringify(cluster));
 });
+
+Deno.test("health --wait keeps waiting while fault tolerance is unknown", async () => {
+  const text = "Writable on node1. Fault tolerance is unknown";
+  const unknown = { ...WELL, service: { code: "fault_tolerance_unknown", writable: true, text } };
+  let polls = 0;
+  const respond: FakeResponder = (seen, count) => {
+    if (seen.path === "/v1/cluster") polls += 1;
+    return fakeRoutes({ "GET /v1/cluster": polls < 3 ? unknown : WELL, "GET /v1/status": STATUS })(seen, count);
+  };
+  const { code, out } = await ctl(["health", "--wait"], respond);
+  assertEquals([code, out], [0, "Healthy\n"]);
+});
