@@ -53,8 +53,8 @@ export class PeerClient {
   readonly #context: PeerContext;
   readonly #dialer: PeerDialer;
   /**
-   * The shared clients, by scheme and route. An unauthenticated peer can cause many calls, and each TLS handshake takes
-   * time and memory.
+   * The shared clients, by scheme. An unauthenticated peer can cause many calls, and each TLS handshake takes time and
+   * memory.
    */
   readonly #shared = new Map<string, Deno.HttpClient>();
   #retirementTimer: Timer | null = null;
@@ -112,9 +112,8 @@ export class PeerClient {
   #sharedClient(scheme: string, options: Deno.CreateHttpClientOptions): Deno.HttpClient {
     const { clock } = this.#context;
     this.#retirementTimer ??= clock.after(SHARED_CLIENT_MS, () => this.#retireShared());
-    const key = `${scheme} ${options.proxy ? "relayed" : "direct"}`;
-    const client = this.#shared.get(key) ?? createDirectClient({ ...options, http2: false });
-    this.#shared.set(key, client);
+    const client = this.#shared.get(scheme) ?? createDirectClient({ ...options, http2: false });
+    this.#shared.set(scheme, client);
     return client;
   }
 
@@ -133,9 +132,11 @@ export class PeerClient {
     if (proxy) options.proxy = proxy;
     const scheme = tls ? "https" : "http";
 
-    // After close(), nothing would close a shared client, so a late call gets its own too.
+    // After close(), nothing would close a shared client, so a late call gets its own too. So does a relayed call:
+    // `fetch` looks up the host name even with a proxy, which can take longer than a challenge is valid. Both requests
+    // must then use one connection, but a shared client may be retired between them.
     const isStream = path === STREAM_PATH;
-    const needsOwnClient = isStream || this.#isClosed;
+    const needsOwnClient = isStream || this.#isClosed || proxy !== null;
     using dedicatedClient = needsOwnClient
       ? createDirectClient({ ...options, http1: !isStream, http2: isStream })
       : null;

@@ -115,9 +115,8 @@ for (const [outage, startOutage] of Object.entries(OUTAGES)) {
       await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
       await untilLogged(primary, AGENT.rewound);
       await cluster.settled();
-      // A vote is a request on a new connection.
       await cluster.lead(cluster.node(2).agent);
-      await runCtl(cluster, `node reinit ${primary.id} --yes`);
+      await runCtl(cluster, `node reinit ${primary.id} --yes --timeout 3min`);
       await untilLogged(primary, AGENT.cloned);
       await writeThroughRouters(cluster, routerPort);
       assertEquals((await cluster.settled()).epoch, epoch + 1);
