@@ -23,6 +23,8 @@ const PIECE_BYTES = 16 << 10;
 const SLICE_BYTES = 4 << 10;
 /** How many large unread bodies are drained at once. */
 const MAX_DISCARDING = 4;
+/** How many bodies of the largest size one caller may send before any handler has run. Its quota admits fewer. */
+const MAX_BURST_BODIES = 4;
 /** The most that one body counts towards a garbage collection. Its length is only the client's claim. */
 const MAX_COUNTED_BODY_BYTES = 1 << 20;
 /** What counts as input besides the bytes received, because a few bytes can cause much work. */
@@ -63,13 +65,28 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
     respond(responder, listener, connection, message, out).catch(() => socket.destroy());
   };
 
+  /**
+   * The body bytes of each caller since promises last ran. Deno first reads every socket that has input, so no handler
+   * can refuse a request until then, and hundreds of large bodies would stall Raft for a second.
+   */
+  const burstBytes = new Map<string, number>();
+  const countBurst = ({ caller }: HttpConnection, bytes: number): number => {
+    if (burstBytes.size === 0) queueMicrotask(() => burstBytes.clear());
+    const total = (burstBytes.get(caller) ?? 0) + bytes;
+    burstBytes.set(caller, total);
+    return total;
+  };
+
   /** The parser calls `push` for each piece of a body, whether or not a handler reads it. */
   class MeteredMessage extends http.IncomingMessage {
     override push(piece: Uint8Array | null): boolean {
       const connection = connections.get(this.socket);
       if (piece === null || !connection) return super.push(piece);
       listener.table.countInput(connection, PARSING_COST_BYTES.bodyPiece);
-      if (this.readableLength > options.limits.unreadBodyBytes) listener.table.refuseInput(connection);
+      const { unreadBodyBytes } = options.limits;
+      const isFlood = !this.readableFlowing &&
+        countBurst(connection, piece.length) > MAX_BURST_BODIES * unreadBodyBytes;
+      if (isFlood || this.readableLength > unreadBodyBytes) listener.table.refuseInput(connection);
       return this.socket.destroyed || super.push(piece);
     }
   }
