@@ -4,7 +4,15 @@
  *
  * @module
  */
-import { readCpuWaitMs, readProcessStat, readTextFileIfExists, removeIfExists, sendSignal } from "../../../base/mod.ts";
+import { join } from "node:path";
+import {
+  nullIfMissing,
+  readCpuWaitMs,
+  readProcessStat,
+  readTextFileIfExists,
+  removeIfExists,
+  sendSignal,
+} from "../../../base/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { InstanceError } from "../host/errors.ts";
 import { holdsWithin } from "../host/polling.ts";
@@ -17,6 +25,9 @@ import { pingPostmaster, type PingResult } from "./ping.ts";
 
 /** The lines of postmaster.pid, counted from 0 (PostgreSQL's pidfile.h). */
 const PID_FILE_LINES = { pid: 0, port: 3, socketDir: 4, host: 5, status: 7 };
+
+/** A second name of the server's socket, in the same directory. */
+const SPARE_SOCKET = "spare_socket";
 
 /** The postmaster that runs in the data directory. */
 export interface Postmaster {
@@ -100,6 +111,28 @@ export class Processes {
     const lines = await this.#readPidFile();
     if (Number(lines[PID_FILE_LINES.pid]) !== pid) return null;
     return lines[PID_FILE_LINES.status]?.trim() ?? null;
+  }
+
+  /**
+   * Keeps a hard link to the server's socket, and restores the socket from it after a deletion. PostgreSQL creates its
+   * socket only when it starts, and without it the agent could not even prepare a restart.
+   */
+  async preserveSocket(): Promise<void> {
+    const spareFile = join(this.data.socketDir, SPARE_SOCKET);
+    const socket = await nullIfMissing(Deno.lstat(this.socketPath));
+    const spare = await nullIfMissing(Deno.lstat(spareFile));
+    if (socket) {
+      if (socket.ino === spare?.ino) return;
+      await removeIfExists(spareFile);
+      await Deno.link(this.socketPath, spareFile);
+      return;
+    }
+
+    const postmaster = await this.postmaster();
+    if (!spare || !postmaster || postmaster.isForeign) return;
+    // A server that is starting or stopping has no socket for a moment.
+    const status = await this.status(postmaster.pid);
+    if (status === "ready" || status === "standby") await Deno.link(spareFile, this.socketPath);
   }
 
   /**

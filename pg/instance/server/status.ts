@@ -36,7 +36,7 @@ export interface SystemError {
   readonly mayNeedRestart?: true;
 }
 
-/** Observes a running server, with or without a query. It writes only to probe the WAL and the disks. */
+/** Observes a running server, with or without a query. It writes only for its probes, and to restore the socket. */
 export class Status {
   /** When the postmaster and all disks last responded. */
   #hostRespondedAtMs = -Infinity;
@@ -97,6 +97,7 @@ export class Status {
     // A disk that hangs gives no error here. `probe()` detects that.
     const diskFault = (await settleWithin(limit.timeoutMs, this.data.probeDisks()))?.value;
     if (diskFault) return { reason: "system_error", detail: diskFault };
+    await settleWithin(limit.timeoutMs, this.processes.preserveSocket().catch(nullIfSystemError));
     if (await this.processes.ping(limit.timeoutMs) === "cannot_fork") {
       return {
         reason: "system_error",

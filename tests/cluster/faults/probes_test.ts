@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
-import { listNames, present, sendSignal } from "../../../base/mod.ts";
+import { listNames, nullIfMissing, present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
 import { print } from "../../kits/base/print.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
@@ -175,6 +175,24 @@ Deno.test("R32: a switchover succeeds although the primary fails every login", (
     });
     await runCtl(cluster, "switchover --yes");
     assert((await cluster.settled()).primary !== primary);
+  }));
+
+Deno.test("a deleted socket is restored without a restart, also after PostgreSQL has created a new one", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const directory = join(primary.agent.directory, "run");
+    const socket = join(directory, `.s.PGSQL.${primary.port}`);
+    const inodeOf = async (path: string): Promise<unknown> => (await nullIfMissing(Deno.stat(path)))?.ino;
+    for (const round of [1, 2]) {
+      const inode = await inodeOf(socket);
+      await until(async () => await inodeOf(join(directory, "spare_socket")) === inode || null, {
+        what: "the socket has a hard link",
+      });
+      await Deno.remove(socket);
+      await until(async () => await inodeOf(socket) === inode || null, { what: `socket ${round} is restored` });
+      await primary.queryLocally("select 1");
+      await runCtl(cluster, "restart --in-place --yes");
+    }
   }));
 
 Deno.test("R9: terminating the agent's sessions, again and again, causes no failover", () =>
