@@ -401,14 +401,21 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
   ],
   [
     "expect refusal",
-    "NODE ARGUMENTS",
-    "A ctl command is refused because of NODE",
-    async (stand, [node = "", ...words]) => {
-      const { id } = present(stand.named([node])[0], "the node");
-      const answer = await runCtl(stand, words).catch(messageOf);
-      // A refusal has the same exit code as any other failure, but begins with the name of the node.
-      if (!answer.startsWith(`ctl failed. pgraft: node${id} `)) throw new Error(`It was not refused: ${answer}`);
-      await stand.printLine(answer);
+    "NODE",
+    "A switchover to NODE is refused",
+    async (stand, [node = ""]) => {
+      const target = present(stand.named([node])[0], "the target");
+      const leader = present(stand.machine((await stand.leadingView())?.leader_id), "the Raft leader");
+      // In ctl, a refusal has the same exit code as any other failure.
+      const response = await leader.node.fetchApi("/v1/switchover", {
+        method: "POST",
+        headers: { "content-type": "application/json" },
+        body: JSON.stringify({ target: target.id }),
+        signal: stand.signal,
+      });
+      const answer: { code?: string; detail?: string } = await response.json();
+      if (answer.code !== "conflict") throw new Error(`It was not refused: ${JSON.stringify(answer)}`);
+      await stand.printLine(`Refused: ${answer.detail}`);
     },
   ],
   [
