@@ -6,7 +6,7 @@
 import { WHOLE_LINK } from "../stand/network.ts";
 import { connectPostgres, WireError } from "../kits/postgres/mod.ts";
 import type { Scene } from "./replay.ts";
-import { type Host, PORTS } from "./testbed/host.ts";
+import { type Host, PGDATA, PORTS } from "./testbed/host.ts";
 import { type Testbed, waitFor } from "./testbed/testbed.ts";
 
 const LOGIN_TIMEOUT_MS = 3000;
@@ -80,6 +80,15 @@ export async function crashWithUnsentWal({ primary }: Scene): Promise<void> {
   await primary.signal(/^postgres: .*walsender/, "STOP");
   await session.query("set synchronous_commit = local; create table unreplicated as select generate_series(1, 10000)");
   await primary.kill();
+}
+
+/** Starts the crashed primary, and suspends its pg_rewind while that copies files from the new primary. */
+export async function suspendRewind(crashed: Host, successor: Host): Promise<void> {
+  await successor.sql("create table filler as select repeat('x', 1000) from generate_series(1, 40000); checkpoint");
+  const file = `${PGDATA}/${await successor.sql("select pg_relation_filepath('filler')")}`;
+  await crashed.powerOn();
+  // Only the real rewind creates the file, and not its dry run.
+  await crashed.sh(`until [ -s ${file} ]; do sleep 0.005; done; pkill -STOP -x pg_rewind`);
 }
 
 /** Commits a transaction that writes this much WAL. */

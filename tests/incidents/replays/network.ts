@@ -10,11 +10,12 @@ import {
   moveRaftLeader,
   outcomeOf,
   restoreLinks,
+  suspendRewind,
   switchOver,
   tryLogin,
 } from "../faults.ts";
 import type { Replays, Scene } from "../replay.ts";
-import { type Host, PGDATA, PORTS } from "../testbed/host.ts";
+import { type Host, PORTS } from "../testbed/host.ts";
 import { waitFor } from "../testbed/testbed.ts";
 
 const PATH_MTU = 1100;
@@ -169,12 +170,7 @@ export const REPLAYS: Replays = {
       const { primary } = scene;
       await crashWithDivergedWal(scene);
       const successor = await scene.expectNewPrimary();
-      await successor.sql("create table filler as select repeat('x', 1000) from generate_series(1, 40000); checkpoint");
-      const file = `${PGDATA}/${await successor.sql("select pg_relation_filepath('filler')")}`;
-
-      // Only the real rewind creates the file, and not its dry run.
-      await primary.powerOn();
-      await primary.sh(`until [ -s ${file} ]; do sleep 0.005; done; pkill -STOP -x pg_rewind`);
+      await suspendRewind(primary, successor);
       await addFirewallRule(
         successor,
         `ip saddr ${primary.address} tcp dport ${PORTS.postgres}`,

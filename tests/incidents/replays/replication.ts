@@ -12,6 +12,7 @@ import {
   hasFirewallMatched,
   outcomeOf,
   restoreLinks,
+  suspendRewind,
   switchOver,
   writeWal,
 } from "../faults.ts";
@@ -357,12 +358,7 @@ export const REPLAYS: Replays = {
       const { testbed, primary } = scene;
       await crashWithUnsentWal(scene);
       const successor = await scene.expectNewPrimary();
-      await successor.sql("create table filler as select repeat('x', 1000) from generate_series(1, 40000); checkpoint");
-      const file = `${PGDATA}/${await successor.sql("select pg_relation_filepath('filler')")}`;
-
-      // Only the real rewind creates the file, and not its dry run.
-      await primary.powerOn();
-      await primary.sh(`until [ -s ${file} ]; do sleep 0.005; done; pkill -STOP -x pg_rewind`);
+      await suspendRewind(primary, successor);
       const sockets = await primary.shAsPostgres("ss --tcp --numeric --processes | grep pg_rewind");
       const port = present(/:(\d+) /.exec(sockets)?.[1], "the port of pg_rewind");
       await addFirewallRule(successor, `ip saddr ${primary.address} tcp sport ${port}`);
