@@ -256,6 +256,11 @@ export const REPLAYS: Replays = {
       const { testbed, primary } = scene;
       using writer = await connectPostgres({ place: primary.router });
       using reader = await connectPostgres({ place: primary.router });
+      const sleep = outcomeOf(() => writer.query("select pg_sleep(3600)", QUERY_TIMEOUT_MS));
+      await waitFor("a statement runs", () => countSessions(primary, "wait_event = 'PgSleep'"));
+      await requestCancel(primary.router, writer.cancelKey);
+      assertEquals(await sleep, "57014", "the same request cancels an ordinary statement");
+
       await changeLinks(testbed, primary, { isCut: true });
       const commit = outcomeOf(() => writer.query(INSERT_ORDER, QUERY_TIMEOUT_MS));
       const isWaiting = `wait_event = 'SyncRep' and query = '${INSERT_ORDER}'`;
@@ -273,7 +278,8 @@ export const REPLAYS: Replays = {
       const successor = await scene.expectNewPrimary();
       assertEquals(await successor.sql("select count(*) from orders"), "0");
       await restoreLinks(testbed);
-      await cancel;
+      // The router closes the connection of a cancel request once it has dealt with it.
+      assertEquals(await cancel, [{ status: "fulfilled", value: undefined }]);
     },
   },
 
