@@ -196,11 +196,11 @@ export interface FlushedCommand extends FlushedPosition {
   readonly type: "flushed";
 }
 
-/** Replaces a member's tags. */
+/** Sets the given tags of a member. The others keep their values, which a concurrent request may have changed. */
 export interface TagsCommand {
   readonly type: "tags";
   readonly id: MemberId;
-  readonly tags: Tags;
+  readonly tags: Partial<Tags>;
 }
 
 /** Sets the synchronous mode before a cluster configuration holds it. */

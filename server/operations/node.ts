@@ -17,7 +17,6 @@ import {
   type MemberId,
   nameOf,
   newestEpoch,
-  NO_TAGS,
   patchMember,
   primaryId,
   relationTo,
@@ -62,11 +61,11 @@ export async function setTags(
 ): Promise<Tags> {
   await ha.confirm();
   const member = memberOf(ha, id);
-  const tags = { ...NO_TAGS, ...member.tags, ...change };
+  const tags = { ...member.tags, ...change };
   refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
   if (!allowDowntime) refuseWriteStop(ha, id, { tags }, ALLOW_DOWNTIME);
-  await proposeRequest(ha, { type: "tags", id, tags });
-  return tags;
+  await proposeRequest(ha, { type: "tags", id, tags: change });
+  return memberOf(ha, id).tags;
 }
 
 /** An operator's request for a task on a member. */

@@ -106,7 +106,7 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       return isReplica ? patchMember(state, id, { ...promoted, counted: false }) : state;
     }
     case "tags":
-      return whyCascadeIsInvalid(state, command) ?? change({ tags: command.tags });
+      return whyCascadeIsInvalid(state, command) ?? change({ tags: { ...member.tags, ...command.tags } });
     case "maintenance":
       if (command.maintenance && isPrimary) return "The node is the primary; switch over first";
       return applyMaintenance(state, member, command);
@@ -145,7 +145,7 @@ function forgetMember(state: ClusterState, { id, incarnation }: DatabaseNode): T
  */
 function whyCascadeIsInvalid({ members }: ClusterState, command: TagsCommand): string | null {
   const { id } = command;
-  const { cascadeFrom } = command.tags;
+  const { cascadeFrom = null } = command.tags;
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
   if (!source || cascadeFrom === id) return "cascade_from must name another database node of this cluster";

@@ -91,6 +91,15 @@ Deno.test("commands about a member are refused if it does not exist", async (t) 
   assertEquals(away.members.get(1), member(1, { away: true }));
 });
 
+Deno.test("a change of one tag keeps the others", () => {
+  const state = applyAccepted(
+    openState(),
+    { type: "tags", id: 3, tags: { failoverPriority: 2, cascadeFrom: 2 } },
+    { type: "tags", id: 3, tags: { noloadbalance: true } },
+  );
+  assertEquals(state.members.get(3), member(3, { tags: { failoverPriority: 2, cascadeFrom: 2, noloadbalance: true } }));
+});
+
 Deno.test("of two tasks that were each found to leave enough standbys, the second is refused", async (t) => {
   const reinit = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
   const first = applyAccepted(openState(), { ...reinit, id: 2 });

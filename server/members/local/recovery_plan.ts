@@ -185,7 +185,7 @@ export function recoveryCommands(facts: RecoveryFacts, atMs: number): ClusterCom
   // The successor may be the only candidate, so it must be eligible.
   const { tags, maintenance, isReplica } = successor;
   if (isReplica) commands.push({ type: "promote", id });
-  if (tags.nofailover) commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });
+  if (tags.nofailover) commands.push({ type: "tags", id, tags: { nofailover: false } });
   if (maintenance) commands.push({ type: "maintenance", id, maintenance: false });
   return commands;
 }

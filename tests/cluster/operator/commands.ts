@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { okValue, until } from "../../kits/nodes/mod.ts";
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type ClusterStep, stepsUnderLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -214,12 +214,25 @@ async function pauses(cluster: PgCluster): Promise<void> {
   primary.restart();
 }
 
+async function changesTagsConcurrently(cluster: PgCluster): Promise<void> {
+  const { id, agent } = await aStandby(cluster);
+  const setTags = async (change: unknown): Promise<unknown> =>
+    okValue(await agent.client.request("PUT", `/v1/nodes/${id}/tags`, change));
+  const rounds = [{ clonefrom: true, failover_priority: 7 }, { clonefrom: false, failover_priority: 100 }];
+  for (const wanted of rounds) {
+    await Promise.all(Object.entries(wanted).map(([name, value]) => setTags({ [name]: value })));
+    const { tags } = await setTags({}) as { tags: Record<string, unknown> };
+    assertEquals({ clonefrom: tags["clonefrom"], failover_priority: tags["failover_priority"] }, wanted);
+  }
+}
+
 const STEPS: readonly ClusterStep[] = [
   ["C3, C7, C8: reads everything as a table and as JSON", readsEverything],
   ["C6: changes nothing by a dry run, without a confirmation, or in another cluster", changesNothing],
   ["creates users and databases through a standby", makesUsers],
   ["R1, R2, R3, R4: sees rows replicated, and sets each mode", replicates],
   ["answers questions and types SQL in a terminal", promptsInTerminal, "tmux"],
+  ["changes two tags of one node concurrently, and loses neither", changesTagsConcurrently],
   ["schedules and cancels jobs", schedules],
   ["leaves a rolling restart, which another leader finishes", restartsWithoutOperator],
   ["stops and starts a node", stopsAndStarts],
