@@ -22,13 +22,13 @@ export async function announceOpening(
   barrierPassedAtMs: number,
 ): Promise<void> {
   const { ctx, files } = parts;
-  const { pg, ports, store, log, nowMs } = ctx;
+  const { ports, store, log, nowMs } = ctx;
   const { id } = ctx.options;
   const { incarnation } = ctx.saved;
   if (incarnation === null) throw new Error("This node has no valid data directory");
   const atMs = ports.wallMs();
   const barrierAgeMs = nowMs - barrierPassedAtMs;
-  const proposed = ports.propose({
+  const result = await ports.propose({
     type: "opened",
     epoch,
     winner: { id, incarnation },
@@ -37,14 +37,12 @@ export async function announceOpening(
     gapMs: downtimeBefore(parts, epoch, atMs),
     atMs,
   });
-
-  // To shorten the outage, pg_hba.conf is written while the proposal is pending, but reloaded only after it is
-  // committed. Until then the loaded file is recorded as unknown, so that a failure does not leave it marked as closed.
-  files.recordLoaded({ hba: null });
-  const [result] = await Promise.all([proposed, files.write({ hba: "open" })]);
   if (result.kind === "refused") throw new Error(result.why);
 
-  await pg.requestReload();
+  // Not even the file may be written earlier: any reload would apply it, whoever requests that reload (R1).
+  // While it changes, the loaded file is recorded as unknown, so that a failure does not leave it marked as closed.
+  files.recordLoaded({ hba: null });
+  await files.apply({ hba: "open" });
   files.recordLoaded({ hba: "open" });
   log("info", "accepting_connections", "Accepting client connections", { role: "primary", epoch: store.saved.epoch });
 }

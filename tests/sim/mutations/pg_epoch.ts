@@ -22,6 +22,17 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     seeds: 200,
   },
   {
+    name: "pg_hba_before_the_opening",
+    wrong: "A winner writes pg_hba.conf before its opening is committed, so any reload admits clients.",
+    standsFor: "R1",
+    edits: [{
+      file: "pg/agent/takeover/opening.ts",
+      old: "  const result = await ports.propose({",
+      new: '  await files.write({ hba: "open" });\n  const result = await ports.propose({',
+    }],
+    seeds: 5,
+  },
+  {
     name: "pg_start_awaits_the_opening",
     wrong: "A stopped member delays its start until the opening, although the barrier needs it.",
     standsFor: "R20",

@@ -51,6 +51,14 @@ export function checkPromotion({ id, disk }: SimPgNode, epoch: number): void {
   if (simWalEnd(disk.wal) < disk.consistentLsn) throw new Violation(`Node ${id} is promoted before it is consistent`);
 }
 
+/** Any reload applies pg_hba.conf, so a primary's file may admit clients only once its opening is committed (R1). */
+export function checkOpenHba(sim: PgSim, { id, proc }: SimPgNode): void {
+  if (proc?.mode !== "primary" || proc.epoch <= 0) return;
+  const hasOpened = sim.consensus.states.some(({ phase }) => phase.kind === "open" && phase.epoch === proc.epoch);
+  if (hasOpened) return;
+  throw new Violation(`Node ${id} writes a pg_hba.conf that admits clients before epoch ${proc.epoch} has opened`);
+}
+
 /** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */
 export function checkJoin(_sim: PgSim, node: SimPgNode, upstream: SimPgNode): void {
   if (node.disk.isDamaged) {

@@ -10,7 +10,7 @@ import {
   terminationTimeout,
 } from "../../../pg/instance/mod.ts";
 import { chance, randomBetween } from "../raft/mod.ts";
-import { checkDiscard, checkPromotion, checkStartAsPrimary, checkVersion } from "./checks_local.ts";
+import { checkDiscard, checkOpenHba, checkPromotion, checkStartAsPrimary, checkVersion } from "./checks_local.ts";
 import { writeProbe } from "./commit.ts";
 import { cloneSimData, initializeSimData, putArchivedWal, rewindSimData } from "./copies.ts";
 import { unlockCatalog } from "./locks.ts";
@@ -201,6 +201,7 @@ function modelFiles(scheduler: Scheduler): Postgres["files"] {
       scheduler.act([0.2, 2], () => {
         const former = JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
         disk.conninfo = upstream && { upstream: upstream.port, name: upstream.applicationName };
+        if (hba === "open") checkOpenHba(scheduler.sim, scheduler.node);
         disk.hbaOpen = hba === "open";
         disk.syncList = synchronousStandbyNames;
         if (scheduler.node.proc) scheduler.node.proc.hasDrift = false;
