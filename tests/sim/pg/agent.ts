@@ -330,7 +330,7 @@ function runPolicy({ sim, node, agent, clock }: Scheduler, last: { name: string;
   if (name !== last.name) Object.assign(last, { name, sinceMs: clock.nowMs() });
   const { command, findings } = decide(state, {
     observations,
-    settings: failoverDeadlines(ELECTION_TIMEOUT_MS, failoverTimeoutMs(state)),
+    settings: { ...failoverDeadlines(ELECTION_TIMEOUT_MS, failoverTimeoutMs(state)), adopts: sim.adopts },
     phaseMs: clock.nowMs() - last.sinceMs,
     raftMembers: [...sim.consensus.members],
     wallMs: Math.round(sim.world.nowMs),
