@@ -250,10 +250,12 @@ function broadcast({ sim, node, agent }: Scheduler, report: AgentReport): void {
   agent.reports.record(report);
   for (const other of sim.nodes.values()) {
     if (other === node) continue;
+    // A report uses a stream that is already open, so it never reaches a process that starts later.
+    const receiver = other.agent;
     sendOverPgLink(sim.net, node.id, other.id, () => {
-      if (!other.agent || isFrozen(sim, other)) return;
-      other.agent.present.set(node.id, true);
-      other.agent.reports.record(report);
+      if (!receiver || other.agent !== receiver || isFrozen(sim, other)) return;
+      receiver.present.set(node.id, true);
+      receiver.reports.record(report);
     });
   }
 }
