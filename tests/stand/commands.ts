@@ -406,7 +406,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     async (stand, [node = ""]) => {
       const target = present(stand.named([node])[0], "the target");
       const leader = present(stand.machine((await stand.leadingView())?.leader_id), "the Raft leader");
-      // In ctl, a refusal has the same exit code as any other failure.
+      // This calls the API for its problem code, because ctl's exit code does not identify a refusal.
       const response = await leader.node.fetchApi("/v1/switchover", {
         method: "POST",
         headers: { "content-type": "application/json" },

@@ -39,7 +39,7 @@ export async function announceOpening(
   });
   if (result.kind === "refused") throw new Error(result.why);
 
-  // Not even the file may be written earlier: any reload would apply it, whoever requests that reload (R1).
+  // pg_hba.conf is written only after the commit, because an unrelated reload would apply it and admit clients (R1).
   // While it changes, the loaded file is recorded as unknown, so that a failure does not leave it marked as closed.
   files.recordLoaded({ hba: null });
   await files.apply({ hba: "open" });

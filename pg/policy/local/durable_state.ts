@@ -78,7 +78,7 @@ export function patchDurableState(saved: DurableState, patch: Partial<DurableSta
 
   // A fork point describes the history that the data was on before this patch.
   if (patch.epoch !== undefined && patch.forkLsn === undefined) delete next.forkLsn;
-  // So does `isStandby`. A winner's or a new directory's control file shows a primary for good reason.
+  // So does `isStandby`. The control file of a winner, or of a new directory, is expected to show a primary.
   const changesHistory = patch.epoch !== undefined || patch.incarnation !== undefined;
   if (changesHistory && !patch.isStandby) delete next.isStandby;
 
