@@ -90,6 +90,8 @@ export function selectCandidates(
   const withReplicas = [likelyToOpen, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
   // Nothing checks the links to a read replica, so a catch-up from one might never finish (R52).
   const choices = withReplicas.flatMap((subset) => [subset.filter(({ member }) => !member.isReplica), subset]);
+  // As a last resort, give up the newest WAL if every possible winner has diverged from it.
+  choices.push(notAheadOfPossibleWinners(state, alive));
   const suffices = (subset: readonly SealedMember[]): boolean => {
     const coversRules = uncoveredRules(state, [...subset.map(toSealedAt), ...others]).length === 0;
     // The Raft log records a position that k standbys had flushed. A winner below it would lose commits (R38).
@@ -98,6 +100,13 @@ export function selectCandidates(
   };
   // If no subset suffices, nobody can safely be left out.
   return choices.find(suffices) ?? all;
+}
+
+/** Leaves out the members that cannot win and are ahead of all that can. */
+function notAheadOfPossibleWinners(state: ClusterState, sealed: readonly SealedMember[]): SealedMember[] {
+  const best = mostAdvanced(sealed.filter((candidate) => mayWin(state, candidate, "covered")));
+  if (best === null) return [];
+  return sealed.filter(({ position }) => comparePositions(position, best.position) <= 0);
 }
 
 /**

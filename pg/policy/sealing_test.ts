@@ -107,6 +107,26 @@ Deno.test("a member with another history than the source is no catch-up target: 
   assertEquals(command.catchUp?.epoch, 2);
 });
 
+Deno.test("a diverged member that covers every rule wins if only an ineligible one has newer WAL (R16, R21)", () => {
+  // Node 2 won epoch 2, and was lost before it opened. Node 3 has its WAL, and the old primary has a longer epoch 1.
+  const position = (epoch: number, lsn: number) => ({ sealed: 3, position: { epoch, lsn } });
+  const seen = { 1: alive(sealedReport(1, 0, position(1, 101))), 3: alive(sealedReport(3, 0, position(2, 250))) };
+  const ineligible = [
+    member(3, { tags: { nofailover: true } }),
+    member(3, { maintenance: true }),
+    // Its new clone is not registered yet.
+    member(3, { incarnation: 31 }),
+  ];
+  for (const third of ineligible) {
+    const state = sealingState({
+      members: membersById(member(1), member(2), third),
+      grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
+      phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
+    });
+    assertEquals(outcome(seen, state), ["grant", 1]);
+  }
+});
+
 Deno.test("a catch-up ends with its source, so that its target seals again (R12, R16)", () => {
   const state = applyAccepted(fiveNodes({ 5: { nofailover: true } }), {
     type: "catch_up",
