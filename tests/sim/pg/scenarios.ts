@@ -203,6 +203,9 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.propose({ type: "tags", id: a.id, tags });
       await cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
       const old = cluster.primary();
+      // Start right after a flushed position is recorded. A later one would itself keep `b` from winning (R38).
+      const { flushed } = committedState(cluster.sim);
+      await cluster.until("a flushed position", () => committedState(cluster.sim).flushed?.lsn !== flushed?.lsn);
       cluster.cut(old, b);
       await cluster.wait(700);
       cluster.kill(old);
