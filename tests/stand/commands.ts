@@ -414,7 +414,10 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
         signal: stand.signal,
       });
       const answer: { code?: string; detail?: string } = await response.json();
-      if (answer.code !== "conflict") throw new Error(`It was not refused: ${JSON.stringify(answer)}`);
+      const isAboutTarget = answer.detail?.includes(`node${target.id} `);
+      if (answer.code !== "conflict" || !isAboutTarget) {
+        throw new Error(`It was not refused because of node${target.id}: ${JSON.stringify(answer)}`);
+      }
       await stand.printLine(`Refused: ${answer.detail}`);
     },
   ],
