@@ -432,7 +432,9 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   }],
   ["wiped directory", 2, (sim) => {
     const node = victim(sim);
-    if (node && isFullyReplicated(sim)) loseDirectory(sim, node);
+    // Until a second node has joined, the primary has the only copy.
+    const hasStandby = committedState(sim).members.size > 1;
+    if (node && hasStandby && isFullyReplicated(sim)) loseDirectory(sim, node);
   }],
   ["switchover", 8, (sim) => {
     const { phase } = committedState(sim);
