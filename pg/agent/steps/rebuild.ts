@@ -189,9 +189,10 @@ export class Rebuild {
       return log("warning", "rewind_failed", "Rewind failed, cloning instead", { reason: result.why });
     }
 
-    await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await store.update({ epoch, upstream: null, rewound: epoch });
+    // pg_rewind has replaced the mark. It is restored last, or a crash could leave data that passes as not rewound.
+    await pg.data.writeMark(String(store.saved.incarnation));
     log("info", "rewind_completed", `Rewound to follow ${this.ctx.nameOf(source)}`);
   }
 

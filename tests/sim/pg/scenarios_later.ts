@@ -513,6 +513,31 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
+    name: "R2, R29: the agent dies as its rewind ends, and then the primary",
+    shape: THREE,
+    play: async (cluster) => {
+      cluster.sim.rewindFailure = 0;
+      // Node 2 can't be rewound.
+      const old = await switchTo(cluster, 3);
+      cluster.isolate(old);
+      await cluster.wait(500);
+      cluster.kill(old);
+      cluster.healLinks();
+      await cluster.until("the second opens", () => cluster.openEpoch() > 0 && cluster.primary() !== old, 8000);
+      const [epoch, second] = [cluster.openEpoch(), cluster.primary()];
+      cluster.revive(old);
+      await cluster.until("the rewind begins", () => old.disk.marker !== null, 8000);
+      await cluster.until("the directory has its identity again", () => {
+        return old.disk.consistentLsn > 0 && hasWholeCopy(old);
+      }, 8000);
+      cluster.kill(old);
+      old.disk.consistentLsn = Infinity;
+      cluster.kill(second);
+      cluster.revive(old);
+      await cluster.until("a third opens", () => cluster.openEpoch() > epoch, 15_000);
+    },
+  },
+  {
     name: "R29: no commit rests on a rewound copy before it is consistent",
     shape: THREE,
     play: async (cluster) => {
