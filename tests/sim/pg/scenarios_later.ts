@@ -27,6 +27,18 @@ async function switchTo(cluster: ScenarioCluster, id: number): Promise<SimPgNode
   return node;
 }
 
+/** Kills a primary that has WAL of its own, and waits for its successor. Returns the dead node, which needs a rewind. */
+async function loseDivergedPrimary(cluster: ScenarioCluster): Promise<SimPgNode> {
+  // Node 2 can't be rewound.
+  const old = await switchTo(cluster, 3);
+  cluster.isolate(old);
+  await cluster.wait(500);
+  cluster.kill(old);
+  cluster.healLinks();
+  await cluster.until("another opens", () => cluster.openEpoch() > 0 && cluster.primary() !== old, 8000);
+  return old;
+}
+
 /** More scenarios, mostly for R18 and later rules. */
 export const LATER_SCENARIOS: readonly SimScenario[] = [
   {
@@ -498,13 +510,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     name: "R2, R29: the next primary dies while the former one is half rewound",
     shape: THREE,
     play: async (cluster) => {
-      // Node 2 can't be rewound.
-      const old = await switchTo(cluster, 3);
-      cluster.isolate(old);
-      await cluster.wait(500);
-      cluster.kill(old);
-      cluster.healLinks();
-      await cluster.until("the second opens", () => cluster.openEpoch() > 0 && cluster.primary() !== old, 8000);
+      const old = await loseDivergedPrimary(cluster);
       const [epoch, second] = [cluster.openEpoch(), cluster.primary()];
       cluster.revive(old);
       await cluster.until("it loses its data", () => old.disk.marker !== null, 8000);
@@ -517,13 +523,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     shape: THREE,
     play: async (cluster) => {
       cluster.sim.rewindFailure = 0;
-      // Node 2 can't be rewound.
-      const old = await switchTo(cluster, 3);
-      cluster.isolate(old);
-      await cluster.wait(500);
-      cluster.kill(old);
-      cluster.healLinks();
-      await cluster.until("the second opens", () => cluster.openEpoch() > 0 && cluster.primary() !== old, 8000);
+      const old = await loseDivergedPrimary(cluster);
       const [epoch, second] = [cluster.openEpoch(), cluster.primary()];
       cluster.revive(old);
       await cluster.until("the rewind begins", () => old.disk.marker !== null, 8000);
@@ -542,13 +542,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     shape: THREE,
     play: async (cluster) => {
       cluster.sim.rewindFailure = 0;
-      // Node 2 can't be rewound.
-      const old = await switchTo(cluster, 3);
-      cluster.isolate(old);
-      await cluster.wait(500);
-      cluster.kill(old);
-      cluster.healLinks();
-      await cluster.until("another opens", () => cluster.openEpoch() > 0 && cluster.primary() !== old, 8000);
+      const old = await loseDivergedPrimary(cluster);
       cluster.revive(old);
       await cluster.until("the first is rewound", () => old.saved.rewound > 0, 8000);
       old.disk.consistentLsn = Infinity;
