@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
+import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
@@ -370,6 +371,11 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await untilFrom(primary);
       source.restart();
       await untilFrom(source);
+      // A change of tags is refused until the primary's node knows of a standby that can confirm commits.
+      await until(async () => {
+        const { sync } = await primary.agent.client.read<ClusterJson>("/v1/cluster");
+        return sync?.standbys.includes(source.id) || null;
+      }, { what: `node ${source.id} is a synchronous standby again` });
       await cascade(null);
       await untilFrom(primary);
     },
