@@ -69,7 +69,8 @@ export const REPLAYS: Replays = {
   "extensions/extension-segfaults": {
     run: async (scene) => {
       for (let crash = 1; crash <= CRASHES; crash++) {
-        const primary = await scene.testbed.primary();
+        // A crash would interrupt the rewind of the former primary, which then needs a clone.
+        const primary = await scene.testbed.untilHealthy();
         using session = await connectPostgres({ place: primary.router });
         const [pid] = (await session.query("select pg_backend_pid()")).rows;
         await primary.sh(`kill -SEGV ${pid}`);
