@@ -35,7 +35,7 @@ const ALLOWED = {
   ending: /^ESFATAL\0.*\0M(?:pgraft: |terminating connection due to administrator command)/s,
   /** A statement whose table has changed may fail after a move, whatever it would have done. */
   stale: /^ESERROR\0.*\0C0A000\0Mcached plan must not change result type\0/s,
-  /** After a FETCH, a move leaves a stale unnamed statement even in a session that had none. It has no parameters. */
+  /** After a FETCH, a move leaves a stale unnamed statement even in a session that had none. Using it still fails. */
   noUnnamed: /^ESERROR\0.*\0C26000\0Munnamed prepared statement does not exist\0/s,
   /** A move may report parameters again. Their values are compared instead. */
   report: /^S/,
@@ -44,7 +44,6 @@ const ALLOWED = {
   /** The router's answer to a cancel names no place in PostgreSQL's source. */
   source: /(?<=\0C57014\0M[^\0]*\0)F.*/s,
 };
-const NO_PARAMETERS = `t${rawInteger(0, 2)}`;
 const SHOWN_STEPS = 8;
 
 /** One of a conversation's two sessions. */
@@ -205,9 +204,17 @@ export class Conversation {
     const at = [...got, ""].findIndex((message, at) => message !== (wanted[at] ?? ""));
     if (at < 0) return;
     if (mayBeStale && this.hasMetSwitchover && isStale(got)) return void this.staleErrors++;
+    const hasStaleUnnamed = this.hasFetched && this.hasMetSwitchover;
+    if (hasStaleUnnamed && ALLOWED.noUnnamed.test(wanted[at] ?? "") && this.#hasFailed(got.slice(at))) return;
     throw new Error(
       `Message ${at} differs\nrouter:     ${shown(...got.slice(at))}\nPostgreSQL: ${shown(...wanted.slice(at))}`,
     );
+  }
+
+  /** Whether a request has failed, or ended the session, after no more than ParameterDescription and BindComplete. */
+  #hasFailed(answer: Answer): boolean {
+    const outcome = answer.find((message) => !/^[t2]/.test(message));
+    return outcome === undefined ? this.subject.ending?.includes(ROUTER.prepareFailed) === true : outcome[0] === "E";
   }
 
   #comparable(answer: Answer): Answer {
@@ -229,10 +236,7 @@ export class Conversation {
       const requests = exchange.requests.slice(answered, answered + 1);
       const { whole: [expected = []] } = await this.#play(this.reference, { ...exchange, requests });
       const begun = this.#comparable(rest);
-      const mayDescribeStale = this.hasFetched && ending.includes(ROUTER.prepareFailed);
-      const wanted = this.#comparable(expected).slice(0, begun.length)
-        .map((message) => mayDescribeStale && ALLOWED.noUnnamed.test(message) ? NO_PARAMETERS : message);
-      this.#compare(begun, wanted, exchange);
+      this.#compare(begun, this.#comparable(expected).slice(0, begun.length), exchange);
       this.#outcomes.push(await this.#contents(this.reference));
     }
     throw new SessionEnd(/\0M([^\0]*)/.exec(ending)?.[1]);
