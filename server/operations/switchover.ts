@@ -21,13 +21,14 @@ import {
   siteOf,
   SWITCHOVER,
 } from "../../pg/cluster/mod.ts";
-import { isAboutToStream, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
-import { CHANGE_TIMEOUT_MS, type Ha, proposeRequest, waitForClusterState } from "../ha/ha.ts";
+import { isAboutToStream, isOpenPrimary, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
+import { CHANGE_TIMEOUT_MS, type Ha, proposeRequest } from "../ha/ha.ts";
 import { describeEpochEnd, describeWinner } from "../ha/history_messages.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { whyUnreachable } from "../status/fault_tolerance.ts";
 
 const RECONNECT_POLL_MS = 50;
+const OUTCOME_POLL_MS = 10;
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before its promotion. */
 const MAX_TARGET_LAG_BYTES = 16 * 1024 * 1024;
@@ -220,8 +221,8 @@ export function refuseSamePrimary(
 }
 
 /**
- * Waits until an epoch after `oldEpoch` is open. Call it only after the request has been applied on this node, or the
- * unchanged state would look like a cancellation.
+ * Waits until the primary of an epoch after `oldEpoch` accepts connections. Call it only after the request has been
+ * applied on this node, or the unchanged state would look like a cancellation.
  *
  * @param target The node that must become the primary; null for any.
  * @throws {Problem} On a timeout, if the switchover is cancelled, or if a node other than `target` takes over.
@@ -231,12 +232,21 @@ export async function waitForNewPrimary(
   oldEpoch: Epoch,
   target: MemberId | null,
 ): Promise<PrimaryChangeResult> {
-  const isOver = ({ phase }: ClusterState): boolean =>
-    phase.kind === "open" && (phase.epoch > oldEpoch || phase.switchover === null);
-  await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOver);
+  const isOver = (state: ClusterState): boolean => {
+    const { phase } = state;
+    if (phase.kind !== "open") return false;
+    if (phase.epoch <= oldEpoch) return phase.switchover === null;
+    // A primary reloads pg_hba.conf only after its opening is committed (R1), so the phase alone is too early.
+    return isOpenPrimary(state, ha.reports.report(primaryId(state)));
+  };
+  const waitAtMost = (timeoutMs: number): Promise<true | null> =>
+    pollUntil(() => isOver(ha.state()) || null, { clock: ha.node.clock, timeoutMs, everyMs: OUTCOME_POLL_MS });
+  await waitAtMost(CHANGE_TIMEOUT_MS);
   // Extend the wait by the time that the routers may need to move their sessions, which grows with their number.
   // If the change is over already, this returns immediately.
-  const state = await waitForClusterState(ha, routerPatienceMs(ha.reports.observations()), isOver);
+  await waitAtMost(routerPatienceMs(ha.reports.observations()));
+
+  const state = ha.state();
   const { phase } = state;
   const primary = primaryId(state);
   if (phase.kind !== "open" || !isOver(state)) {

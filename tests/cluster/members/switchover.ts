@@ -1,12 +1,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { okValue, until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
+
+/** A request that returns too early loses the race against the new primary's reload in about two of three rounds. */
+const DIRECT_CONNECTION_ROUNDS = 3;
 
 /** Why something is refused; it must be. */
 async function refusal(node: PgNode, path: string, body: unknown): Promise<string> {
@@ -47,6 +50,18 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     target.restart();
     await target.agent.ready();
     await cluster.settled();
+  }],
+  ["the new primary accepts a direct connection when a switchover or failover returns", async ({ cluster }) => {
+    for (let round = 0; round < DIRECT_CONNECTION_ROUNDS; round++) {
+      for (const path of ["/v1/switchover", "/v1/failover"]) {
+        const [target, other] = await cluster.standbys();
+        assert(target && other);
+        okValue(await post(other, path, { target: target.id }));
+        using session = await target.connect();
+        assertEquals((await session.query("show transaction_read_only")).rows, [["off"]]);
+        await cluster.settled();
+      }
+    }
   }],
   [
     "the best is switched over to, though somebody has paused all replay (T37)",
