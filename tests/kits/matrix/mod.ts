@@ -7,6 +7,7 @@
  */
 import { assert, assertEquals } from "@std/assert";
 import { messageOf, present, sendSignal } from "../../../base/mod.ts";
+import { dataMajor } from "../../../pg/instance/mod.ts";
 import { print } from "../base/print.ts";
 import { okValue, until } from "../nodes/mod.ts";
 import { LONG_STATEMENT_MS } from "../postgres/hardship_kit.ts";
@@ -29,7 +30,7 @@ export interface MatrixEvent {
   readonly name: string;
   /** The nearest event of a plain server; null if it happens to a standby. `pid` is the state's own session. */
   readonly plain: ((server: PlainServer, pid: number) => Promise<void>) | null;
-  readonly cluster: (scenario: FaultUnderLoad, pid: number) => Promise<unknown>;
+  readonly cluster: (scenario: FaultUnderLoad, pid: number, state: DatabaseState) => Promise<unknown>;
   readonly needsStandbys?: true;
 }
 
@@ -47,6 +48,21 @@ const MAX_EPOCHS = 2;
 
 async function request(node: PgNode, path: string, body: object = {}): Promise<void> {
   okValue(await post(node, path, body));
+}
+
+/**
+ * The switchover must succeed, except for a known limitation: on PostgreSQL 14 a crashed promotion ends the epoch
+ * (T44). The old primary may win the next one, and the request then reports a conflict.
+ */
+async function switchOver({ cluster, before: { primary } }: FaultUnderLoad, state: DatabaseState): Promise<void> {
+  const answer = await post(primary, "/v1/switchover", {});
+  const mayConflict = state.crashesPromotion && await dataMajor(primary.dataDir) === 14;
+  if (mayConflict && answer.kind !== "ok" && answer.code === "conflict") {
+    const [record] = await cluster.history();
+    assertEquals([record?.reason, record?.to], ["takeover_failed", primary.id], answer.detail);
+    return;
+  }
+  okValue(answer);
 }
 
 async function powerCycle(nodes: readonly PgNode[]): Promise<void> {
@@ -94,7 +110,7 @@ export const EVENTS = {
   switchover: {
     name: "a switchover",
     plain: (server) => server.restart(),
-    cluster: ({ before: { primary } }) => request(primary, "/v1/switchover"),
+    cluster: (scenario, _pid, state) => switchOver(scenario, state),
     needsStandbys: true,
   },
   standbyRestarted: {
@@ -155,7 +171,7 @@ async function runOnCluster(scenario: FaultUnderLoad, [state, event]: Cell, able
     sessions,
   );
   const sinceMs = performance.now();
-  const happening = event.cluster(scenario, pid);
+  const happening = event.cluster(scenario, pid, state);
   if (event.plain) await Promise.all([happening, cluster.opened(epoch)]);
   else await happening;
   const tookMs = Math.round(performance.now() - sinceMs);

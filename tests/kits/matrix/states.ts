@@ -17,6 +17,8 @@ export interface DatabaseState {
   readonly sinceMajor?: number;
   /** Whether the state lets no standby log in or be cloned, so that those events end only when its sessions do. */
   readonly blocksStandbys?: true;
+  /** Whether PostgreSQL crashes in a promotion from hot standby (T44). */
+  readonly crashesPromotion?: true;
 }
 
 /** The parameters of every server in the matrix. */
@@ -83,6 +85,7 @@ export const STATES = {
     name: "a prepared transaction with 10,000 locks",
     enter: [MAKE_VIEWS, "begin", LOCK_VIEWS, "prepare transaction 'locks'"],
     cure: ["commit prepared 'locks'"],
+    crashesPromotion: true,
   },
   preparedLocksWithSlot: {
     name: "those prepared locks beside a logical slot",
@@ -98,6 +101,7 @@ export const STATES = {
       "commit prepared 'locks'",
       "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'reader'",
     ],
+    crashesPromotion: true,
   },
   wraparound: {
     name: "transaction IDs at their limit",
