@@ -15,12 +15,17 @@ import { AGENT } from "../../wording/patterns/agent.ts";
 import type { KillOrder, Victim } from "./step_killer.ts";
 
 const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
+/** How often in one test the standby that is not armed may take over, before the test gives up. */
+const MAX_OTHER_WINNERS = 5;
+
+/** How one round ended. With `other_winner`, the armed node did not do the work, so the step must be tried again. */
+type Round = { readonly kind: "killed"; readonly step: string } | { readonly kind: "no_more_steps" | "other_winner" };
 
 /** Begins some work. It calls `arm` with the node whose steps are counted, just before they begin. */
 type Work = (scenario: FaultUnderLoad, arm: (node: PgNode) => void) => Promise<void>;
 
 const takeover: Work = async ({ cluster, before: { primary } }, arm) => {
-  // Among equal positions the lowest ID wins.
+  // Among equal positions the lowest ID wins. Under load, the other standby may be ahead.
   const [first = primary] = await cluster.standbys();
   arm(first);
   if (first === primary) primary.killPostmaster();
@@ -58,24 +63,25 @@ async function untilRevived(cluster: PgCluster): Promise<void> {
   }, { what: "the cluster is healthy", timeoutMs: 120_000 });
 }
 
-/** Does the work once, and kills after a step. Returns that step; null if the work has fewer. */
+/** Does the work once, and kills after a step. */
 async function killAfter(
   scenario: FaultUnderLoad,
   work: Work,
   file: string,
   step: number,
   victim: Victim,
-): Promise<string | null> {
+): Promise<Round> {
   const { cluster, before } = scenario;
   const killedAfter = (): string | null => {
     // The file is empty for a moment while the node writes it.
     const order: KillOrder | null = JSON.parse(Deno.readTextFileSync(file) || "null");
     return order && "killedAfter" in order ? order.killedAfter : null;
   };
-  await work(
-    scenario,
-    ({ id, dataDir }) => Deno.writeTextFileSync(file, JSON.stringify({ name: `node${id}`, dataDir, step, victim })),
-  );
+  let armedId = 0;
+  await work(scenario, ({ id, dataDir }) => {
+    armedId = id;
+    Deno.writeTextFileSync(file, JSON.stringify({ name: `node${id}`, dataDir, step, victim }));
+  });
   await until(async () => {
     // Do not wait for a leader: the only node may have just been killed.
     const { client } = await cluster.cluster.leader(0);
@@ -97,7 +103,11 @@ async function killAfter(
   const earlier = disarm();
   // The node may have taken another step, and been killed, after the leader saw it streaming.
   await untilRevived(cluster);
-  return disarm() ?? earlier;
+  const what = disarm() ?? earlier;
+  if (what !== null) return { kind: "killed", step: what };
+
+  const hasOtherWon = work === takeover && (await cluster.opened()).primary.id !== armedId;
+  return { kind: hasOtherWon ? "other_winner" : "no_more_steps" };
 }
 
 const WORKS = [
@@ -115,12 +125,15 @@ for (const [name, size, work] of WORKS) {
       const killer = `${import.meta.resolve("./step_killer.ts")}?file=${file}`;
       const command = [Deno.execPath(), ...RUN_PGRAFT.toSpliced(1, 0, "--preload", killer)];
       const steps: string[] = [];
+      let otherWinners = 0;
       await withPgCluster({ size, command, flags: { "log-level": "debug" } }, async (cluster) => {
         for (let isOver = false; !isOver;) {
           await underLoad(cluster, async (scenario) => {
-            const what = await killAfter(scenario, work, file, steps.length + 1, victim);
-            if (what === null) isOver = true;
-            else steps.push(what);
+            const round = await killAfter(scenario, work, file, steps.length + 1, victim);
+            if (round.kind === "killed") steps.push(round.step);
+            if (round.kind === "other_winner") otherWinners++;
+            assert(otherWinners <= MAX_OTHER_WINNERS, "The armed standby does not take over");
+            isOver = round.kind === "no_more_steps";
           }, "light");
         }
       });
