@@ -75,9 +75,13 @@ async function untilHolds(what: string, look: () => Promise<boolean>): Promise<v
   await until(async () => await look() || null, { what, timeoutMs: CHANGE_TIMEOUT_MS });
 }
 
+function readViews({ nodes }: PgCluster): Promise<ClusterJson[]> {
+  return Promise.all(nodes.map(({ agent }) => agent.client.read<ClusterJson>("/v1/cluster")));
+}
+
 /** Each node asks for the primary's measurements at its own time. */
-async function countWarningNodes({ nodes }: PgCluster): Promise<number> {
-  const views = await Promise.all(nodes.map(({ agent }) => agent.client.read<ClusterJson>("/v1/cluster")));
+async function countWarningNodes(cluster: PgCluster): Promise<number> {
+  const views = await readViews(cluster);
   return views.filter(({ findings }) => findings.some(({ code }) => code === "subscription")).length;
 }
 
@@ -109,6 +113,10 @@ async function subscribeLosers({ cluster, port, run }: Move): Promise<void> {
   }
   await insertForLosers(port, 1);
   await untilLosersHave(primary, 1);
+  await untilHolds("the primary's report of the subscription has reached every node", async () => {
+    const views = await readViews(cluster);
+    return views.every(({ findings }) => findings.some(({ text }) => HEALTH.subscriptionConfirmsEarly.test(text)));
+  });
   assertMatch(await run("sudo pgraft ctl health", 1), HEALTH.subscriptionConfirmsEarly);
 }
 
