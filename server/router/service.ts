@@ -99,6 +99,11 @@ export class Routing {
     defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats ?? null);
   }
 
+  /** See {@linkcode ClusterRoutes.isCutOff}. */
+  get isCutOff(): boolean {
+    return this.#source.isCutOff;
+  }
+
   /** Starts the node's own router, if one is configured. It runs until the node's scope releases it. */
   async start(): Promise<void> {
     const { node, agent } = this.ha;

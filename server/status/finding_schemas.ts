@@ -110,6 +110,7 @@ type StatusCode =
   | "router_tls"
   | "router_full"
   | "router_hung"
+  | "router_no_quorum"
   | "locks"
   // Operations
   | "router_delay"

@@ -38,6 +38,14 @@ export const ADDED_INCIDENTS: readonly Incident[] = [
     needsOperator: true,
   },
   {
+    id: "network/unheard-follower",
+    summary: "A firewall blocks incoming connections to a standby's consensus port, but not its outgoing ones.",
+    source: ["etcd #9563", "https://github.com/etcd-io/etcd/issues/9563"],
+    expected: "Writes continue on the same primary, and the standby's own status says that its router admits nobody.",
+    allowed: { sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
+  },
+  {
     id: "disks/all-disks-full",
     summary: "A growing table fills the data disks of all nodes.",
     source: ["CloudNativePG #4521", "https://github.com/cloudnative-pg/cloudnative-pg/issues/4521"],

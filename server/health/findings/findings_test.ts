@@ -376,6 +376,13 @@ const CASES: readonly OverviewCase[] = [
     /pgraft ctl token list/,
   ],
   ["a router that is full", { measured: { isRouterFull: true } }, "warning", "router_full", /node router/],
+  [
+    "a router that cannot reach the leader",
+    { each: { 2: { isRouterCutOff: true } } },
+    "warning",
+    "router_no_quorum",
+    /health doctor/,
+  ],
   ["a router that hangs", { measured: { isRouterHung: true } }, "warning", "router_hung", /systemctl restart pgraft/],
   [
     "advice about the setup",

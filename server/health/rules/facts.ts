@@ -33,6 +33,11 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly isKeptStopped?: boolean;
   /** How long its agent or its postmaster has recently waited for a CPU. */
   readonly cpuWaitMs?: number;
+  /**
+   * Whether its routers cannot reach the Raft leader that it knows. Set only for the node that evaluates the rules: the
+   * others see such a node as unreachable.
+   */
+  readonly isRouterCutOff?: boolean;
   /** How the node is deployed, which determines the commands that findings suggest. */
   readonly runs?: RunsAs | undefined;
 };

@@ -19,6 +19,7 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
 import { routersToJson } from "../../router/routes.ts";
+import type { Routing } from "../../router/service.ts";
 import { countFailoverCandidates, evidenceOf, secondSiteOf } from "../../status/fault_tolerance.ts";
 import type { MemberJson } from "../../status/schemas.ts";
 import { withMeasurements } from "../findings/findings.ts";
@@ -40,6 +41,7 @@ export class FactCollector {
 
   constructor(
     private readonly members: Members,
+    private readonly routing: Pick<Routing, "isCutOff">,
     private readonly webhook: Pick<Webhook, "failure">,
     private readonly keys: () => Facts["keys"],
   ) {
@@ -96,6 +98,7 @@ export class FactCollector {
       awaitsPrimary: AWAITS_PRIMARY.some((kind) => kind === report?.trouble?.kind),
       isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
       cpuWaitMs: report?.cpuWaitMs ?? 0,
+      isRouterCutOff: member.id === this.node.id && this.routing.isCutOff,
       runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,
     };
   }

@@ -73,7 +73,7 @@ export class Health {
     this.meter = meter;
     this.recorder = new EventRecorder(node, ha.reports);
     this.webhook = new Webhook(node, () => this.cluster());
-    this.#facts = new FactCollector(members, this.webhook, keys);
+    this.#facts = new FactCollector(members, routing, this.webhook, keys);
 
     ha.reports.listeners.push((hasChanged) => {
       if (hasChanged) this.recorder.observeAll();

@@ -303,4 +303,19 @@ export const REPLAYS: Replays = {
       assertEquals((await testbed.status()).term, term, "the Raft term");
     },
   },
+
+  "network/unheard-follower": {
+    run: async (scene) => {
+      const { testbed, primary, standby } = scene;
+      await moveRaftLeader(testbed, primary);
+      // A node sends on the connections that its peers open, and receives on its own.
+      await addFirewallRule(standby, `tcp dport ${PORTS.raft}`);
+      await scene.verifyFault("the firewall drops packets", () => hasFirewallMatched(standby));
+      await scene.hold(30_000);
+      await scene.expectFinding(new RegExp(`^router_no_quorum ${standby.name}:`));
+      await scene.expectWrites();
+      await clearFirewall(standby);
+      await scene.expectLogins([standby]);
+    },
+  },
 };

@@ -9,7 +9,7 @@ import { bytesBehind } from "../../status.ts";
 import { commandsFor } from "../deployment_commands.ts";
 import { type Facts, MB, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
-import { outageOf, outageOrLagOf } from "./causes.ts";
+import { fullDiskOf, outageOf, outageOrLagOf } from "./causes.ts";
 
 /** A standby is reported once it is behind by either amount. The size is that of one WAL segment. */
 const MAX_LAG_BYTES = 16 * MB;
@@ -21,7 +21,7 @@ export const CLIENT_RULES: readonly Rule[] = [
   { check: "nodes", member: checkReplicationLag },
 ];
 
-function* checkRouter(member: MemberFacts): Drafts {
+function* checkRouter(member: MemberFacts, facts: Facts): Drafts {
   if (member.routerLacksCertificate && member.server?.hasSsl) {
     yield {
       severity: "problem",
@@ -40,6 +40,18 @@ function* checkRouter(member: MemberFacts): Drafts {
       text:
         "It has reached a connection limit or the open file limit. Close the connections that an application has leaked, or raise max_connections in [router] and the open file limit. To see the router's sessions, run this on that node",
       command: "pgraft ctl node router status",
+    };
+  }
+  // While nobody can write, the status reports that instead.
+  if (member.isRouterCutOff && facts.service?.writable) {
+    yield {
+      severity: "problem",
+      code: "router_no_quorum",
+      title: `the router on ${member.name} is not admitting new sessions`,
+      text:
+        "It cannot confirm the current primary with a quorum, although the node knows a Raft leader. Connect through another node, and check that the other nodes can reach this node's Raft port",
+      command: "pgraft ctl health doctor",
+      causes: fullDiskOf(member),
     };
   }
   if (!member.isRouterHung) return;
