@@ -13,6 +13,7 @@ import {
 } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
 import { MOVE_RISKS_RESPONSE } from "./search/schemas.ts";
+import { SELF_TEST_SCHEMA } from "./self_test/schemas.ts";
 
 /** The end of the range of `Date`. */
 const MAX_DATE_MS = 8.64e15;
@@ -45,6 +46,8 @@ export const POLL_BODY = v.object({
   follows: v.boolean(),
   /** When the certificate that it presents to clients expires. */
   certificateExpiresAtMs: v.optional(v.pipe(UINT, v.maxValue(MAX_DATE_MS))),
+  /** The result of its self-tests. An older release sends none. */
+  selfTest: v.optional(SELF_TEST_SCHEMA),
   /** Its progress in pausing sessions for a planned stop, such as a switchover. Null before it listens. */
   report: v.nullable(v.object({
     /** The ID of the stop; null if the router knows of none. */

@@ -30,6 +30,7 @@ import { defineRouterMetrics } from "./metrics.ts";
 import type { Router } from "./router.ts";
 import { DatabaseSearch } from "./search/database_search.ts";
 import { type MoveRisks, queryMoveRisks } from "./search/move_risks.ts";
+import type { SelfTestJson } from "./self_test/schemas.ts";
 
 /** A survey is the dry run of a switchover. Its peer call must outlast the routers' own time limit. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 1000;
@@ -44,12 +45,20 @@ export interface DelayingRouters {
   readonly standalone: readonly StandaloneRouterName[];
 }
 
+/** What a node knows first-hand of routers, and tells the other nodes for their status. */
+export interface RouterFacts {
+  /** The result of its own router's self-tests; null without a router. */
+  readonly selfTest: SelfTestJson | null;
+}
+
 /** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
 export class Routing {
   /** The standalone routers that follow this node. Null on a witness, which runs no PostgreSQL. */
   readonly attached: AttachedRouters | null;
   /** Null if none is configured, and until the node starts it. */
   router: Router | null = null;
+  /** Called when {@linkcode facts} has changed in a way that changes a finding. */
+  onFactsChange: () => void = () => {};
   readonly #sessionsCall: MemberCall<SessionQuery, SessionAnswer>;
   readonly #surveyCall: MemberCall<SessionQuery, SessionAnswer>;
   readonly #risksCall: MemberCall<string, MoveRisks>;
@@ -123,6 +132,10 @@ export class Routing {
       onReport: () => agent.report(),
     });
     scope.use(this.router);
+  }
+
+  facts(): RouterFacts {
+    return { selfTest: null };
   }
 
   /** Passes the routes on to all routers. Call it when the state or a report may have changed. */

@@ -10,7 +10,7 @@ import type { MissingExtension, UnwarmedDatabase } from "../../catalog/extension
 import type { DatabaseFailure } from "../../postgres/database_check.ts";
 import type { MachineResources } from "../../postgres/tuning.ts";
 import type { RouterJson } from "../../router/schemas.ts";
-import type { DelayingRouters } from "../../router/service.ts";
+import type { DelayingRouters, RouterFacts } from "../../router/service.ts";
 import type { LockWaits, RoleDefault, ServerFacts, SubscriptionFacts } from "./server_facts.ts";
 
 /** What the health rules need to know about a node, beyond its agent's report. */
@@ -27,6 +27,8 @@ export interface Measured {
   readonly isRouterFull?: boolean;
   /** Whether its router must terminate TLS, but has no certificate. */
   readonly routerLacksCertificate?: boolean;
+  /** An older release omits it. */
+  readonly routers?: RouterFacts;
   readonly delayingRouters?: DelayingRouters | undefined;
   /** The CPU quota in cores, if the node has just used it up. */
   readonly throttledAtCores?: number | undefined;

@@ -47,6 +47,7 @@ export class HostMeter {
       isRaftDiskFull: this.ha.node.isDiskFull,
       isRouterHung: this.routing.router?.isHung ?? false,
       routerLacksCertificate: this.routing.router?.lacksCertificate ?? false,
+      routers: this.routing.facts(),
       delayingRouters: this.routing.delayingRouters(),
       certificates: this.certificates(),
       server: null,
