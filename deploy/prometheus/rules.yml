@@ -318,6 +318,15 @@ groups:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router is drained and is not accepting new sessions"
           description: "Run `pgraft ctl node router resume` on that node."
 
+      - alert: PgraftRouterSelfTestFailing
+        expr: sum without (state) (pgraft_router_self_test{state=~"failing|intermittent"}) == 1 unless on (job) max by (job) (pgraft_cluster_writable) == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: Logins through the router fail, all the time or on and off"
+          description: "`pgraft ctl status` and the router's log quote the error that its clients get."
+
       - alert: PgraftRouterRefusesClients
         expr: rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0
         for: 5m
@@ -337,7 +346,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_unknown_archive|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|router_failing|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_unknown_archive|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

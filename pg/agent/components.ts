@@ -12,7 +12,6 @@ import type { AgentHost } from "./core/machine.ts";
 import type { AgentOptions } from "./core/ports.ts";
 import { Reports } from "./core/reports.ts";
 import { Store } from "./core/stores.ts";
-import { Interruptions } from "./observe/interruptions.ts";
 import { LeaderContact } from "./observe/leader_contact.ts";
 import { Observer } from "./observe/observer.ts";
 import { Reachability } from "./observe/reachability.ts";
@@ -44,7 +43,6 @@ export interface Components extends ServerParts {
   readonly leader: LeaderContact;
   readonly rules: ClientRules;
   readonly reachability: Reachability;
-  readonly interruptions: Interruptions;
 
   // Starting, stopping and replication.
   readonly server: ServerControl;
@@ -104,7 +102,6 @@ export async function createComponents(options: AgentOptions, machine: AgentHost
     leader: new LeaderContact(ctx),
     rules: new ClientRules(ctx, files),
     reachability: new Reachability(ctx, cpuWait),
-    interruptions: new Interruptions(ctx),
     server,
     streaming: new Streaming(parts),
     starter: new ServerStarter(parts, server),

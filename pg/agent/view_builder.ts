@@ -89,14 +89,13 @@ export class ViewBuilder {
   }
 
   #report(view: LocalView, mayBeStarting: boolean): void {
-    const { ctx, observer, rules, reachability, interruptions, jobs, server, reports } = this.components;
+    const { ctx, observer, rules, reachability, jobs, server, reports } = this.components;
     const jobProgress = jobs.observeProgress(view.server);
     const report = {
       ...reportOf(ctx.state, view),
       ...observer.report(view.server),
       ...rules.report(),
       ...reachability.report(),
-      ...interruptions.observe(view.server),
     };
     // The operator takes this as confirmation that the data directory is unused, but a postmaster may be about to appear.
     if (mayBeStarting && report.trouble?.kind === "kept_stopped") report.trouble = null;

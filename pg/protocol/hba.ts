@@ -6,6 +6,9 @@
  */
 import { ipBytes } from "../../base/mod.ts";
 
+/** The role with which the agent and the routers check that clients can log in. It has no privilege. */
+export const LOGIN_CHECK_ROLE = "pgraft_login_check";
+
 const TCP_TYPES = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 
 /** A token of pg_hba.conf. A quoted token is never a keyword. */

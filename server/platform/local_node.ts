@@ -56,7 +56,7 @@ interface StatusProviders {
   /** Describes the commits that only this node has, after another site was recovered without it; null if none. */
   readonly divergence: () => string | null;
   /** Whether a member has an expired certificate that a failover needs: for peers or PostgreSQL, or for the one named. */
-  readonly hasExpiredCertificate: (id: NodeId, server?: "postgresql") => boolean;
+  readonly hasExpiredCertificate: (id: NodeId) => boolean;
   /** The connection statistics of the API's port; null until it is open. */
   readonly apiStats: () => HttpListenerStats | null;
   /** How much of the primary's hot set a member holds; null if cache warming is off, or does not apply to it. */

@@ -88,7 +88,13 @@ export class AttachedRouters {
     if (isUpToDate && router.queries.length === 0) {
       await this.#waitForChange(router, poll.version);
     }
-    return { ...this.#currentRoutes(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
+    return {
+      ...this.#currentRoutes(),
+      boot: this.#boot,
+      sequence: this.#nextId++,
+      queries: router.queries.splice(0),
+      routerCount: this.#seenWithin(FORGOTTEN_MS).length,
+    };
   }
 
   /** Completes the long polls whose routes are outdated. Call it when the routes may have changed. */

@@ -49,16 +49,6 @@ const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
 /** Twice what routers with default settings and few sessions need to hold them. */
 const SLOW_STOP_MS = 10_000;
-/** For how many election timeouts confirmations must fail to be reported. An election makes them fail for one. */
-const CUT_OFF_TIMEOUTS = 2;
-/** How long a failure stays current if no attempt follows. A node's own router tries whenever it is measured. */
-const FAILURE_RETENTION_MS = 15_000;
-
-/** Consecutive confirmations that failed although a leader was known: when the first and the last of them ended. */
-interface ConfirmFailures {
-  readonly firstMs: number;
-  readonly lastMs: number;
-}
 
 type QuestionOf<K> = Extract<LoopQuestion, { kind: K }>;
 
@@ -77,7 +67,6 @@ export class ClusterRoutes implements RouteSource {
   #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
   /** A cache by role, refreshed when a proof does not match. A stale entry admits nobody: the server checks too. */
   readonly #verifiers = new Map<string, Promise<string | null>>();
-  #failures: ConfirmFailures | null = null;
 
   constructor(private readonly node: ClusterRoutesOptions) {}
 
@@ -106,26 +95,8 @@ export class ClusterRoutes implements RouteSource {
     return isSlow && stop?.isPrepared ? stop : null;
   }
 
-  /**
-   * Whether confirmations keep failing although this node knows a leader, as when it receives the leader's messages but
-   * its own are lost. Its routers then admit no session, and nothing else on this node shows a fault.
-   */
-  get isCutOff(): boolean {
-    const failures = this.#currentFailures();
-    return failures !== null && failures.lastMs - failures.firstMs >= CUT_OFF_TIMEOUTS * this.node.electionTimeoutMs();
-  }
-
-  async confirm(): Promise<void> {
-    try {
-      await this.node.confirm(this.node.electionTimeoutMs());
-      this.#failures = null;
-    } catch (error) {
-      const nowMs = this.node.clock.nowMs();
-      const firstMs = this.#currentFailures()?.firstMs ?? nowMs;
-      // The status already reports a missing leader.
-      this.#failures = this.node.hasLeader() ? { firstMs, lastMs: nowMs } : null;
-      throw error;
-    }
+  confirm(): Promise<void> {
+    return this.node.confirm(this.node.electionTimeoutMs());
   }
 
   answer(question: LoopQuestion): Promise<string | null> {
@@ -153,13 +124,6 @@ export class ClusterRoutes implements RouteSource {
     if (verifier === null) return null;
     this.#verifiers.set(user, Promise.resolve(verifier));
     return isProofOf(proof, verifier) ? verifier : PROOF_REJECTED;
-  }
-
-  #currentFailures(): ConfirmFailures | null {
-    if (this.#failures === null) return null;
-    const ageMs = this.node.clock.nowMs() - this.#failures.lastMs;
-    // The next attempt may itself take an election timeout to fail.
-    return ageMs < FAILURE_RETENTION_MS + this.node.electionTimeoutMs() ? this.#failures : null;
   }
 
   /** Restarts the time measurement whenever the prepared stop changes. */

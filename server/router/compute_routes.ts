@@ -21,6 +21,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import {
   type AgentReport,
+  hasRecentCommit,
   isStopPrepared,
   isTargetReady,
   liveRouters,
@@ -126,6 +127,7 @@ export function computeRoutingTable(
     ineligible: hasFitServer ? ineligible : [],
     epoch,
     primary,
+    isPrimarySilent: !hasRecentCommit(observations, winner),
     why,
     standbys: nearestTo(readersOrigin(state, settings), standbys).map((member) => targetOf(member, NO_EPOCH)),
     fallback,

@@ -11,6 +11,7 @@ import type { LoopRequest } from "./data_path/ipc/messages.ts";
 import { MAX_SURVEY_MS } from "./data_path/questions.ts";
 import type { ThreadPool } from "./thread_pool.ts";
 
+/** It outlasts a self-test. */
 const ANSWER_TIMEOUT_MS = 3300;
 /** A survey, the dry run of a switchover, has its own time limit in the loops. This adds time for the reply. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 300;
@@ -28,26 +29,28 @@ export class LoopRequests {
   constructor(private readonly clock: Clock, private readonly signal: AbortSignal) {}
 
   /**
-   * Returns the replies of all loops. `pool` is null while the threads restart. `T` must be the type of the reply to
-   * this kind of request; it is not checked.
+   * Returns the replies of all loops, or that of `onlyLoop`. `pool` is null while the threads restart. `T` must be the
+   * type of the reply to this kind of request; it is not checked.
    *
    * @throws {RouterUnavailableError} Unless each has replied in time.
    */
-  async send<T>(pool: ThreadPool | null, request: LoopRequest): Promise<T[]> {
+  async send<T>(pool: ThreadPool | null, request: LoopRequest, onlyLoop?: number): Promise<T[]> {
     if (!pool || this.#replyHandlers.size >= MAX_REQUESTS) {
       throw new RouterUnavailableError("The router is restarting or overloaded; try again");
     }
 
     const { promise, resolve } = Promise.withResolvers<void>();
     const id = this.#nextId++;
-    const expected = pool.size;
+    const expected = onlyLoop === undefined ? pool.size : 1;
     const replies: T[] = [];
     this.#replyHandlers.set(id, (reply) => {
       replies.push(reply as T);
       if (replies.length === expected) resolve();
     });
 
-    pool.send({ kind: "request", id, request });
+    const command = { kind: "request", id, request } as const;
+    if (onlyLoop === undefined) pool.send(command);
+    else pool.sendTo(onlyLoop, command);
     await withTimeout(promise, {
       clock: this.clock,
       timeoutMs: request.kind === "survey" ? SURVEY_TIMEOUT_MS : ANSWER_TIMEOUT_MS,

@@ -11,6 +11,7 @@ import {
   type MetricSample,
 } from "../platform/observe/metrics.ts";
 import type { RouterJson } from "./schemas.ts";
+import type { SelfTestJson } from "./self_test/schemas.ts";
 
 /** Reads a numeric or boolean field of the statistics. */
 function field(name: keyof RouterJson): (stats: RouterJson) => number {
@@ -81,7 +82,20 @@ const METRICS: readonly CollectedMetric<RouterJson>[] = [
   ),
 ];
 
-/** Registers the metrics. `stats` returns null if there is no router. */
-export function defineRouterMetrics(registry: MetricRegistry, stats: () => RouterJson | null): void {
+const SELF_TEST_STATES: readonly SelfTestJson["state"][] = ["pending", "passing", "intermittent", "failing", "drained"];
+
+const SELF_TEST_GAUGE = gaugeOf<SelfTestJson>(
+  "pgraft_router_self_test",
+  "The result of the router's tests of its path to the primary: 1 for the current state, and 0 for the others",
+  (result) => SELF_TEST_STATES.map((state) => ({ labels: { state }, value: Number(state === result.state) })),
+);
+
+/** Registers the metrics. Both functions return null if there is no router. */
+export function defineRouterMetrics(
+  registry: MetricRegistry,
+  stats: () => RouterJson | null,
+  selfTest: () => SelfTestJson | null,
+): void {
   registry.read(stats, METRICS);
+  registry.read(selfTest, [SELF_TEST_GAUGE]);
 }

@@ -8,7 +8,7 @@
  * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
  * May import: base, pg, server/ha, server/platform, server/postgres, server/router/data_path, server/router/search,
- * server/status.
+ * server/router/self_test, server/status.
  *
  * @module
  */

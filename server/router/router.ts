@@ -16,7 +16,13 @@ import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { expiryMsOf, readUsableCertificates, watchCertificates } from "./certificate_watch.ts";
 import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import type { RouterCertificates } from "./data_path/io/openssl.ts";
-import type { ListeningPorts, LoopSettings, RouterSettings, ThreadEvent } from "./data_path/ipc/messages.ts";
+import type {
+  ListeningPorts,
+  LoopSettings,
+  RouterSettings,
+  SelfTestFailure,
+  ThreadEvent,
+} from "./data_path/ipc/messages.ts";
 import {
   type CancelLookupResult,
   type HeldCancel,
@@ -28,12 +34,16 @@ import {
 import { EMPTY_ROUTING_TABLE, isPrimaryTarget, type Routes } from "./data_path/route_table.ts";
 import { mergeStats } from "./data_path/stats.ts";
 import { inspectionBudgetMs, mergeProgress, type StopProgress } from "./data_path/stop_progress.ts";
+import { defaultWaitTimeoutMs } from "./data_path/timeouts.ts";
 import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import { holdCancel } from "./hold_cancel.ts";
 import { HostResolver } from "./host_resolver.ts";
 import { LeaseKeeper } from "./lease_keeper.ts";
 import { LoopRequests, RouterUnavailableError } from "./loop_requests.ts";
 import type { RouterJson } from "./schemas.ts";
+import { failsProbe } from "./self_test/history.ts";
+import type { SelfTestJson } from "./self_test/schemas.ts";
+import { SelfTester, type SelfTestOptions } from "./self_test/tester.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
@@ -77,6 +87,8 @@ export interface RouterOptions {
   readonly source: RouteSource;
   /** Called when {@linkcode Router.report} has changed. */
   onReport(): void;
+  /** Null to run no self-tests. */
+  readonly selfTest: SelfTestOptions | null;
 }
 
 /** Manages the threads that relay sessions: sends them the routes, and answers their questions. */
@@ -87,6 +99,7 @@ export class Router {
   readonly #scope = new Scope();
   readonly #requests: LoopRequests;
   readonly #lease: LeaseKeeper;
+  readonly #tester: SelfTester | null;
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
 
@@ -114,6 +127,13 @@ export class Router {
       pool: () => this.#pool,
       confirmRoutes: () => source.confirm(),
       sendRoutes: () => this.refreshRoutes(),
+    });
+    this.#tester = options.selfTest && new SelfTester({
+      ...options.selfTest,
+      clock,
+      test: () => this.#runSelfTest(),
+      table: () => this.#table,
+      waitTimeoutMs: () => options.settings().waitTimeoutMs ?? defaultWaitTimeoutMs(this.#table.failoverTimeoutMs),
     });
     this.#resolver = new HostResolver(clock, () => this.refreshRoutes());
     const queryWaiters = (): Promise<string | null> => {
@@ -158,12 +178,26 @@ export class Router {
     return this.#certificateExpiryMs === null && this.options.settings().tls === "terminate";
   }
 
-  /** Whether it accepts sessions, has contact with a quorum, and has no expired certificate. */
-  async isReady(): Promise<boolean> {
+  /** The result of its recent self-tests; null if it runs none. */
+  get selfTest(): SelfTestJson | null {
+    return this.#tester?.result() ?? null;
+  }
+
+  /**
+   * Returns why load balancers should avoid this router; null if they should not. It stays ready while logins only wait
+   * for a new primary. Anybody can read the reason, so it is a fixed text.
+   */
+  async whyNotReady(): Promise<string | null> {
     const hasExpired = (this.#certificateExpiryMs ?? Infinity) <= Date.now();
-    if (hasExpired && this.options.settings().tls === "terminate") return false;
+    if (hasExpired && this.options.settings().tls === "terminate") return "The router's certificate has expired";
+
     const stats = await this.stats().catch(nullIf(RouterUnavailableError));
-    return stats !== null && stats.has_quorum && !stats.drained;
+    if (stats === null) return "The router is not responding";
+    if (stats.drained) return "The router is drained";
+    if (!stats.has_quorum) return "The router cannot confirm the primary with a quorum";
+
+    const { selfTest } = this;
+    return selfTest && failsProbe(selfTest) ? "The router's self-tests are failing" : null;
   }
 
   /** Sends the settings and routes to the loops if they have changed. */
@@ -182,6 +216,7 @@ export class Router {
     // A node that has come back, as a new container, may have another address.
     this.#resolver.expireAll();
     this.#pool.send({ kind: "table", table: this.#table, hba });
+    this.#tester?.onRoutes();
   }
 
   /** Collects current statistics. */
@@ -212,6 +247,7 @@ export class Router {
   setDrained(isDrained: boolean): Promise<RouterJson> {
     this.#isDrained = isDrained;
     this.#pool?.sendTo(LISTENING_LOOP, { kind: "drain", isDrained });
+    this.#tester?.setDrained(isDrained);
     if (isDrained) LOG.info("router_drained", "Router is rejecting new connections");
     else LOG.info("router_resumed", "Router is accepting connections again");
     return this.#collectStats();
@@ -244,6 +280,7 @@ export class Router {
     const scope = this.#scope;
     scope.onAbort(() => this.#pool?.stop());
     scope.spawn((signal) => this.#keepRunning(signal));
+    scope.spawn(async (signal) => await this.#tester?.run(signal));
     if (certificates) {
       scope.spawn((signal) =>
         watchCertificates(certificates, clock, signal, (contents) => {
@@ -319,6 +356,8 @@ export class Router {
         return this.#requests.deliverReply(event.id, event.reply);
       case "renew_lease":
         return this.#scope.spawn(() => this.#lease.request());
+      case "login_failed":
+        return this.#tester?.onLoginFailure();
       case "progress":
         this.#progress.set(loop, event.progress);
         return this.options.onReport();
@@ -351,6 +390,19 @@ export class Router {
     if (answer === null) return { isTaken: false, members: local.members };
     const remote: CancelLookupResult = JSON.parse(answer);
     return { isTaken: remote.isTaken, members: [...local.members, ...remote.members] };
+  }
+
+  async #runSelfTest(): Promise<SelfTestFailure | null> {
+    // The test passes only through the listening loop, but clients are handed to all.
+    if (this.isHung) return { error: "a router thread is not responding", isFull: false };
+    try {
+      const request = { kind: "self_test" } as const;
+      const [failure = null] = await this.#requests.send<SelfTestFailure | null>(this.#pool, request, LISTENING_LOOP);
+      return failure;
+    } catch (error) {
+      if (!(error instanceof RouterUnavailableError)) throw error;
+      return { error: error.message, isFull: false };
+    }
   }
 
   async #collectStats(): Promise<RouterJson> {

@@ -65,6 +65,8 @@ export interface RouterUpdate {
   readonly sequence: number;
   readonly routes: SentRoutes;
   readonly queries: readonly NumberedQuery[];
+  /** How many standalone routers poll this node. An older release omits it. */
+  readonly routerCount?: number;
 }
 
 /** Converts routes to their wire format, and derives their version. */

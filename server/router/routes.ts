@@ -20,7 +20,6 @@ import type { AttachedRouters } from "./attached_routers.ts";
 import { PROOF_REJECTED } from "./data_path/questions.ts";
 import { alternateFailureDomains } from "./dsn.ts";
 import { ProofLimiter } from "./proof_limiter.ts";
-import { whyRouterNotReady } from "./readiness.ts";
 import type { Router } from "./router.ts";
 import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas.ts";
 import type { Routing } from "./service.ts";
@@ -54,8 +53,8 @@ export function routerRoutes(routing: Routing): Route[] {
       summary: "Check that clients can log in through this node's router",
       response: READY_RESPONSE,
     }, async () => {
-      const reason = await whyRouterNotReady(routing);
-      return reason === null ? { ready: true } : { ready: false, reason };
+      const reason = routing.router ? await routing.router.whyNotReady() : "This node runs no router";
+      return reason === null ? { ready: true } : { ready: false, reason: `${reason}; see pgraft ctl status` };
     }, ({ ready }) => ready),
     ...standaloneRouterRoutes(routing),
   ];

@@ -31,6 +31,7 @@ import type { Router } from "./router.ts";
 import { DatabaseSearch } from "./search/database_search.ts";
 import { type MoveRisks, queryMoveRisks } from "./search/move_risks.ts";
 import type { SelfTestJson } from "./self_test/schemas.ts";
+import { SELF_TEST_INTERVAL_MS } from "./self_test/tester.ts";
 
 /** A survey is the dry run of a switchover. Its peer call must outlast the routers' own time limit. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 1000;
@@ -105,12 +106,11 @@ export class Routing {
       if (isSignificant) this.refresh();
       else this.attached?.refreshRoutes();
     });
-    defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats ?? null);
-  }
-
-  /** See {@linkcode ClusterRoutes.isCutOff}. */
-  get isCutOff(): boolean {
-    return this.#source.isCutOff;
+    defineRouterMetrics(
+      node.metrics.collectors,
+      () => this.router?.lastStats ?? null,
+      () => this.router?.selfTest ?? null,
+    );
   }
 
   /** Starts the node's own router, if one is configured. It runs until the node's scope releases it. */
@@ -130,12 +130,13 @@ export class Routing {
       clock,
       source: this.attached.source,
       onReport: () => agent.report(),
+      selfTest: { intervalMs: () => SELF_TEST_INTERVAL_MS, onChange: () => this.onFactsChange() },
     });
     scope.use(this.router);
   }
 
   facts(): RouterFacts {
-    return { selfTest: null };
+    return { selfTest: this.router?.selfTest ?? null };
   }
 
   /** Passes the routes on to all routers. Call it when the state or a report may have changed. */

@@ -48,7 +48,7 @@ export class ThreadPool {
   }
 
   get clients(): number {
-    return this.#shared.clients().reduce((sum, count) => sum + count, 0);
+    return this.#shared.totalClients();
   }
 
   /**

@@ -108,10 +108,8 @@ type StatusCode =
   | "leaving"
   | "maintenance"
   // Sessions
-  | "router_tls"
-  | "router_full"
-  | "router_hung"
-  | "router_no_quorum"
+  | "router_failing" // The self-tests of a node's router fail.
+  | "router_intermittent" // They fail on and off.
   | "locks"
   // Operations
   | "router_delay"

@@ -122,15 +122,11 @@ export function describeService(evidence: Evidence): ServiceJson {
   };
 }
 
-/** Describes a primary that is writable from this node at the moment, but not from everywhere or not all the time. */
-function describeLinkFault({ kind, primary, from }: PrimaryLinkFault, { nameOf }: Evidence): ServiceJson {
-  const service = { writable: true, spare_nodes: 0 };
-  const writable = `Writable on ${nameOf(primary)}`;
-  if (kind === "intermittent") {
-    return { ...service, code: "intermittent", text: `${writable} now, but that node is intermittently unreachable` };
-  }
+/** Describes a primary that is writable from this node, but not from everywhere. */
+function describeLinkFault({ primary, from }: PrimaryLinkFault, { nameOf }: Evidence): ServiceJson {
   const names = from.map(nameOf).join(", ");
-  return { ...service, code: "connections_failing", text: `${writable}, but new connections to it fail from ${names}` };
+  const text = `Writable on ${nameOf(primary)}, but new connections to it fail from ${names}`;
+  return { code: "connections_failing", writable: true, spare_nodes: 0, text };
 }
 
 /** Describes what a writable cluster survives. A setting that disables automatic failover takes precedence. */
@@ -150,7 +146,6 @@ export const SERVICE_CODES = [
   /** Established connections to the primary work, but some nodes cannot open new ones. */
   "connections_failing",
   /** Writable at the moment, but the contact with the primary keeps breaking off. */
-  "intermittent",
   /** Commits wait for standbys that do not stream. */
   "commits_blocked",
   /** PostgreSQL serves, and clients can't log in. */

@@ -299,29 +299,19 @@ Deno.test("failed pings are not reported for an earlier primary, or while failur
     3: alive(report(3, { unreachablePrimary: epoch })),
   });
   const cases = [
-    ["the pings fail", { ...HEALTHY, ...blocked(1) }, "no_new_connections"],
+    ["the pings fail", { ...HEALTHY, ...blocked(1) }, [2, 3]],
     ["they failed in another epoch", { ...HEALTHY, ...blocked(0) }, undefined],
     ["the postmaster hangs", { 1: alive(primaryReport({ isStalled: true })), ...blocked(1) }, undefined],
     ["the streams are cut too", { 1: alive(primaryReport({ standbys: [] })), ...blocked(1) }, undefined],
     ["the machine is lost", { 1: unheard("silent", 3000), ...blocked(1) }, undefined],
   ] as const;
   for (const [name, seen, expected] of cases) {
-    assertEquals(findPrimaryLinkFault(openState(), policyInput(seen).observations)?.kind, expected, name);
-  }
-});
-
-Deno.test("the primary is intermittent only if every standby has lost contact, and one of them twice", () => {
-  const cases = [[1, 2, "intermittent"], [1, 1, "writable"], [0, 9, "writable"]] as const;
-  for (const [second, third, expected] of cases) {
-    const standby = (id: number, count: number): Observation =>
-      alive(report(id, { interruptions: { epoch: 1, count } }));
-    const { code } = serviceOf(openState(), { ...HEALTHY, 2: standby(2, second), 3: standby(3, third) });
-    assertEquals(code, expected, `${second} and ${third}`);
+    assertEquals<unknown>(findPrimaryLinkFault(openState(), policyInput(seen).observations)?.from, expected, name);
   }
 });
 
 Deno.test("the checks of the primary from outside neither cause nor prevent a failover (R51)", () => {
-  const checks = { unreachablePrimary: 1, interruptions: { epoch: 1, count: 9 } };
+  const checks = { unreachablePrimary: 1 };
   const stream = { epoch: 1, upstream: 1, streaming: false, silentMs: 6000, refused: false, unreachedMs: 6000 };
   const commandOf = (primary: Observation, patch: Partial<AgentReport>): string | undefined => {
     const seen = { 1: primary, 2: alive(report(2, patch)), 3: alive(report(3, patch)) };

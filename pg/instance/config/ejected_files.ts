@@ -6,11 +6,12 @@
  */
 import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../../base/mod.ts";
 import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
+import { LOGIN_CHECK_ROLE } from "../../protocol/mod.ts";
 import type { DataDir } from "../host/data_dir.ts";
 import { createPrivateDir, writeDurably } from "../host/disk.ts";
 import { PARAMETERS_FILE } from "../host/layout.ts";
 import { tlsPaths } from "./certificates.ts";
-import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
+import { formatMaps, isMap, SUPERUSER_MAP } from "./hba.ts";
 import { showSetting } from "./parameter_checks.ts";
 import {
   DEFAULT_SETTINGS,

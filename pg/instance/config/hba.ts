@@ -5,6 +5,7 @@
  * @module
  */
 import type { NamedHbaRule } from "../../cluster/mod.ts";
+import { LOGIN_CHECK_ROLE } from "../../protocol/mod.ts";
 import { InstanceError } from "../host/errors.ts";
 import type { InstanceOptions } from "../host/options.ts";
 
@@ -16,9 +17,6 @@ export const SUPERUSER_MAP = "pgraft";
 /** Begins a rule that adds every user of the system to that map. */
 export const EVERYBODY_MAP = `map ${SUPERUSER_MAP} /^ `;
 const MAP_WORD = /^map(?:\s+|$)/;
-
-/** The role with which the agent checks that clients can log in. It has no privilege. */
-export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 
 /** The first version of PostgreSQL whose pg_ident.conf knows `all`. */
 export const IDENT_ALL_MAJOR = 16;

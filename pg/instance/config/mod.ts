@@ -4,7 +4,7 @@
  *
  * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
- * May import: base, pg/cluster, pg/instance/host, pg/instance/wal.
+ * May import: base, pg/cluster, pg/instance/host, pg/instance/wal, pg/protocol.
  *
  * @module
  */

@@ -5,8 +5,8 @@
  * @module
  */
 import { messageOf, quoteIdentifier, quoteLiteral, sendSignal } from "../../../base/mod.ts";
-import { createScramVerifier } from "../../protocol/mod.ts";
-import { IDENT_ALL_MAJOR, LOGIN_CHECK_ROLE } from "../config/hba.ts";
+import { createScramVerifier, LOGIN_CHECK_ROLE } from "../../protocol/mod.ts";
+import { IDENT_ALL_MAJOR } from "../config/hba.ts";
 import { InstanceError, sqlStateOf, TOO_MANY_CONNECTIONS } from "../host/errors.ts";
 import type { InstanceOptions } from "../host/options.ts";
 import { holdsWithin, settleWithin, type Timeout } from "../host/polling.ts";

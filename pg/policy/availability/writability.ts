@@ -120,16 +120,19 @@ function assessPrimaryWritability(
   if (report.areLoginsUnknown) return { kind: "logins_unknown", primary };
 
   // No problem is reported, but only a recent commit shows that writes work.
+  return { kind: hasRecentCommit(observations, primary) ? "writable" : "no_commits", primary };
+}
+
+/** Whether one of a primary's write probes has recently been acknowledged. */
+export function hasRecentCommit(observations: Observations, primary: MemberId): boolean {
   const observation = observations.get(primary);
-  const hasRecentCommit = observation !== undefined && observation.sinceCommitMs < MAX_COMMIT_AGE_MS;
-  return { kind: hasRecentCommit ? "writable" : "no_commits", primary };
+  return observation !== undefined && observation.sinceCommitMs < MAX_COMMIT_AGE_MS;
 }
 
 /** The nodes that are known to be unable to open a new connection to the primary. */
 function whoCannotConnect(state: ClusterState, observations: Observations, localId: MemberId): readonly MemberId[] {
   if (!servesEstablishedConnections(state, observations)) return [];
-  const fault = findPrimaryLinkFault(state, observations);
-  const others = fault?.kind === "no_new_connections" ? fault.from : [];
+  const others = findPrimaryLinkFault(state, observations)?.from ?? [];
   return [...state.members.keys()].filter((id) =>
     id === localId ? cannotConnectToPrimary(state, observations, id) : others.includes(id)
   );

@@ -70,8 +70,6 @@ export interface NetworkReport {
   readonly unreachable?: readonly MemberId[];
   /** The epoch to whose primary this member cannot open a new connection. No decision depends on it (R51). */
   readonly unreachablePrimary?: Epoch;
-  /** How often this standby has recently lost contact with an epoch's primary. No decision depends on it (R51). */
-  readonly interruptions?: { readonly epoch: Epoch; readonly count: number };
   /** The members of the Raft group that this one is not in contact with; absent for none. */
   readonly unreachedNodes?: readonly MemberId[];
   /** The time since the last connection to each node's PostgreSQL. Omits nodes whose last attempt failed. */

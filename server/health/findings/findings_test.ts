@@ -16,10 +16,12 @@ import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { HEALTH } from "../../../tests/wording/patterns/health.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
 import { JOB_RESPONSE } from "../../operations/schemas.ts";
+import { type SelfTestJson, UNTESTED } from "../../router/self_test/schemas.ts";
 import { rateCluster } from "../../sql/functions/health_monitor.ts";
 import { type FindingCode, SEVERITIES, type SymptomJson } from "../../status/finding_schemas.ts";
 import { tagsToJson } from "../../status/node.ts";
 import { AGENT_UNREACHABLE_TEXT, type ClusterJson, type ServiceJson } from "../../status/schemas.ts";
+import type { Measured } from "../measure/facts.ts";
 import { findingsToAnnounce } from "../webhook/notifications.ts";
 import { Findings, withFindings, withMeasurements } from "./findings.ts";
 import { logFindings } from "./log.ts";
@@ -34,6 +36,13 @@ const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 *
 const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
 const NOSYNC = { tags: tagsToJson({ ...NO_TAGS, nosync: true }) };
 const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
+
+const FAILING = { state: "failing", error: "timed out", outages: 1 } as const;
+const INTERMITTENT = { state: "intermittent", error: "timed out", outages: 2 } as const;
+
+function routerWith(selfTest: Partial<SelfTestJson>): Pick<Measured, "routers"> {
+  return { routers: { selfTest: { ...UNTESTED, ...selfTest } } };
+}
 
 function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRecord {
   const atMs = FACTS_MS - agoMs;
@@ -196,9 +205,9 @@ const CASES: readonly OverviewCase[] = [
   ],
   [
     "a router without a certificate",
-    { measured: { routerLacksCertificate: true } },
+    { measured: { ...routerWith(FAILING), routerLacksCertificate: true } },
     "warning",
-    "router_tls",
+    "router_failing",
     /auto_tls/,
   ],
   [
@@ -389,15 +398,47 @@ const CASES: readonly OverviewCase[] = [
     "router_delay",
     /pgraft ctl token list/,
   ],
-  ["a router that is full", { measured: { isRouterFull: true } }, "warning", "router_full", /node router/],
   [
-    "a router that cannot reach the leader",
-    { each: { 2: { isRouterCutOff: true } } },
+    "a router that is full",
+    { measured: routerWith({ ...FAILING, is_full: true }) },
     "warning",
-    "router_no_quorum",
+    "router_failing",
+    /node router/,
+  ],
+  [
+    "a router that fails for no known cause",
+    { each: { 2: routerWith(FAILING) } },
+    "warning",
+    "router_failing",
     /health doctor/,
   ],
-  ["a router that hangs", { measured: { isRouterHung: true } }, "warning", "router_hung", /systemctl restart pgraft/],
+  [
+    "a router that hangs",
+    { measured: { ...routerWith(FAILING), isRouterHung: true } },
+    "warning",
+    "router_failing",
+    /systemctl restart pgraft/,
+  ],
+  ["a known cause without failed self-tests", { measured: { routerLacksCertificate: true } }, "ok", null],
+  [
+    "one standby's router that fails on and off",
+    { each: { 2: routerWith(INTERMITTENT), 3: routerWith({ state: "passing" }) } },
+    "warning",
+    "router_intermittent",
+  ],
+  [
+    "the routers of all standbys after a single outage",
+    { each: { 2: routerWith({ ...INTERMITTENT, outages: 1 }), 3: routerWith({ ...INTERMITTENT, outages: 1 }) } },
+    "warning",
+    "router_intermittent",
+  ],
+  [
+    "the routers of all standbys failing on and off",
+    { each: { 2: routerWith(INTERMITTENT), 3: routerWith({ state: "passing", outages: 1 }) } },
+    "warning",
+    "primary_intermittent",
+    /pgraft ctl failover/,
+  ],
   [
     "advice about the setup",
     {

@@ -23,8 +23,6 @@ export interface Measured {
   /** Whether writes to the Raft log are waiting for space. A quota can cause this even if `disks` shows free space. */
   readonly isRaftDiskFull: boolean;
   readonly isRouterHung: boolean;
-  /** Whether its router is at `max_connections`, or lacked capacity for a client in the last sampling interval. */
-  readonly isRouterFull?: boolean;
   /** Whether its router must terminate TLS, but has no certificate. */
   readonly routerLacksCertificate?: boolean;
   /** An older release omits it. */

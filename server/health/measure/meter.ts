@@ -47,8 +47,6 @@ export class Meter {
   #counters: CommitCounters | null = null;
   /** The counters at the previous `vitals`, from which the commit rate is computed. */
   #previousCounters: CommitCounters | null = null;
-  /** How many clients the router had rejected for lack of capacity at the latest `vitals`, and whether it was full. */
-  #capacity = { rejections: 0, isFull: false };
 
   constructor(private readonly members: Members, private readonly routing: Routing, extensions: ExtensionWatch) {
     this.#ha = members.ha;
@@ -110,7 +108,6 @@ export class Meter {
       ...host,
       ...database,
       ...this.#backgroundResults(),
-      isRouterFull: this.#capacity.isFull,
     };
   }
 
@@ -167,15 +164,8 @@ export class Meter {
     // Without a current result the counters are stale. The rate then needs two new readings.
     const counters = measured.server ? this.#counters : null;
     this.#previousCounters = counters;
-    const { too_many: overLimit = 0, logins_full: overQuota = 0 } = router?.refused ?? {};
-    const rejections = router ? overLimit + overQuota : this.#capacity.rejections;
-    const sessions = router?.sessions.reduce((sum, { count }) => sum + count, 0) ?? 0;
-    // Only rejections reveal a lack of file descriptors, or an address that has used up its quota.
-    const isFull = sessions >= this.#ha.node.config.router.maxConnections || rejections > this.#capacity.rejections;
-    this.#capacity = { rejections, isFull };
     return {
       ...measured,
-      isRouterFull: isFull,
       commits: before && counters && commitRateBetween(before, counters),
       router: router ? { sessions: router.sessions, waiting: router.waiting } : null,
     };

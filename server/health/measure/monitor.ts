@@ -24,6 +24,9 @@ const MAX_SAMPLES = RETENTION_MS / CHART_INTERVAL_MS;
 /** Vitals by node ID. A node that did not respond has only `failure`. */
 type VitalsByMember = ReadonlyMap<number, Partial<Vitals>>;
 
+/** What a node knew of routers at some moment by its own clock. */
+export type RouterChange = Required<Pick<Measured, "nowMs" | "routers">>;
+
 /** The remote calls with which a monitor polls a node. */
 interface PeerCalls {
   readonly vitals: Pick<MemberCall<null, Vitals>, "ask">;
@@ -36,6 +39,8 @@ export class Monitor {
   #samples: readonly ChartSampleJson[] = [];
   /** For each node, when its grace period began. */
   readonly #graceStartMs = new Map<number, number>();
+  /** The last change that each node has announced, and when it arrived. */
+  readonly #routerChanges = new Map<number, RouterChange & { readonly receivedMs: number }>();
   #isBackfilled = false;
 
   constructor(private readonly wallMs: () => number) {}
@@ -59,7 +64,9 @@ export class Monitor {
     const responses = new Map(await Promise.all(polls));
 
     const nowMs = this.wallMs();
-    this.#vitals = new Map([...responses].map(([id, vitals]) => [id, this.#withGrace(id, vitals, nowMs)]));
+    this.#vitals = new Map(
+      [...responses].map(([id, vitals]) => [id, this.#withRouterChange(id, this.#withGrace(id, vitals, nowMs), nowMs)]),
+    );
     this.#samples = appendSamples(this.#samples, [chartSampleOf(nowMs, cluster(), responses)]);
 
     // Only a successful response has `disks`. This node is one of the responders, so a second one is a peer.
@@ -70,6 +77,21 @@ export class Monitor {
   /** Merges a measurement that was taken between two polls. */
   update(id: number, measured: Measured): void {
     this.#vitals = new Map(this.#vitals).set(id, { ...this.#vitals.get(id), ...measured });
+  }
+
+  /** Merges a change that a node has announced between two polls. */
+  updateRouters(id: number, change: RouterChange): void {
+    this.#routerChanges.set(id, { ...change, receivedMs: this.wallMs() });
+    const vitals = this.#vitals.get(id);
+    if (vitals) this.#vitals = new Map(this.#vitals).set(id, { ...vitals, routers: change.routers });
+  }
+
+  /** A poll can return a measurement that is some seconds old, which must not undo a later change. */
+  #withRouterChange(id: number, vitals: Partial<Vitals>, nowMs: number): Partial<Vitals> {
+    const change = this.#routerChanges.get(id);
+    // The time limit keeps a clock that was set back from preserving a change.
+    const isCurrent = change && change.nowMs > (vitals.nowMs ?? 0) && Math.abs(nowMs - change.receivedMs) <= GRACE_MS;
+    return isCurrent ? { ...vitals, routers: change.routers } : vitals;
   }
 
   /** Copies the samples from before this node's start from the node that has the most. Best effort, and tried once. */

@@ -33,11 +33,6 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly isKeptStopped?: boolean;
   /** How long its agent or its postmaster has recently waited for a CPU. */
   readonly cpuWaitMs?: number;
-  /**
-   * Whether its routers cannot reach the Raft leader that it knows. Set only for the node that evaluates the rules: the
-   * others see such a node as unreachable.
-   */
-  readonly isRouterCutOff?: boolean;
   /** How the node is deployed, which determines the commands that findings suggest. */
   readonly runs?: RunsAs | undefined;
 };
@@ -98,6 +93,8 @@ export interface Facts extends ClusterView, OperationFacts, AccessFacts, LocalNo
   readonly serviceHint: string | null;
   /** What the standbys' checks of the primary have found, and whether moving the primary would help. */
   readonly primaryLink: (PrimaryLinkFault & { readonly remedy: LinkRemedy }) | null;
+  /** Whether a standby that the other nodes can connect to could be promoted. */
+  readonly hasReachableSuccessor: boolean;
   /** The size of the key-value store. */
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
   /** Why the webhook's last delivery failed; null if it did not. */

@@ -7,7 +7,7 @@
 import { ipBytes, PEER_ADDRESSES } from "../../../base/mod.ts";
 import { activeBackupJob } from "../../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../../pg/cluster/mod.ts";
-import { findPrimaryLinkFault, type NodeCondition, remedyFor } from "../../../pg/policy/mod.ts";
+import { findPrimaryLinkFault, hasReachableSuccessor, type NodeCondition, remedyFor } from "../../../pg/policy/mod.ts";
 import { backupJobToJson, currentBackupHealth } from "../../backup/api/status.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { findUnroutableRules, type UnroutableRule } from "../../cluster_config/hba.ts";
@@ -41,7 +41,7 @@ export class FactCollector {
 
   constructor(
     private readonly members: Members,
-    private readonly routing: Pick<Routing, "isCutOff">,
+    private readonly routing: Pick<Routing, "facts">,
     private readonly webhook: Pick<Webhook, "failure">,
     private readonly keys: () => Facts["keys"],
   ) {
@@ -56,12 +56,16 @@ export class FactCollector {
     const backupJob = archive && activeBackupJob(archive);
     return {
       ...view,
-      members: view.members.map((member) => withMeasurements(this.#memberFacts(member), measured.get(member.id))),
+      members: view.members.map((member) => {
+        const facts = withMeasurements(this.#memberFacts(member), measured.get(member.id));
+        return member.id === node.id ? { ...facts, routers: this.routing.facts() } : facts;
+      }),
       nowMs: Date.now(),
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
       serviceHint: view.service?.code === "writable" ? null : availabilityHint(evidenceOf(ha)),
       primaryLink: this.#primaryLink(),
+      hasReachableSuccessor: hasReachableSuccessor(ha.state(), ha.reports.observations()),
       work: workOf(ha.state(), Date.now(), node.uptimeMs),
       candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
       upgrade: activeUpgrade(ha.state()),
@@ -98,7 +102,6 @@ export class FactCollector {
       awaitsPrimary: AWAITS_PRIMARY.some((kind) => kind === report?.trouble?.kind),
       isKeptStopped: this.ha.state().members.get(member.id)?.stopped ?? false,
       cpuWaitMs: report?.cpuWaitMs ?? 0,
-      isRouterCutOff: member.id === this.node.id && this.routing.isCutOff,
       runs: this.node.state(MEMBER_TABLE).get(member.id)?.runs,
     };
   }

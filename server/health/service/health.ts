@@ -33,6 +33,7 @@ import type { DoctorJson } from "../schemas.ts";
 import { clusterToJson, type ClusterView } from "../status.ts";
 import { Webhook } from "../webhook/webhook.ts";
 import { FactCollector } from "./fact_collector.ts";
+import { shareRouterChanges } from "./router_changes.ts";
 
 /** The poll interval during startup, when nothing signals a change of the node's stage. */
 const STARTING_POLL_MS = 500;
@@ -81,8 +82,10 @@ export class Health {
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
     node.provide({
-      hasExpiredCertificate: (id, server) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {}, server),
+      hasExpiredCertificate: (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {}),
     });
+
+    shareRouterChanges(node, routing, this.monitor);
 
     // Creating a call also registers its handler, through which the other nodes query this one.
     this.#calls = {

@@ -31,6 +31,8 @@ export interface RoutingTable {
   readonly epoch: Epoch;
   /** Where new read-write sessions go. */
   readonly primary: RoutingTarget | null;
+  /** Set while the primary has not been seen to commit for some seconds, so that a failover may be about to begin. */
+  readonly isPrimarySilent?: boolean;
   /** Why there is no primary; empty if there is one. */
   readonly why: string;
   /** The targets of new read-only sessions, used round robin. */

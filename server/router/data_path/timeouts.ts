@@ -1,5 +1,5 @@
 /**
- * The routers' timeouts that derive from the cluster's `failover_timeout`.
+ * The routers' timeouts that are not settings. Most derive from the cluster's `failover_timeout`.
  *
  * @module
  */
@@ -8,6 +8,8 @@
 const TAKEOVER_MS = 20_000;
 /** Clients may be on worse networks than the nodes, so a short `failover_timeout` does not apply to them. */
 export const MIN_TCP_TIMEOUT_MS = 20_000;
+/** How long a self-test may take. */
+export const SELF_TEST_TIMEOUT_MS = 3000;
 
 /** The default `wait_timeout`, which outlasts a failover. */
 export function defaultWaitTimeoutMs(failoverTimeoutMs: number): number {

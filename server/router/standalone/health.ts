@@ -41,12 +41,12 @@ async function answerHealthCheck(
       // A process that still waits for its first routes is live, but not ready.
       return probeResponse("live", !router?.isHung);
     case "/readyz":
-      return probeResponse("ready", router !== null && await router.isReady());
+      return probeResponse("ready", router !== null && await router.whyNotReady() === null);
     case "/metrics": {
       const stats = await router?.stats().catch(nullIf(RouterUnavailableError));
       if (!stats) return probeResponse("ready", false);
       const collectors = new MetricRegistry();
-      defineRouterMetrics(collectors, () => stats);
+      defineRouterMetrics(collectors, () => stats, () => router?.selfTest ?? null);
       defineListenerMetrics(collectors, () => [{ name: "health", stats: connections }]);
       return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
     }

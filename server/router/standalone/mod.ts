@@ -4,7 +4,8 @@
  *
  * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
- * May import: base, pg, raft, server/members, server/platform, server/router, server/router/data_path.
+ * May import: base, pg, raft, server/members, server/platform, server/router, server/router/data_path,
+ * server/router/self_test.
  *
  * @module
  */

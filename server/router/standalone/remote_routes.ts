@@ -24,6 +24,8 @@ import {
   type SentRoutes,
 } from "../router_update.ts";
 import type { RouterPoll } from "../schemas.ts";
+import type { SelfTestJson } from "../self_test/schemas.ts";
+import { stretchedIntervalMs } from "../self_test/tester.ts";
 import { describeFailure, NodeClient, type NodeClientOptions } from "./node_client.ts";
 import { type KnownNodes, NodeDirectory } from "./node_directory.ts";
 
@@ -34,6 +36,7 @@ interface RemoteRoutesOptions extends NodeClientOptions {
   readonly known?: KnownNodes | undefined;
   /** The router's state, sent with each poll; null until it has started. */
   report(): RouterReport | null;
+  selfTest(): SelfTestJson;
   /** Answers a node's query about the router's sessions. */
   query(query: SessionQuery): Promise<SessionAnswer>;
   /** Called after each response or failed poll, since the routes may have changed. */
@@ -126,6 +129,11 @@ export class RemoteRoutes implements RouteSource {
   /** The last routes and what came with them; null before the first, and while the router is refused. */
   get latest(): SentRoutes | null {
     return this.#routes;
+  }
+
+  /** The interval between self-tests, which grows with the number of routers. */
+  get selfTestIntervalMs(): number {
+    return stretchedIntervalMs(this.#followed?.update?.routerCount ?? 1);
   }
 
   routes(): Routes {
@@ -260,6 +268,7 @@ export class RemoteRoutes implements RouteSource {
       confirm: false,
       follows: link === this.#followed,
       report: this.options.report(),
+      selfTest: this.options.selfTest(),
       certificateExpiresAtMs: this.certificateExpiresAtMs,
       answers: [],
       ...part,

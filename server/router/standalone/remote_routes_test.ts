@@ -4,6 +4,7 @@ import { freePort } from "../../../tests/kits/base/ports.ts";
 import { until } from "../../../tests/kits/nodes/until.ts";
 import type { ClusterDescription, RouterMembership } from "../router_update.ts";
 import type { RouterPoll } from "../schemas.ts";
+import { UNTESTED } from "../self_test/schemas.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 
 const RESPONSE_DELAY_MS = 5;
@@ -70,6 +71,7 @@ function follow(api: string, token: () => string): RemoteRoutes {
     token,
     rereadToken: () => Promise.resolve(token()),
     report: () => null,
+    selfTest: () => UNTESTED,
     query: () => Promise.reject(new Error("Unexpected query")),
     onChange: () => {},
   });

@@ -23,6 +23,7 @@ import { readSecretFile } from "../../platform/config/secret_file.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
 import { Router } from "../router.ts";
 import type { SentRoutes } from "../router_update.ts";
+import { UNTESTED } from "../self_test/schemas.ts";
 import { ApiCredentials } from "./api_credentials.ts";
 import { writeRouterCertificate } from "./certificate.ts";
 import { serveHealthChecks } from "./health.ts";
@@ -111,6 +112,7 @@ class StandaloneRouter {
       token: () => credentials.token,
       rereadToken: () => credentials.readToken(),
       report: () => this.#router?.report() ?? null,
+      selfTest: () => this.#router?.selfTest ?? UNTESTED,
       query: (query) => present(this.#router, "a router that reports").query(query),
       onChange: () => this.#router ? this.#router.refreshRoutes() : this.#waker.wake(),
     });
@@ -162,6 +164,7 @@ class StandaloneRouter {
       clock: this.clock,
       source,
       onReport: () => source.sendReport(),
+      selfTest: { intervalMs: () => source.selfTestIntervalMs, onChange: () => source.sendReport() },
     });
     releaseFreedMemory();
     source.sendReport();

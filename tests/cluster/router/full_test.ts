@@ -1,4 +1,4 @@
-import { assertRejects } from "@std/assert";
+import { assertEquals, assertRejects } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 
@@ -10,11 +10,12 @@ Deno.test("the status reports a router at max_connections, even before a client 
   withSessionCluster({ flags: { "router-max-connections": `${MAX_CONNECTIONS}` } }, async (cluster) => {
     const { primary } = await cluster.settled();
     const isReported = async (): Promise<boolean> =>
-      (await cluster.view()).findings.some(({ code }) => code === "router_full");
+      (await cluster.view()).findings.some(({ code }) => code === "router_failing");
 
     await using sessions = new AsyncDisposableStack();
     for (let count = 0; count < MAX_CONNECTIONS; count++) sessions.use(await openTestSession(primary.router.readWrite));
     await until(async () => await isReported() || null, { what: "the router is reported as full" });
+    assertEquals((await primary.agent.client.request("GET", "/readyz/router")).status, 200);
 
     await sessions.disposeAsync();
     await until(async () => !await isReported() || null, { what: "the finding is cleared" });
@@ -33,7 +34,7 @@ Deno.test("the status reports a router that rejects an address with too many sil
 
       await until(async () => {
         await assertRejects(() => openTestSession(port));
-        return (await cluster.view()).findings.find(({ code }) => code === "router_full") ?? null;
+        return (await cluster.view()).findings.find(({ code }) => code === "router_failing") ?? null;
       }, { what: "the router is reported as full" });
     },
   ));

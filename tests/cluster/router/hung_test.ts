@@ -34,10 +34,14 @@ Deno.test("a router thread that hangs is reported and fails the router's check, 
     const { agent, router } = primary;
     const statusOf = async (path: string): Promise<unknown> => (await agent.client.request("GET", path)).status;
     const untilReported = (isHung: boolean): Promise<unknown> =>
-      until(async () => (await tryCtl(cluster, "health --json")).out.includes('"router_hung"') === isHung || null, {
-        what: `health says ${isHung ? "that the router hangs" : "nothing of it"}`,
-        timeoutMs: 60_000,
-      });
+      until(
+        async () =>
+          (await tryCtl(cluster, "health --json")).out.includes("thread is not responding") === isHung || null,
+        {
+          what: `health says ${isHung ? "that the router hangs" : "nothing of it"}`,
+          timeoutMs: 60_000,
+        },
+      );
     await using session = await openTestSession(router.readWrite);
     const history = await runCtl(cluster, "history --json");
     {

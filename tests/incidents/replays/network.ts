@@ -337,7 +337,7 @@ export const REPLAYS: Replays = {
       await addFirewallRule(standby, `tcp dport ${PORTS.raft}`);
       await scene.verifyFault("the firewall drops packets", () => hasFirewallMatched(standby));
       await scene.hold(30_000);
-      await scene.expectFinding(new RegExp(`^router_no_quorum ${standby.name}:`));
+      await scene.expectFinding(new RegExp(`^router_failing ${standby.name}:.*cannot reach a quorum`));
       await scene.expectWrites();
       await clearFirewall(standby);
       await scene.expectLogins([standby]);

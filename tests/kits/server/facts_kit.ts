@@ -182,6 +182,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     work: { isForAll: false, joining: [] },
     serviceHint: null,
     primaryLink: null,
+    hasReachableSuccessor: true,
     isSecretExposed: false,
     expiringTokens: [],
     unroutable: [],

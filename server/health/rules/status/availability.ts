@@ -78,26 +78,13 @@ function notWritableFinding(facts: Facts): FindingDraft {
   };
 }
 
-/** Reports a primary that keeps running although clients cannot rely on reaching it. Only an operator can move it. */
+/** Reports a primary that keeps running although new connections to it fail. Only an operator can move it. */
 function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink: fault, nameOf }: Facts): Drafts {
   if (fault?.primary !== id) return;
 
   const from = fault.from.map(nameOf).join(", ");
   const address = host && port ? formatHostPort({ host, port }) : name;
   const canMove = fault.remedy === "move_primary";
-  if (fault.kind === "intermittent") {
-    yield {
-      severity: "problem",
-      code: "primary_intermittent",
-      title: `the primary ${name} is intermittently unreachable`,
-      text: `${from} lost contact with ${address} up to ${fault.count} times in the last minute. ` +
-        "No failover follows while each interruption is shorter than failover_timeout. " +
-        `Check that host and its network${canMove ? ", or move the primary with this command on another node" : ""}`,
-      command: canMove ? "pgraft ctl failover" : EXPLAIN,
-    };
-    return;
-  }
-
   const advice: Record<LinkRemedy, string> = {
     move_primary: `Check ${LIKELY_CAUSES} on ${name}, or move the primary`,
     fix_other_nodes: `Other nodes can connect to the primary, so check ${LIKELY_CAUSES} on ${from}`,
@@ -111,6 +98,8 @@ function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink:
     text: `${from} cannot connect to PostgreSQL at ${address}, so new clients of the routers there get no session. ` +
       `Established connections still work, and no failover follows. ${advice[fault.remedy]}`,
     command: canMove ? "pgraft ctl switchover" : EXPLAIN,
+    // New connections fail during each interruption too.
+    causes: [{ code: "primary_intermittent", memberId: id }],
   };
 }
 

@@ -1,70 +1,23 @@
 /**
- * Health rules for what the clients of a running node notice: a router that fails, lock waits, and stale reads.
+ * Health rules for what the clients of a running node notice: lock waits, and stale reads.
  *
  * @module
  */
 import { formatRoundedBytes, nodeArgument } from "../../../../base/mod.ts";
 import { type LockWaits, senderTo } from "../../measure/server_facts.ts";
 import { bytesBehind } from "../../status.ts";
-import { commandsFor } from "../deployment_commands.ts";
 import { type Facts, MB, type MemberFacts, memberOf } from "../facts.ts";
 import type { Drafts, Rule } from "../rule.ts";
-import { fullDiskOf, outageOf, outageOrLagOf } from "./causes.ts";
+import { outageOf, outageOrLagOf } from "./causes.ts";
 
 /** A standby is reported once it is behind by either amount. The size is that of one WAL segment. */
 const MAX_LAG_BYTES = 16 * MB;
 const MAX_LAG_MS = 10_000;
 
 export const CLIENT_RULES: readonly Rule[] = [
-  { check: "sessions", member: checkRouter },
   { check: "sessions", member: checkLocks },
   { check: "nodes", member: checkReplicationLag },
 ];
-
-function* checkRouter(member: MemberFacts, facts: Facts): Drafts {
-  if (member.routerLacksCertificate && member.server?.hasSsl) {
-    yield {
-      severity: "problem",
-      code: "router_tls",
-      title: `the router on ${member.name} rejects TLS clients`,
-      text:
-        "PostgreSQL has ssl on, but the router has no certificate. Set auto_tls, or tls_cert, tls_key and tls_ca, in [postgresql], and restart pgraft",
-      command: commandsFor(member).restart,
-    };
-  }
-  if (member.isRouterFull) {
-    yield {
-      severity: "problem",
-      code: "router_full",
-      title: `the router on ${member.name} is rejecting new connections`,
-      text:
-        "It has reached a connection limit or the open file limit. Close the connections that an application has leaked, or raise max_connections in [router] and the open file limit. To see the router's sessions, run this on that node",
-      command: "pgraft ctl node router status",
-    };
-  }
-  // While nobody can write, the status reports that instead.
-  if (member.isRouterCutOff && facts.service?.writable) {
-    yield {
-      severity: "problem",
-      code: "router_no_quorum",
-      title: `the router on ${member.name} is not admitting new sessions`,
-      text:
-        "It cannot confirm the current primary with a quorum, although the node knows a Raft leader. Connect through another node, and check that the other nodes can reach this node's Raft port",
-      command: "pgraft ctl health doctor",
-      causes: fullDiskOf(member),
-    };
-  }
-  if (!member.isRouterHung) return;
-
-  yield {
-    severity: "problem",
-    code: "router_hung",
-    title: `a router thread on ${member.name} is not responding`,
-    text:
-      "The thread's sessions are stalled and still hold their locks. Restart pgraft on that node, which terminates all sessions of its router",
-    command: commandsFor(member).restart,
-  };
-}
 
 /** Reports blocked statements. `nowMs` is the time at which the node took the measurement that contains `locks`. */
 function* checkLocks({ id, name, locks, nowMs = 0 }: MemberFacts): Drafts {

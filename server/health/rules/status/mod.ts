@@ -5,7 +5,7 @@
  * The glossary in docs/internals/rules.md defines the protocol's terms, and rule numbers refer to that page.
  *
  * May import: base, pg, server/ha, server/health, server/health/measure, server/health/rules, server/operations,
- * server/status.
+ * server/router/self_test, server/status.
  *
  * @module
  */
@@ -21,6 +21,7 @@ import { JOB_RULES } from "./job.ts";
 import { LIMIT_RULES } from "./limit.ts";
 import { NODE_SETUP_RULES } from "./node_setup.ts";
 import { NODE_STATE_RULES } from "./node_state.ts";
+import { ROUTER_RULES } from "./router.ts";
 import { SETTING_RULES } from "./setting.ts";
 import { SLOT_RULES } from "./slot.ts";
 import { UPGRADE_RULES } from "./upgrade.ts";
@@ -35,6 +36,7 @@ export const STATUS_RULES: readonly Rule[] = [
   ...ACCESS_RULES,
   ...NODE_STATE_RULES,
   ...NODE_SETUP_RULES,
+  ...ROUTER_RULES,
   ...CLIENT_RULES,
   ...BACKUP_RULES,
   ...FAILOVER_RULES,

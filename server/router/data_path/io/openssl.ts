@@ -38,6 +38,8 @@ export class Openssl {
   #readLimit: ReadLimit | null = null;
   /** Null before the first certificates. */
   #contexts: Readonly<Record<"server" | "client", Deno.PointerValue>> | null = null;
+  /** The context of the self-test's client; null before its first handshake. */
+  #unverifiedContext: Deno.PointerValue = null;
 
   get hasCertificates(): boolean {
     return this.#contexts !== null;
@@ -50,8 +52,7 @@ export class Openssl {
    * @throws {Error} If OpenSSL is missing or refuses them.
    */
   configure(files: RouterCertificates, parameters: RoutingTable["tlsParameters"]): void {
-    this.#ssl ??= Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
-    const ssl = this.#ssl;
+    const ssl = this.#load();
     const server = createContext(ssl, DEFAULT_GROUPS.server);
     const client = createContext(ssl, DEFAULT_GROUPS.client);
     ssl.SSL_CTX_set_verify(client, OPENSSL.verifyPeer, null);
@@ -78,9 +79,37 @@ export class Openssl {
     return new TlsConnection(ssl, present(this.#contexts?.[role], "a context"), this.#readLimit);
   }
 
+  /**
+   * Creates a client's connection that verifies nothing, and otherwise has OpenSSL's defaults, as in libpq with
+   * `sslmode=require`. The caller must free it.
+   *
+   * @throws {Error} If OpenSSL is missing.
+   */
+  openUnverified(): TlsConnection {
+    const ssl = this.#load();
+    this.#readLimit ??= new ReadLimit(ssl);
+    this.#unverifiedContext ??= createContext(ssl, []);
+    return new TlsConnection(ssl, this.#unverifiedContext, this.#readLimit);
+  }
+
+  isInstalled(): boolean {
+    try {
+      this.#load();
+      return true;
+    } catch {
+      // Whatever keeps the library from loading, the result is the same as without it.
+      return false;
+    }
+  }
+
+  #load(): Libssl {
+    return this.#ssl ??= Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
+  }
+
   /** All connections must have been freed. */
   close(): void {
     this.#freeContexts();
+    this.#ssl?.SSL_CTX_free(this.#unverifiedContext);
     this.#selectProtocol?.close();
     this.#readLimit?.callback.close();
   }

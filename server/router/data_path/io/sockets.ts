@@ -240,6 +240,13 @@ export class Socket {
     yield* this.#finishHandshake(this.tls);
   }
 
+  /** Performs the TLS handshake with a server, and accepts any certificate. Nothing secret may be sent to it. */
+  *connectUnverifiedTls(): RouterScript<void> {
+    this.tls = this.poller.openssl.openUnverified();
+    this.tls.beginAsClient(this.fd, null);
+    yield* this.#finishHandshake(this.tls);
+  }
+
   /** Performs the TLS handshake with a client, whose first bytes were already read. */
   *acceptTls(clientHello: Uint8Array): RouterScript<void> {
     this.tls = this.poller.openssl.open("server");

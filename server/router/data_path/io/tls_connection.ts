@@ -49,11 +49,13 @@ export class TlsConnection {
     if (this.#pointer === null) throw new Error(takeError(ssl));
   }
 
-  /** Begins the handshake with a server, whose certificate must have this name. */
-  beginAsClient(fd: number, serverName: string): void {
+  /** Begins the handshake with a server, whose certificate must have this name if there is one. */
+  beginAsClient(fd: number, serverName: string | null): void {
     const { ssl } = this;
     ssl.SSL_set_fd(this.#pointer, fd);
-    if (ssl.SSL_set1_host(this.#pointer, cString(serverName)) !== 1) throw new Error(takeError(ssl));
+    if (serverName !== null && ssl.SSL_set1_host(this.#pointer, cString(serverName)) !== 1) {
+      throw new Error(takeError(ssl));
+    }
     ssl.SSL_set_connect_state(this.#pointer);
   }
 

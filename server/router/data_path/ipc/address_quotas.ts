@@ -57,6 +57,11 @@ export class AddressQuotas {
     return false;
   }
 
+  /** Whether {@linkcode claim} would succeed. */
+  canClaim(quota: Quota, slot: number, limit: number): boolean {
+    return Atomics.load(this.memory.quotas, wordOf(quota, slot)) < limit - this.count(quota);
+  }
+
   /** How many units are taken in all. */
   count(quota: Quota): number {
     return Atomics.load(this.memory.quotas, wordOf(quota, TOTAL_SLOT));

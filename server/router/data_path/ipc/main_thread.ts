@@ -10,6 +10,7 @@ import type { StopProgress } from "../stop_progress.ts";
 import type { LoopLogLevel, ThreadEvent } from "./messages.ts";
 
 const LOG_LINES_PER_S = 20;
+const LOGIN_FAILURE_INTERVAL_MS = 1000;
 
 /** Receives the answer to a question, or null if the question failed. */
 type AnswerHandler = (answer: string | null) => void;
@@ -20,6 +21,7 @@ export class MainThread {
   #nextQuestionId = 1;
   #logLinesLeft = 0;
   #logWindowEndMs = 0;
+  #nextLoginFailureMs = 0;
   #reportedProgress: StopProgress | null = null;
 
   constructor(readonly emit: (event: ThreadEvent) => void, private readonly clock: { readonly nowMs: number }) {}
@@ -43,6 +45,13 @@ export class MainThread {
     if (previous?.stop === progress.stop && previous.stage === progress.stage) return;
     this.#reportedProgress = progress;
     this.emit({ kind: "progress", progress });
+  }
+
+  /** Reports that a client has not reached the primary. The rate is limited, because one report is as good as many. */
+  reportLoginFailure(): void {
+    if (this.clock.nowMs < this.#nextLoginFailureMs) return;
+    this.#nextLoginFailureMs = this.clock.nowMs + LOGIN_FAILURE_INTERVAL_MS;
+    this.emit({ kind: "login_failed" });
   }
 
   /** Logs a line. The rate is limited, so that a flood of clients does not flood the log. */

@@ -51,8 +51,19 @@ export interface LoopStart {
   readonly handFd: number;
 }
 
-/** What the main thread asks of all loops. Each replies with {@linkcode RouterStats} or a {@linkcode SessionAnswer}. */
-export type LoopRequest = SessionQuery | { readonly kind: "stats" };
+/**
+ * What the main thread asks of the loops. Each replies with {@linkcode RouterStats} or a {@linkcode SessionAnswer}. Only
+ * the listening loop is asked for a self-test, and replies with its failure, or with null.
+ */
+export type LoopRequest = SessionQuery | { readonly kind: "stats" } | { readonly kind: "self_test" };
+
+/** Why a self-test has failed. */
+export interface SelfTestFailure {
+  /** The error that a client would get. */
+  readonly error: string;
+  /** Whether a connection limit of the router or of PostgreSQL was reached. */
+  readonly isFull: boolean;
+}
 
 /** A command from the main thread to a router thread. */
 export type ThreadCommand =
@@ -82,7 +93,13 @@ export type ThreadEvent =
   | { readonly kind: "needs_thread" }
   /** A session needs the primary, and the route lease is due for renewal. */
   | { readonly kind: "renew_lease" }
-  | { readonly kind: "reply"; readonly id: number; readonly reply: RouterStats | SessionAnswer }
+  /** A client's login has failed on its way to the primary. */
+  | { readonly kind: "login_failed" }
+  | {
+    readonly kind: "reply";
+    readonly id: number;
+    readonly reply: RouterStats | SessionAnswer | SelfTestFailure | null;
+  }
   | { readonly kind: "question"; readonly id: number; readonly question: LoopQuestion | HeldCancel }
   | { readonly kind: "progress"; readonly progress: StopProgress }
   | {

@@ -113,6 +113,10 @@ export class SharedState {
     return Array.from({ length: this.loops() }, (_, loop) => this.#read(CLIENTS + loop));
   }
 
+  totalClients(): number {
+    return this.clients().reduce((sum, count) => sum + count, 0);
+  }
+
   /** Picks the least loaded loop whose queue is not full, and counts a client for it. */
   assignClient(): number {
     // Loop 0 is the caller and needs no queue, so it can always take the client.
@@ -134,6 +138,11 @@ export class SharedState {
   /** Counts a session that has or awaits a server. Returns false if that exceeds `limit`. */
   claimSession(limit: number): boolean {
     return claimUnit(this.memory.counters, SESSIONS, limit);
+  }
+
+  /** The number of sessions that count towards max_connections. */
+  sessions(): number {
+    return this.#read(SESSIONS);
   }
 
   releaseSession(): void {

@@ -44,14 +44,25 @@ export function startSession(loop: Loop, client: HandedClient): void {
     return;
   }
   counters.accepted += 1;
+  openSession(loop, client, slot, { isSelfTest: false });
+}
+
+/** Creates the session of a connection that has been admitted. */
+export function openSession(
+  loop: Loop,
+  client: HandedClient,
+  slot: number,
+  { isSelfTest }: { readonly isSelfTest: boolean },
+): Session {
   loop.needsFrequentSweeps = true;
-  const session: Session = new Session(loop, client, slot, (events) => {
+  const session: Session = new Session(loop, client, slot, isSelfTest, (events) => {
     if (exceedsTlsLimit(session)) dropClient(session, "too much TLS input before the login");
     else if (session.stage === "open") onRelayEvents(session, events, "client");
     else if (session.script) session.onScriptEvents(session.client, events);
     else onClientWithoutRelay(session, events);
   });
   loop.sessions.add(session);
+  return session;
 }
 
 function exceedsTlsLimit({ client, protocol }: Session): boolean {

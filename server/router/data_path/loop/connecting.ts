@@ -10,7 +10,7 @@ import type { RoutingTarget } from "../route_table.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { parkSession } from "./parking.ts";
-import { refuseClient } from "./refusals.ts";
+import { refuseClient, reportLoginFailure } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
 import { forwardStartup, onEncryptionResponse } from "./server_startup.ts";
 
@@ -41,10 +41,10 @@ function connectToTarget(session: Session): void {
 /** Queues a session that has no server or no login slot. Only a new arrival can be refused for a full queue. */
 function enterWaitingRoom(session: Session): void {
   const { stage, attempts } = session;
-  const { settings, waiting, shared, nowMs } = session.loop;
+  const { settings, waiting, nowMs } = session.loop;
   session.quotas.releaseLogin();
   const isNew = stage !== "waiting" && !attempts.hasFailures;
-  if (!shared.quotas.claim("waiting", session.quotas.addressSlot, isNew ? settings.maxWaiting : Infinity)) {
+  if (!session.quotas.claimWaiting(isNew ? settings.maxWaiting : Infinity)) {
     return refuseClient(session, "waiting_full");
   }
 
@@ -143,5 +143,6 @@ export function failConnect(session: Session, cause?: string): void {
 function noteFailure(session: Session, target: RoutingTarget, cause?: string): void {
   const message = `node ${target.member} is unreachable at ${target.host} port ${target.port}`;
   session.attempts.recordFailure(target);
+  reportLoginFailure(session);
   session.connectError = cause ? `${message}: ${cause}` : message;
 }

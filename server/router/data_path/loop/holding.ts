@@ -127,9 +127,10 @@ function resumeReading({ stage, client, server }: Session): void {
 }
 
 /** Whether the planned stop or a survey affects a session. */
-export function isAffected({ loop, target, server }: Session): boolean {
+export function isAffected({ loop, target, server, isSelfTest }: Session): boolean {
   const { activeStop, round } = loop;
-  if (target === null || server?.hasEnded) return false;
+  // Nothing waits for a self-test (R51).
+  if (target === null || server?.hasEnded || isSelfTest) return false;
   if (activeStop) return activeStop.members.includes(target.member);
   return isPrimaryTarget(target) && round !== null && round.surveys.length > 0;
 }

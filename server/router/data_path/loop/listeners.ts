@@ -4,11 +4,12 @@
  *
  * @module
  */
-import { messageOf, present } from "../../../../base/mod.ts";
+import { type HostPort, messageOf, present } from "../../../../base/mod.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
 import { type HandedClient, PORT_KINDS, type PortKind } from "../ipc/shared_state.ts";
 import type { Loop } from "../state/session.ts";
+import { admitSelfTest } from "./self_test.ts";
 
 /** The maximum number of accepts in a row, so that other sockets are served too. */
 const MAX_ACCEPTS = 64;
@@ -41,6 +42,12 @@ export class Listeners {
       this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
       this.ports[portKind] = present(poller.tcp.localAddress(fd), "a listener's address").port;
     }
+  }
+
+  /** The address that a self-test connects to: the read-write port if there is one. Null while it is not listening. */
+  get testedAddress(): HostPort | null {
+    const [first] = this.#sockets;
+    return first ? this.loop.poller.tcp.localAddress(first.fd) : null;
   }
 
   close(): void {
@@ -82,6 +89,7 @@ export class Listeners {
       if (accepted === "no_client") return;
       if (accepted === "out_of_descriptors") {
         loop.counters.refused.too_many += 1;
+        if (loop.selfTest) loop.selfTest.limit = "too_many";
         // Without a pause, epoll would report the same pending client again and again.
         this.pausedUntilMs = loop.nowMs + PAUSE_MS;
         for (const socket of this.#sockets) socket.watch(0);
@@ -91,14 +99,15 @@ export class Listeners {
           "Router paused accepting connections: too many open files",
         );
       }
-      this.#assign({ portKind, ...accepted });
+      const client = { portKind, ...accepted };
+      if (!admitSelfTest(loop, client)) this.#assign(client);
     }
   }
 
   #assign(client: HandedClient): void {
     const { loop } = this;
     const { shared, settings, libc } = loop;
-    const clients = shared.clients().reduce((sum, count) => sum + count, 0);
+    const clients = shared.totalClients();
     if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
       loop.counters.refused.too_many += 1;
       libc.call.close(client.fd);

@@ -14,10 +14,13 @@ import { parseFirstPacket } from "../wire/startup.ts";
 
 // SQLSTATE codes.
 const CANNOT_CONNECT_NOW = "57P03";
-const TOO_MANY_CONNECTIONS = "53300";
+export const TOO_MANY_CONNECTIONS = "53300";
 const CONNECTION_FAILURE = "08006";
 const INVALID_AUTHORIZATION = "28000";
 const PROTOCOL_VIOLATION = "08P01";
+
+/** The refusals for which a client is not to blame. A failed connect is reported as soon as it happens. */
+const FAULTS_OF_THE_PATH: readonly ClientRefusalReason[] = ["wait_timeout", "no_certificate", "too_many"];
 
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
@@ -50,8 +53,22 @@ export function dropClient(session: Session, detail: string): void {
   session.close();
 }
 
+/** Returns the reason and the detail with which a session is refused when its wait for a server ends. */
+export function whyWaitEnds({ loop, quotas, connectError }: Session): [ClientRefusalReason, string] {
+  if (quotas.awaitsLogin) return ["logins_full", ""];
+  const isClusterHealthy = loop.table.why === "" && loop.routes.hasLease;
+  return isClusterHealthy && connectError !== null ? ["unreachable", connectError] : ["wait_timeout", ""];
+}
+
+/** Tells the main thread that a client has not reached the primary, so that it runs a self-test. */
+export function reportLoginFailure({ loop, portKind, isSelfTest }: Session): void {
+  if (portKind === "read_write" && !isSelfTest) loop.main.reportLoginFailure();
+}
+
 function recordRefusal(session: Session, reason: ClientRefusalReason, detail: string): void {
+  if (session.isSelfTest) return;
   session.loop.counters.refused[reason] += 1;
+  if (FAULTS_OF_THE_PATH.includes(reason)) reportLoginFailure(session);
   session.log("info", "router_client_rejected", "Router rejected a client", {
     listener: session.portKind,
     reason,
@@ -73,7 +90,8 @@ function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScrip
   refuseAfterStartup(session, refusal);
 }
 
-function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, detail: string): ClientRefusal {
+/** The error that a client gets for a refusal. */
+export function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, detail: string): ClientRefusal {
   const { settings, table } = loop;
   const retryHint = "Try again, or check the cluster with pgraft ctl status.";
   switch (reason) {

@@ -92,6 +92,7 @@ export function terminateForShutdown(session: Session): void {
 export function recordTraffic(session: Session, side: Side, size: number): void {
   const { loop } = session;
   session.lastTrafficMs = loop.nowMs;
+  if (session.isSelfTest) return;
   const counter = side === "server" ? BYTES_FROM.server : BYTES_FROM.client;
   loop.bytes[counter] = (loop.bytes[counter] ?? 0) + size;
 }

@@ -49,9 +49,11 @@ export function startupPacketFor({ portKind, target }: Session, { startup, login
  * unless `encryption` says otherwise.
  */
 export function checkClientHba(
-  { loop, from, target, server, protocol, hasServerTls }: Session,
+  { loop, from, target, server, protocol, hasServerTls, isSelfTest }: Session,
   encryption: RelayedConnection["encryption"] = protocol && !hasServerTls ? "none" : "tls",
 ): HbaVerdict {
+  // The test has no password, and only pgraft's own lines of pg_hba.conf apply to its role.
+  if (isSelfTest) return { kind: "admitted", allowsMethod: () => true };
   const { host, member } = present(target, "a target");
   const routerAddress = loop.poller.tcp.localAddress(present(server, "a server").fd);
   if (!routerAddress) return { kind: "refused", why: "the router could not determine its own address" };

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { LoopRequest } from "../ipc/messages.ts";
+import type { LoopRequest, SelfTestFailure } from "../ipc/messages.ts";
 import { backendKeyByPeer, backendKeyByPid, NO_SESSIONS, type SessionAnswer } from "../questions.ts";
 import { isPrimaryTarget } from "../route_table.ts";
 import { BYTES_FROM } from "../state/loop_state.ts";
@@ -13,6 +13,7 @@ import { type RouterStats, type SessionCount, sumSessions } from "../stats.ts";
 import { adoptCancel } from "./cancels.ts";
 import { beginRound } from "./holding.ts";
 import type { Listeners } from "./listeners.ts";
+import { beginSelfTest } from "./self_test.ts";
 
 /** Sends exactly one reply to a request, at once or when its work is done. */
 export function handleRequest(loop: Loop, listeners: Listeners, id: number, request: LoopRequest): void {
@@ -21,6 +22,11 @@ export function handleRequest(loop: Loop, listeners: Listeners, id: number, requ
   switch (request.kind) {
     case "stats":
       return loop.main.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
+    case "self_test": {
+      const onEnd = (failure: SelfTestFailure | null): void => loop.main.emit({ kind: "reply", id, reply: failure });
+      const address = listeners.testedAddress;
+      return address ? beginSelfTest(loop, address, onEnd) : onEnd({ error: "the port is closed", isFull: false });
+    }
     case "survey":
       beginRound(loop).surveys.push((survey) => reply({ survey }));
       return;
@@ -32,8 +38,9 @@ export function handleRequest(loop: Loop, listeners: Listeners, id: number, requ
 }
 
 function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
-  const { table, waiting, routes, bytes } = loop;
-  const sessions = [...loop.sessions];
+  const { table, routes, bytes } = loop;
+  const sessions = [...loop.sessions].filter(({ isSelfTest }) => !isSelfTest);
+  const waiting = [...loop.waiting].filter(({ isSelfTest }) => !isSelfTest);
   const counts: SessionCount[] = [];
   for (const { portKind, target } of sessions) {
     if (!target) continue;
@@ -43,7 +50,7 @@ function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
   const opening = sessions.filter(({ target, stage }) =>
     !target && stage !== "cancelling" && stage !== "waiting" && stage !== "parked"
   );
-  const waitsMs = [...waiting].map(({ waitingSinceMs }) => Math.ceil(loop.nowMs - waitingSinceMs));
+  const waitsMs = waiting.map(({ waitingSinceMs }) => Math.ceil(loop.nowMs - waitingSinceMs));
 
   return {
     ...loop.counters,
@@ -54,7 +61,7 @@ function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
     waiting_reason: whyClientsWait(loop),
     sessions: sumSessions(counts),
     connecting: opening.length,
-    waiting: waiting.size,
+    waiting: waiting.length,
     pending_cancels: sessions.filter(({ stage }) => stage === "cancelling").length,
     longest_wait_ms: Math.max(0, ...waitsMs),
     bytes_from_clients: bytes[BYTES_FROM.client] ?? 0,

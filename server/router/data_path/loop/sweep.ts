@@ -10,7 +10,8 @@ import { closeCancelConnections } from "./cancels.ts";
 import { failConnect, retryWaitingSessions } from "./connecting.ts";
 import { terminateUnmovedSession } from "./parking.ts";
 import { balanceReaders } from "./readers.ts";
-import { refuseClient } from "./refusals.ts";
+import { refuseClient, whyWaitEnds } from "./refusals.ts";
+import { enforceSelfTestDeadline } from "./self_test.ts";
 
 /** A client's half-close is forwarded after this long without traffic, because the client may have disconnected. */
 const HALF_CLOSE_DELAY_MS = 1000;
@@ -25,6 +26,7 @@ const MAX_STEP_MS = 200;
 /** Enforces all timeouts and retries the waiting sessions. */
 export function sweep(loop: Loop, elapsedMs: number): void {
   loop.needsFrequentSweeps = loop.cancels.size > 0;
+  enforceSelfTestDeadline(loop);
   for (const session of [...loop.sessions]) sweepSession(session, elapsedMs);
   closeCancelConnections(loop, loop.nowMs);
   retryWaitingSessions(loop);
@@ -94,7 +96,7 @@ function sweepOpen(session: Session): void {
 
 /** Acts on a session that has reached the deadline of its stage. */
 function expire(session: Session): void {
-  const { loop, script, stage, connectError, protocol } = session;
+  const { loop, script, stage, protocol } = session;
   // This throws inside the script, which decides whether to retry or give up.
   if (script) return session.resume("timed out");
   switch (stage) {
@@ -110,12 +112,8 @@ function expire(session: Session): void {
       if (session.buffered.length > 0) return refuseClient(session, "startup_timeout");
       loop.counters.refused.startup_timeout += 1;
       return session.close();
-    case "waiting": {
-      if (session.quotas.awaitsLogin) return refuseClient(session, "logins_full");
-      const isClusterHealthy = loop.table.why === "" && loop.routes.hasLease;
-      if (isClusterHealthy && connectError !== null) return refuseClient(session, "unreachable", connectError);
-      return refuseClient(session, "wait_timeout");
-    }
+    case "waiting":
+      return refuseClient(session, ...whyWaitEnds(session));
     case "connecting":
       return failConnect(session);
     default:

@@ -21,6 +21,7 @@ import { watchIntervalMs, watchSessions } from "./planned_stop.ts";
 import { applyCertificates, applyRoutes, applySettings } from "./reconfigure.ts";
 import { terminateForShutdown, terminateIfIdle } from "./relay.ts";
 import { restoreParkedSessions } from "./restoring.ts";
+import { endSelfTest } from "./self_test.ts";
 import { handleRequest } from "./session_queries.ts";
 import { sweep } from "./sweep.ts";
 
@@ -163,6 +164,7 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
 }
 
 function closeSockets(loop: Loop, listeners: Listeners): void {
+  endSelfTest(loop, { error: "the router has stopped", isFull: false });
   for (const session of loop.sessions) {
     if (loop.isShuttingDown) terminateForShutdown(session);
     else session.close();
@@ -178,6 +180,7 @@ function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   if (watchMs < SWEEP_MS) return watchMs;
   // Paused listeners cause no events, so even a loop without sessions must wake up to resume them.
   if (pausedUntilMs > 0) return SWEEP_MS;
+  if (loop.selfTest) return SWEEP_MS;
   if (loop.sessions.size + loop.cancels.size === 0) return NO_TIMEOUT;
   return loop.needsFrequentSweeps ? SWEEP_MS : SLOW_SWEEP_MS;
 }

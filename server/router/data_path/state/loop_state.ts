@@ -8,6 +8,7 @@
  *
  * @module
  */
+import type { HostPort } from "../../../../base/mod.ts";
 import type { MemberId } from "../../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../../pg/policy/mod.ts";
 import { HbaCheck } from "../hba_check.ts";
@@ -15,10 +16,11 @@ import { Libc } from "../io/libc.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
 import { Poller, type Socket } from "../io/sockets.ts";
 import { MainThread } from "../ipc/main_thread.ts";
-import type { LoopSettings, ThreadEvent } from "../ipc/messages.ts";
+import type { LoopSettings, SelfTestFailure, ThreadEvent } from "../ipc/messages.ts";
 import type { SharedState } from "../ipc/shared_state.ts";
 import type { SessionAnswer } from "../questions.ts";
 import type { RoutingTable, RoutingTarget } from "../route_table.ts";
+import type { RouterScript } from "../scripts/exchange.ts";
 import type { MoveBlocker } from "../scripts/move_blocker.ts";
 import { CLIENT_REFUSAL_REASONS, SESSION_END_REASONS } from "../stats.ts";
 import { defaultWaitTimeoutMs } from "../timeouts.ts";
@@ -71,6 +73,20 @@ export interface PendingCancel<S> {
   readonly onDone: () => void;
 }
 
+/** A self-test in progress. */
+export interface RunningSelfTest<S> {
+  /** The client's end of its connection, and the address that it connects to. */
+  readonly socket: Socket;
+  readonly address: HostPort;
+  readonly script: RouterScript<void>;
+  readonly deadlineMs: number;
+  /** The router's end; null until the router has admitted the connection. */
+  session: S | null;
+  /** The limit at which a client would have been refused; null if the test has met none. */
+  limit: "too_many" | "logins_full" | null;
+  readonly onEnd: (failure: SelfTestFailure | null) => void;
+}
+
 function zeros<K extends string>(keys: readonly K[]): Record<K, number> {
   return Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
 }
@@ -118,6 +134,9 @@ export class LoopState<S> {
    * read. loop/holding.ts owns it while there is a `round`, and loop/readers.ts otherwise.
    */
   onTraffic: ((session: S) => boolean) | null = null;
+
+  /** Written by loop/self_test.ts. Only the listening loop runs tests. */
+  selfTest: RunningSelfTest<S> | null = null;
 
   readonly counters = {
     accepted: 0,

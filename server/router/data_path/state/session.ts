@@ -128,17 +128,19 @@ export class Session {
   /** The last cancel request for this session. Written by loop/cancels.ts. */
   cancel: PendingCancel<Session> | null = null;
 
-  /** The caller has claimed a unit of the "opening" quota for `slot`. */
+  /** The caller has claimed a unit of the "opening" quota for `slot`, unless this is a self-test. */
   constructor(
     readonly loop: Loop,
     { fd, portKind, from }: HandedClient,
     slot: number,
+    /** Whether its client is the router's own test; see ../loop/self_test.ts. */
+    readonly isSelfTest: boolean,
     onEvents: (events: number) => void,
   ) {
     this.client = loop.poller.add(fd, POLL_EVENT.readable, onEvents);
     this.portKind = portKind;
     this.from = from;
-    this.quotas = new SessionQuotas(loop, slot);
+    this.quotas = new SessionQuotas(loop, slot, isSelfTest);
     this.awaitsProxyHeader = loop.settings.proxyProtocol;
     this.busySinceMs = loop.nowMs;
     this.lastTrafficMs = loop.nowMs;
@@ -251,12 +253,13 @@ export class Session {
   }
 
   log(level: LoopLogLevel, code: LogCode, message: string, fields: LogFields): void {
+    if (this.isSelfTest) return;
     this.loop.main.log(level, code, message, { client: formatHostPort(this.from), ...fields });
   }
 
   /** Removes the session from `loop.waiting`, and releases its place. Does nothing if it is not queued. */
   leaveWaitingRoom(): void {
-    if (this.loop.waiting.delete(this)) this.loop.shared.quotas.release("waiting", this.quotas.addressSlot);
+    if (this.loop.waiting.delete(this)) this.quotas.releaseWaiting();
   }
 
   /** Picks a server that has not failed this session and is not about to stop; null if there is none. */
@@ -304,6 +307,8 @@ export class Session {
     this.quotas.releaseAll();
     this.leaveWaitingRoom();
     loop.poller.remove(this.client);
+    // PostgreSQL would log a TLS connection that ends without close_notify.
+    if (this.isSelfTest) this.#server?.tls?.shutdown();
     loop.poller.remove(this.#server);
     this.#server = null;
     this.disconnectFormerServer();
@@ -319,7 +324,7 @@ export class Session {
     }
     loop.sessions.delete(this);
     loop.moving.delete(this);
-    loop.shared.releaseClient(loop.index);
+    if (!this.isSelfTest) loop.shared.releaseClient(loop.index);
   }
 
   /** Closes a session that is not established, and logs why. */
@@ -331,7 +336,7 @@ export class Session {
   /** Ends an established session and counts the reason. The client gets the error if it can take a message. */
   terminate(reason: SessionEndReason, error?: ClientRefusal): void {
     const { loop, client, target, protocol } = this;
-    loop.counters.terminated[reason] += 1;
+    if (!this.isSelfTest) loop.counters.terminated[reason] += 1;
     // An error inserted in the middle of a server's message would corrupt the stream.
     const canSendMessage = protocol?.backend.framing.isBetweenMessages && !client.pending;
     if (error && canSendMessage) this.#sendFinalError(error);

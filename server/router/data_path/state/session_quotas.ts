@@ -2,6 +2,8 @@
  * Tracks what one session counts towards the router's limits. The counters are shared by all threads and never
  * recomputed, so each unit must be released exactly once. Releasing a unit that is not held does nothing.
  *
+ * The session of a self-test holds no units, so that it never takes a client's place, and each of its claims succeeds.
+ *
  * @module
  */
 import type { CancelRequest } from "../wire/startup.ts";
@@ -11,7 +13,7 @@ import type { LoopState } from "./loop_state.ts";
 export class SessionQuotas {
   #addressSlot: number;
   /** Held until the client's first packet is complete. */
-  #holdsOpening = true;
+  #holdsOpening: boolean;
   /** A unit of max_connections, claimed when the router first looks for a server. */
   #holdsSession = false;
   /** `held` from the connect until authentication, and `awaited` while none is free. */
@@ -22,7 +24,9 @@ export class SessionQuotas {
   constructor(
     private readonly loop: Pick<LoopState<unknown>, "shared" | "settings" | "table" | "wasLoginSlotReleased">,
     addressSlot: number,
+    private readonly isSelfTest: boolean,
   ) {
+    this.#holdsOpening = !isSelfTest;
     this.#addressSlot = addressSlot;
   }
 
@@ -55,6 +59,7 @@ export class SessionQuotas {
 
   /** Counts the session towards max_connections. Returns false if that is reached. */
   claimSession(): boolean {
+    if (this.isSelfTest) return true;
     this.#holdsSession ||= this.loop.shared.claimSession(this.loop.settings.maxConnections);
     return this.#holdsSession;
   }
@@ -70,7 +75,8 @@ export class SessionQuotas {
    */
   claimLogin(): boolean {
     if (this.holdsLogin) return true;
-    const isClaimed = this.loop.shared.quotas.claim("logins", this.#addressSlot, this.loop.table.maxLogins);
+    const { shared, table } = this.loop;
+    const isClaimed = this.isSelfTest || shared.quotas.claim("logins", this.#addressSlot, table.maxLogins);
     this.#login = isClaimed ? "held" : "awaited";
     return isClaimed;
   }
@@ -79,8 +85,19 @@ export class SessionQuotas {
   releaseLogin(): void {
     if (!this.holdsLogin) return;
     this.#login = "none";
+    if (this.isSelfTest) return;
     this.loop.shared.quotas.release("logins", this.#addressSlot);
     this.loop.wasLoginSlotReleased = true;
+  }
+
+  /** Takes a place in the waiting room; false if none is free. */
+  claimWaiting(limit: number): boolean {
+    return this.isSelfTest || this.loop.shared.quotas.claim("waiting", this.#addressSlot, limit);
+  }
+
+  /** Call it exactly once for each place that was taken. */
+  releaseWaiting(): void {
+    if (!this.isSelfTest) this.loop.shared.quotas.release("waiting", this.#addressSlot);
   }
 
   /** Adds the session's key to the shared filter, which exempts its cancel requests from the rate limit. */

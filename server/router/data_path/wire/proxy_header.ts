@@ -9,7 +9,7 @@
  * @module
  */
 import { type HostPort, ipText } from "../../../../base/mod.ts";
-import { rawTextOf } from "../../../../pg/protocol/mod.ts";
+import { bytesOfRawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 
 const PROXY_SIGNATURE = "\r\n\r\n\0\r\nQUIT\n";
 /** The fields that follow the signature. */
@@ -49,6 +49,14 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
   if (command === PROXY_LOCAL) return { kind: "header", size, from: null };
   const addresses = bytes.subarray(PROXY_FIXED_BYTES, size);
   return { kind: "header", size, from: readSourceAddress(view.getUint8(OFFSET.family), addresses) };
+}
+
+/** Encodes the header of a connection that has no client behind it, such as a health check. */
+export function encodeLocalProxyHeader(): Uint8Array {
+  const header = new Uint8Array(PROXY_FIXED_BYTES);
+  header.set(bytesOfRawText(PROXY_SIGNATURE));
+  header[OFFSET.versionAndCommand] = PROXY_VERSION << 4 | PROXY_LOCAL;
+  return header;
 }
 
 /** Returns null if the family is not TCP, or the address block is too short for it. */

@@ -206,7 +206,9 @@ export function startTestRouter(
       verifier: noAgent,
     },
   });
-  return Router.start({ ...node, source, certificates, access: { hba, guarded: ["postgres"] }, onReport: () => {} });
+  const access = { hba, guarded: ["postgres"] };
+  // A self-test would be one more connection to the fake servers.
+  return Router.start({ ...node, source, certificates, access, onReport: () => {}, selfTest: null });
 }
 
 /** Starts three fake servers and a router in front of them. */

@@ -112,6 +112,14 @@ export const ALERT_CASES: readonly AlertCase[] = [
   { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="node_unreachable"}': 1 }, quiet: [] },
   { alert: "PgraftRouterDrained", fires: { pgraft_router_drained: 1 }, quiet: [{ pgraft_router_drained: 0 }] },
   {
+    alert: "PgraftRouterSelfTestFailing",
+    fires: { 'pgraft_router_self_test{state="failing"}': 1, 'pgraft_router_self_test{state="intermittent"}': 0 },
+    quiet: [
+      { 'pgraft_router_self_test{state="failing"}': 0, 'pgraft_router_self_test{state="passing"}': 1 },
+      { 'pgraft_router_self_test{state="failing"}': 1, pgraft_cluster_writable: 0 },
+    ],
+  },
+  {
     alert: "PgraftRouterRefusesClients",
     fires: { 'pgraft_router_refused_total{reason="too_many"}': "0+1x" },
     quiet: [{

@@ -363,6 +363,15 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     advice: "Run `pgraft ctl node router resume` on that node.",
   },
   {
+    name: "PgraftRouterSelfTestFailing",
+    severity: "warning",
+    expr: 'sum without (state) (pgraft_router_self_test{state=~"failing|intermittent"}) == 1 ' +
+      "unless on (job) max by (job) (pgraft_cluster_writable) == 0",
+    after: "1m",
+    summary: "Logins through the router fail, all the time or on and off",
+    advice: "`pgraft ctl status` and the router's log quote the error that its clients get.",
+  },
+  {
     name: "PgraftRouterRefusesClients",
     severity: "warning",
     expr: 'rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0',
@@ -381,10 +390,11 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   },
 ];
 
-/** The first two are raised by PgraftNotWritable and PgraftNoLeader. */
+/** The first three are raised by PgraftNotWritable, PgraftNoLeader and PgraftRouterSelfTestFailing. */
 const NAMED_CODES = new Set([
   "not_writable",
   "no_quorum",
+  "router_failing",
   ...NAMED_ALERTS.flatMap(({ expr }) => findingCodesOf(expr)),
 ]);
 
