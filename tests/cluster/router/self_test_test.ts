@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import type { RouterJson } from "../../../server/router/schemas.ts";
+import type { SelfTestJson } from "../../../server/router/self_test/schemas.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -18,37 +19,43 @@ const MODES: Readonly<Record<string, PgClusterOptions>> = {
   "has an ident rule for all clients": { hba: ["host all pgraft_login_check 127.0.0.0/8 ident"] },
 };
 
+/** What PostgreSQL logs when the agent reloads its configuration, and at the end of a checkpoint. */
+const ROUTINE_LINE = /received SIGHUP|" changed to "|checkpoint complete|^$/;
+
 function serverLogOf({ agent }: PgNode): string[] {
-  return Deno.readTextFileSync(join(agent.directory, "run", "server.log")).split("\n");
+  const lines = Deno.readTextFileSync(join(agent.directory, "run", "server.log")).split("\n");
+  return lines.filter((line) => !ROUTINE_LINE.test(line));
 }
 
 async function probeStatusOf({ agent }: PgNode, path: string): Promise<unknown> {
   return (await agent.client.request("GET", path)).status;
 }
 
-function untilSelfTestsPass(node: PgNode): Promise<true> {
+function untilSelfTestState(node: PgNode, state: SelfTestJson["state"]): Promise<true> {
   return until(async () => {
     const metrics = await node.agent.client.request("GET", "/metrics");
-    return JSON.stringify(metrics).includes(String.raw`pgraft_router_self_test{state=\"passing\"} 1`) || null;
-  }, { what: "the router's self-tests pass" });
+    return JSON.stringify(metrics).includes(String.raw`pgraft_router_self_test{state=\"${state}\"} 1`) || null;
+  }, { what: `the router's self-test state is ${state}` });
 }
 
 for (const [mode, options] of Object.entries(MODES)) {
   Deno.test(`a router that ${mode} passes its self-tests, which neither it nor PostgreSQL counts or logs`, () =>
     withPgCluster({ ...options, size: 1 }, async (cluster) => {
       const { primary } = await cluster.settled();
-      await untilSelfTestsPass(primary);
+      await untilSelfTestState(primary, "passing");
       const linesBefore = serverLogOf(primary).length;
       const statsBefore = await primary.agent.client.read<RouterJson>("/v1/router");
 
-      // A router that resumes starts without results, so passing again takes a new test.
-      await runCtl(cluster, "node router drain");
-      await runCtl(cluster, "node router resume");
-      await untilSelfTestsPass(primary);
-      // A later connection gives the test's backend the time to write what it would.
-      await primary.queryLocally("select 1");
+      // A router that resumes starts without results, so passing again takes a new test. The second test gives
+      // PostgreSQL the time to log the first.
+      for (let tests = 0; tests < 2; tests++) {
+        await runCtl(cluster, "node router drain");
+        await untilSelfTestState(primary, "drained");
+        await runCtl(cluster, "node router resume");
+        await untilSelfTestState(primary, "passing");
+      }
 
-      assertEquals(serverLogOf(primary).slice(linesBefore - 1, -1), []);
+      assertEquals(serverLogOf(primary).slice(linesBefore), []);
       assertEquals(await primary.agent.client.read<RouterJson>("/v1/router"), statsBefore);
       assertEquals(primary.agent.output().match(/router_(session_closed|client_rejected|login_failed)/), null);
     }));
@@ -77,7 +84,7 @@ Deno.test("TLS parameters that lock clients out end Healthy and fail the routers
 
     await runCtl(cluster, "config set --unset ssl_ciphers --unset ssl_max_protocol_version");
 
-    await Promise.all(cluster.nodes.map(untilSelfTestsPass));
+    await Promise.all(cluster.nodes.map((node) => untilSelfTestState(node, "passing")));
     await until(async () => await standalone.isReady() || null, { what: "the standalone router's probe passes" });
     assertEquals(await probeStatusOf(primary, "/readyz/router"), 200);
     assertEquals(await runCtl(cluster, "history --json"), history);
