@@ -1,6 +1,6 @@
 /**
  * Measures the CPU usage (as a share of one core) and the memory of three idle nodes, as users run them: the bundle,
- * set up by `pgraft init`. PostgreSQL's own processes are not counted.
+ * set up by `pgraft init`. The CPU usage of each node's PostgreSQL is shown beside that of pgraft.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { runBenchmark } from "../measure/interrupt.ts";
-import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
+import { readTreeCpuSeconds, readUsage, sumCpuSeconds } from "../measure/usage.ts";
 import { coolStandbys, loadBuffers, loadData, startPgraftSite } from "../recovery/site.ts";
 
 const USAGE = `Usage: deno task bench idle [options]
@@ -31,12 +31,15 @@ const USAGE = `Usage: deno task bench idle [options]
 const COLUMNS: readonly FigureColumn[] = [
   { title: "node", width: 18, isText: true },
   { title: "CPU of a core", width: 13 },
+  { title: "with PostgreSQL", width: 15 },
   { title: "RSS MB", width: 8 },
   { title: "anonymous MB", width: 12 },
 ];
 
 interface IdleUsage {
   readonly cpuShare: number;
+  /** The same for pgraft and all processes below it, including those that have exited. */
+  readonly totalCpuShare: number;
   readonly residentMb: number;
   /** The rest of the resident memory is mostly Deno's code, which the kernel shares and may drop. */
   readonly anonymousMb: number;
@@ -71,31 +74,39 @@ async function startNodes(
 
 async function measureOnce(pid: number, seconds: number): Promise<IdleUsage> {
   const before = sumCpuSeconds(await readUsage([pid]));
+  const totalBefore = readTreeCpuSeconds(pid);
   await delay(seconds * 1000);
   const cpuShare = (sumCpuSeconds(await readUsage([pid])) - before) / seconds;
+  const totalCpuShare = (readTreeCpuSeconds(pid) - totalBefore) / seconds;
   const text = await Deno.readTextFile(`/proc/${pid}/smaps_rollup`);
   const megabytes = (name: string): number =>
     Number(new RegExp(`^${name}: +(\\d+) kB$`, "m").exec(text)?.[1]) * 1024 / 1_000_000;
-  return { cpuShare, residentMb: megabytes("Rss"), anonymousMb: megabytes("Anonymous") };
+  return { cpuShare, totalCpuShare, residentMb: megabytes("Rss"), anonymousMb: megabytes("Anonymous") };
 }
 
 async function measureMedian(node: ClusterNode, rounds: number, seconds: number): Promise<IdleUsage> {
   const samples: IdleUsage[] = [];
   while (samples.length < rounds) samples.push(await measureOnce(node.process().pid, seconds));
   const medianOf = (key: keyof IdleUsage): number => median(samples.map((sample) => sample[key]));
-  return { cpuShare: medianOf("cpuShare"), residentMb: medianOf("residentMb"), anonymousMb: medianOf("anonymousMb") };
+  return {
+    cpuShare: medianOf("cpuShare"),
+    totalCpuShare: medianOf("totalCpuShare"),
+    residentMb: medianOf("residentMb"),
+    anonymousMb: medianOf("anonymousMb"),
+  };
 }
 
 function printRows(prefix: string, usages: readonly IdleUsage[]): void {
-  for (const [index, { cpuShare, residentMb, anonymousMb }] of usages.entries()) {
+  for (const [index, { cpuShare, totalCpuShare, residentMb, anonymousMb }] of usages.entries()) {
     const name = prefix + (index === 0 ? "leader" : "follower");
     const memory = [residentMb, anonymousMb].map((value) => formatFigure(value));
-    printText(tableRow(COLUMNS, [name, `${formatFigure(cpuShare * 100, 2)}%`, ...memory]));
+    const cpu = [cpuShare, totalCpuShare].map((share) => `${formatFigure(share * 100, 2)}%`);
+    printText(tableRow(COLUMNS, [name, ...cpu, ...memory]));
   }
 }
 
-function totalCpu(usages: readonly IdleUsage[]): number {
-  return usages.reduce((sum, { cpuShare }) => sum + cpuShare, 0);
+function sumOf(usages: readonly IdleUsage[], key: keyof IdleUsage): number {
+  return usages.reduce((sum, usage) => sum + usage[key], 0);
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
@@ -128,7 +139,8 @@ async function main(interrupted: Promise<never>): Promise<void> {
   printRows("", usages);
   printRows("baseline ", baseline);
   if (baseline.length === 0) return print("No --baseline was given, so no ratio is printed.");
-  print(`CPU relative to the baseline: ${formatFigure(totalCpu(usages) / totalCpu(baseline), 2)}`);
+  const ratioOf = (key: keyof IdleUsage): string => formatFigure(sumOf(usages, key) / sumOf(baseline, key), 2);
+  print(`CPU relative to the baseline: ${ratioOf("cpuShare")}, and with PostgreSQL ${ratioOf("totalCpuShare")}`);
 }
 
 if (import.meta.main) await runBenchmark(main);

@@ -1,4 +1,4 @@
-import { parseProcessStat } from "../../../base/mod.ts";
+import { parseProcessStat, readKernelFile, readProcessStat } from "../../../base/mod.ts";
 
 /** The resource usage of a process. */
 export interface Usage {
@@ -52,6 +52,23 @@ export function parseCpuSeconds(stat: string): number {
  */
 function parseResidentBytes(status: string): number {
   return Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]) * KB;
+}
+
+/** The positions of utime, stime, cutime and cstime in /proc/PID/stat, counted from the field after the command. */
+const CPU_FIELDS = { from: 11, to: 15 };
+
+/** The CPU time of a process and of all its descendants, including those that have exited. */
+export function readTreeCpuSeconds(pid: number): number {
+  const stat = readKernelFile(`/proc/${pid}/stat`);
+  if (stat === null) return 0;
+  const ticks = stat.slice(stat.lastIndexOf(")") + 2).split(" ").slice(CPU_FIELDS.from, CPU_FIELDS.to).map(Number);
+  const ownSeconds = ticks.reduce((sum, count) => sum + count, 0) / TICKS_PER_SECOND;
+  return childrenOf(pid).reduce((sum, child) => sum + readTreeCpuSeconds(child), ownSeconds);
+}
+
+function childrenOf(parent: number): number[] {
+  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter(Number.isInteger);
+  return pids.filter((pid) => readProcessStat(pid)?.parent === parent);
 }
 
 /** The CPU time that all processes and the kernel have used since the machine was started. */
