@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { nearestTo } from "../../server/router/compute_routes.ts";
+import { groupByNearness } from "../../server/router/compute_routes.ts";
 import { chooseSiteTarget, whyUnfitForZones } from "../../server/status/preflight.ts";
 import {
   alive,
@@ -114,9 +114,9 @@ Deno.test("R45: commits count as in one zone until the rule within that zone is 
   assertEquals(cases.map((rules) => isInOneZone({ ...state, rules })), [true, true, false, false]);
 });
 
-Deno.test("nearestTo() prefers the own zone, then the own site", () => {
+Deno.test("groupByNearness() prefers the own zone, then the own site", () => {
   const [far, near, own] = [{ site: "west", zone: "a" }, { zone: "b" }, { zone: "a" }];
-  assertEquals([[far, near, own], [far, near], [far]].map((places) => nearestTo(own, places)), [[own], [near], [far]]);
+  assertEquals(groupByNearness(own, [far, near, own, near]), [[own], [near, near], [far]]);
 });
 
 const SITES = withActiveSite(

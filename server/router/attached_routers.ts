@@ -19,6 +19,7 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { UnreachableStandby } from "./avoided_standbys.ts";
 import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./data_path/questions.ts";
 import type { RoutedStop } from "./data_path/route_table.ts";
 import { isDelayingStop } from "./data_path/stop_progress.ts";
@@ -130,6 +131,17 @@ export class AttachedRouters {
     const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows);
     const expiries = followers.map(({ poll }) => poll.certificateExpiresAtMs).filter((atMs) => atMs !== undefined);
     return Math.min(...expiries);
+  }
+
+  /** A few of the routers that follow this node, and say that they cannot connect to a standby. */
+  unableToReach(member: number): (UnreachableStandby & { readonly standalone: StandaloneRouterName })[] {
+    const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows);
+    const reports = followers.flatMap(({ caller, host, poll }) => {
+      const report = poll.unreachableStandbys?.find((standby) => standby.member === member);
+      return report ? [{ ...report, standalone: { caller, host } }] : [];
+    });
+    // One more than a finding names, so that it can say that there are others.
+    return reports.slice(0, MAX_NAMED_ROUTERS + 1);
   }
 
   /** Queries the sessions of the routers that follow this node. */

@@ -119,6 +119,7 @@ export function computeRoutingTable(
   const isFallbackFit = fallback !== null && observations.get(winner)?.agent === "alive" && !report?.loginsRefused;
   // Standbys are declared ineligible only if their sessions have a better server to go to.
   const hasFitServer = standbys.length > 0 || isFallbackFit;
+  const [nearest = [], ...farther] = groupByNearness(readersOrigin(state, settings), standbys);
 
   return {
     ...common,
@@ -129,7 +130,8 @@ export function computeRoutingTable(
     primary,
     isPrimarySilent: !hasRecentCommit(observations, winner),
     why,
-    standbys: nearestTo(readersOrigin(state, settings), standbys).map((member) => targetOf(member, NO_EPOCH)),
+    standbys: nearest.map((member) => targetOf(member, NO_EPOCH)),
+    fartherStandbys: farther.map((group) => group.map(({ id }) => id)),
     fallback,
   };
 }
@@ -193,10 +195,10 @@ function isFitForReads(
   return isAccepting && isStreaming && replayLsn >= minReplayLsn;
 }
 
-/** Returns the candidates whose failure domain is nearest to `origin`. */
-export function nearestTo<P extends Locality>(origin: Locality | undefined, candidates: readonly P[]): P[] {
-  const best = Math.max(...candidates.map((candidate) => nearness(origin, candidate)));
-  return candidates.filter((candidate) => nearness(origin, candidate) === best);
+/** Groups the candidates by how near their failure domain is to `origin`, the nearest first. */
+export function groupByNearness<P extends Locality>(origin: Locality | undefined, candidates: readonly P[]): P[][] {
+  const groups = Map.groupBy(candidates, (candidate) => nearness(origin, candidate));
+  return [...groups].sort(([a], [b]) => b - a).map(([, group]) => group);
 }
 
 /** The standby that serves reads while there is no Raft leader. It must accept sessions, but need not be streaming. */

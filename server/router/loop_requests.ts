@@ -51,9 +51,10 @@ export class LoopRequests {
     const command = { kind: "request", id, request } as const;
     if (onlyLoop === undefined) pool.send(command);
     else pool.sendTo(onlyLoop, command);
+    const isSlow = request.kind === "survey" || request.kind === "check_connection";
     await withTimeout(promise, {
       clock: this.clock,
-      timeoutMs: request.kind === "survey" ? SURVEY_TIMEOUT_MS : ANSWER_TIMEOUT_MS,
+      timeoutMs: isSlow ? SURVEY_TIMEOUT_MS : ANSWER_TIMEOUT_MS,
       signal: this.signal,
     });
     this.#replyHandlers.delete(id);

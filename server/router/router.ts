@@ -11,9 +11,12 @@
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import { type Clock, every, type HostPort, messageOf, nullIf, pause, Scope } from "../../base/mod.ts";
+import type { MemberId } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
+import { AvoidedStandbys, type UnreachableStandby } from "./avoided_standbys.ts";
 import { expiryMsOf, readUsableCertificates, watchCertificates } from "./certificate_watch.ts";
+import type { ConnectResult } from "./data_path/connect_failure.ts";
 import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import type { RouterCertificates } from "./data_path/io/openssl.ts";
 import type {
@@ -89,11 +92,14 @@ export interface RouterOptions {
   onReport(): void;
   /** Null to run no self-tests. */
   readonly selfTest: SelfTestOptions | null;
+  /** Called when {@linkcode Router.unreachableStandbys} has changed. */
+  onUnreachableStandbys?(): void;
 }
 
 /** Manages the threads that relay sessions: sends them the routes, and answers their questions. */
 export class Router {
   readonly #resolver: HostResolver;
+  readonly #avoided: AvoidedStandbys;
   /** Lists the primary's backends that wait for synchronous standbys, as comma-separated process IDs. */
   readonly #findWaiters: () => Promise<string | null>;
   readonly #scope = new Scope();
@@ -136,6 +142,13 @@ export class Router {
       waitTimeoutMs: () => options.settings().waitTimeoutMs ?? defaultWaitTimeoutMs(this.#table.failoverTimeoutMs),
     });
     this.#resolver = new HostResolver(clock, () => this.refreshRoutes());
+    this.#avoided = new AvoidedStandbys({
+      clock,
+      scope: this.#scope,
+      check: (member) => this.#checkConnection(member),
+      onRoutesChange: () => this.refreshRoutes(),
+      onReportChange: () => options.onUnreachableStandbys?.(),
+    });
     const queryWaiters = (): Promise<string | null> => {
       const primary = this.#table.servers.find(isPrimaryTarget);
       // Without a primary, the question names no member (ID 0) and is answered with null.
@@ -173,6 +186,11 @@ export class Router {
     return this.#pool?.isHung ?? false;
   }
 
+  /** The standbys that get no readers from this router, because it cannot connect to them. */
+  get unreachableStandbys(): UnreachableStandby[] {
+    return this.#avoided.unreachable;
+  }
+
   /** Whether the router is configured to terminate TLS, but has no usable certificate yet. */
   get lacksCertificate(): boolean {
     return this.#certificateExpiryMs === null && this.options.settings().tls === "terminate";
@@ -208,7 +226,8 @@ export class Router {
     if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
     this.#sentSettings = settings;
     const { table, hba } = this.options.source.routes();
-    this.#table = this.#resolver.resolveTable(table);
+    const resolved = this.#resolver.resolveTable(table);
+    this.#table = this.ports.read_only === null ? resolved : this.#avoided.apply(table, resolved);
     // The table names the pg_hba rules by their versions, so it changes whenever they do.
     const text = JSON.stringify(this.#table);
     if (text === this.#sentTableJson) return;
@@ -358,6 +377,8 @@ export class Router {
         return this.#scope.spawn(() => this.#lease.request());
       case "login_failed":
         return this.#tester?.onLoginFailure();
+      case "standby_failed":
+        return this.#avoided.recordFailure(event.target);
       case "progress":
         this.#progress.set(loop, event.progress);
         return this.options.onReport();
@@ -403,6 +424,15 @@ export class Router {
       if (!(error instanceof RouterUnavailableError)) throw error;
       return { error: error.message, isFull: false };
     }
+  }
+
+  /** Connects to a member's server as for a client, but without a login. Returns null if the loops give no reply. */
+  async #checkConnection(member: MemberId): Promise<ConnectResult | null> {
+    const target = this.#table.servers.find((server) => server.member === member);
+    if (!target) return { failure: "unresolved" };
+    const replies = await this.#requests.send<ConnectResult | null>(this.#pool, { kind: "check_connection", target })
+      .catch(nullIf(RouterUnavailableError));
+    return replies?.find((reply) => reply !== null) ?? null;
   }
 
   async #collectStats(): Promise<RouterJson> {

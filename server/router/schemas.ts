@@ -12,6 +12,7 @@ import {
   stringParameter,
 } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { CONNECT_FAILURES, MAX_REPORTED_SERVERS } from "./data_path/connect_failure.ts";
 import { MOVE_RISKS_RESPONSE } from "./search/schemas.ts";
 import { SELF_TEST_SCHEMA } from "./self_test/schemas.ts";
 
@@ -56,6 +57,11 @@ export const POLL_BODY = v.object({
     /** How long the stop should wait for this router. */
     patienceMs: v.pipe(UINT, v.maxValue(MAX_TIME_TO_HOLD_MS)),
   })),
+  /** The standbys that its read-only port avoids. An older release sends none. */
+  unreachableStandbys: v.optional(v.pipe(
+    v.array(v.object({ member: MEMBER_ID_FIELD, failure: v.picklist(CONNECT_FAILURES) })),
+    v.maxLength(MAX_REPORTED_SERVERS),
+  )),
   /** The answers to the queries in earlier responses. */
   answers: v.array(v.object({ id: UINT, answer: SESSION_ANSWER })),
 });

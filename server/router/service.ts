@@ -17,6 +17,7 @@ import { registerAgentQueries } from "./agent_queries.ts";
 import { AttachedRouters, type StandaloneRouterName } from "./attached_routers.ts";
 import { ClusterDescriber, knowsLeader } from "./cluster_describer.ts";
 import { ClusterRoutes } from "./cluster_routes.ts";
+import { CONNECT_FAILURE_TEXTS } from "./data_path/connect_failure.ts";
 import {
   type CancelLookupResult,
   MAX_SURVEY_MS,
@@ -46,8 +47,19 @@ export interface DelayingRouters {
   readonly standalone: readonly StandaloneRouterName[];
 }
 
+/** A standby that gets no readers from one router, which cannot connect to it. */
+export interface UnreachableStandbyFacts {
+  readonly member: number;
+  /** Null for the node's own router. */
+  readonly standalone: StandaloneRouterName | null;
+  /** A fixed clause, and never a router's own text. */
+  readonly reason: string;
+}
+
 /** What a node knows first-hand of routers, and tells the other nodes for their status. */
 export interface RouterFacts {
+  /** As its own router and the standalone ones that follow it report them. */
+  readonly unreachableStandbys?: readonly UnreachableStandbyFacts[];
   /** The result of its own router's self-tests; null without a router. */
   readonly selfTest: SelfTestJson | null;
 }
@@ -131,12 +143,13 @@ export class Routing {
       source: this.attached.source,
       onReport: () => agent.report(),
       selfTest: { intervalMs: () => SELF_TEST_INTERVAL_MS, onChange: () => this.onFactsChange() },
+      onUnreachableStandbys: () => this.onFactsChange(),
     });
     scope.use(this.router);
   }
 
   facts(): RouterFacts {
-    return { selfTest: this.router?.selfTest ?? null };
+    return { selfTest: this.router?.selfTest ?? null, unreachableStandbys: this.#unreachableStandbys() };
   }
 
   /** Passes the routes on to all routers. Call it when the state or a report may have changed. */
@@ -177,6 +190,12 @@ export class Routing {
     const primary = currentPrimary(this.ha.state());
     if (primary) return await this.#risksCall.ask(primary.id, from);
     throw new Problem("conflict", "There is no primary; see pgraft ctl failover status");
+  }
+
+  #unreachableStandbys(): UnreachableStandbyFacts[] {
+    const own = this.router?.unreachableStandbys.map((standby) => ({ ...standby, standalone: null })) ?? [];
+    const others = [...this.ha.state().members.keys()].flatMap((id) => this.attached?.unableToReach(id) ?? []);
+    return [...own, ...others].map(({ failure, ...rest }) => ({ ...rest, reason: CONNECT_FAILURE_TEXTS[failure] }));
   }
 
   /** Queries this node's router, and the standalone ones that follow this node. */

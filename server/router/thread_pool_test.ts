@@ -39,7 +39,7 @@ async function withPool(run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]
   const figures: { threads: readonly number[] } = { threads: [] };
   let heard = Promise.withResolvers<void>();
   const pool = new ThreadPool(SETTINGS, (event, loop) => {
-    if (event.kind !== "reply" || loop > 0 || !("threads" in event.reply)) {
+    if (event.kind !== "reply" || loop > 0 || !event.reply || !("threads" in event.reply)) {
       return;
     }
     figures.threads = event.reply.threads;

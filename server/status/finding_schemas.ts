@@ -111,6 +111,7 @@ type StatusCode =
   | "router_failing" // The self-tests of a node's router fail.
   | "router_intermittent" // They fail on and off.
   | "locks"
+  | "router_standby_unreachable" // A router's read-only port avoids a standby.
   // Operations
   | "router_delay"
   | "backup_job"

@@ -16,6 +16,7 @@ import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { HEALTH } from "../../../tests/wording/patterns/health.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
 import { JOB_RESPONSE } from "../../operations/schemas.ts";
+import { CONNECT_FAILURE_TEXTS } from "../../router/data_path/connect_failure.ts";
 import { type SelfTestJson, UNTESTED } from "../../router/self_test/schemas.ts";
 import { rateCluster } from "../../sql/functions/health_monitor.ts";
 import { type FindingCode, SEVERITIES, type SymptomJson } from "../../status/finding_schemas.ts";
@@ -35,6 +36,7 @@ const HOUR_MS = 3_600_000;
 const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
 const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
 const NOSYNC = { tags: tagsToJson({ ...NO_TAGS, nosync: true }) };
+const TIMED_OUT = CONNECT_FAILURE_TEXTS.timeout;
 const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
 
 const FAILING = { state: "failing", error: "timed out", outages: 1 } as const;
@@ -438,6 +440,17 @@ const CASES: readonly OverviewCase[] = [
     "warning",
     "primary_intermittent",
     /pgraft ctl failover/,
+  ],
+  [
+    "a router that cannot connect to a standby",
+    {
+      measured: {
+        routers: { selfTest: null, unreachableStandbys: [{ member: 2, standalone: null, reason: TIMED_OUT }] },
+      },
+    },
+    "warning",
+    "router_standby_unreachable",
+    /health doctor/,
   ],
   [
     "advice about the setup",
@@ -879,6 +892,27 @@ Deno.test("a finding and each of its consequences are logged as separate events"
     [root.code, root.member, undefined],
     ...root.consequences.map(({ code, member }) => [code, member, root.code]),
   ]);
+});
+
+Deno.test("routers that cannot connect to a standby share one finding, which names a few and blames no node", async (t) => {
+  const unreachableStandbys = [1, 2, 3, 4, 5, 6].map((number) => ({
+    member: 2,
+    standalone: { caller: "token app", host: `10.0.1.${number}` },
+    reason: TIMED_OUT,
+  }));
+
+  const { findings } = clusterWith({ measured: { routers: { selfTest: null, unreachableStandbys } } });
+
+  assertEquals(findings.map(({ code, member }) => [code, member]), [["router_standby_unreachable", null]]);
+  await assertWording(t, findings.map(({ title, text }) => ({ title, text })));
+});
+
+Deno.test("a router's report is ignored if it names the primary or an unknown node as an unreachable standby", () => {
+  const unreachableStandbys = [1, 99].map((member) => ({ member, standalone: null, reason: TIMED_OUT }));
+
+  const { findings } = clusterWith({ measured: { routers: { selfTest: null, unreachableStandbys } } });
+
+  assertEquals(findings, []);
 });
 
 Deno.test("a node without a current report is not described as starting", () => {

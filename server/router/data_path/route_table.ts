@@ -37,6 +37,11 @@ export interface RoutingTable {
   readonly why: string;
   /** The targets of new read-only sessions, used round robin. */
   readonly standbys: readonly RoutingTarget[];
+  /**
+   * The other eligible standbys in groups, the nearest first. A router uses a group only if it cannot connect to any
+   * nearer standby. An older release omits it.
+   */
+  readonly fartherStandbys?: readonly (readonly MemberId[])[];
   /** The target of read-only sessions while no standby qualifies. */
   readonly fallback: RoutingTarget | null;
   /** The members whose standby sessions may continue. */

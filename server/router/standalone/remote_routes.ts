@@ -37,6 +37,8 @@ interface RemoteRoutesOptions extends NodeClientOptions {
   /** The router's state, sent with each poll; null until it has started. */
   report(): RouterReport | null;
   selfTest(): SelfTestJson;
+  /** The standbys that the router cannot connect to, sent with each poll. */
+  unreachableStandbys?(): RouterPoll["unreachableStandbys"];
   /** Answers a node's query about the router's sessions. */
   query(query: SessionQuery): Promise<SessionAnswer>;
   /** Called after each response or failed poll, since the routes may have changed. */
@@ -270,6 +272,7 @@ export class RemoteRoutes implements RouteSource {
       report: this.options.report(),
       selfTest: this.options.selfTest(),
       certificateExpiresAtMs: this.certificateExpiresAtMs,
+      unreachableStandbys: this.options.unreachableStandbys?.(),
       answers: [],
       ...part,
     };

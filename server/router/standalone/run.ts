@@ -113,6 +113,7 @@ class StandaloneRouter {
       rereadToken: () => credentials.readToken(),
       report: () => this.#router?.report() ?? null,
       selfTest: () => this.#router?.selfTest ?? UNTESTED,
+      unreachableStandbys: () => this.#router?.unreachableStandbys,
       query: (query) => present(this.#router, "a router that reports").query(query),
       onChange: () => this.#router ? this.#router.refreshRoutes() : this.#waker.wake(),
     });

@@ -21,6 +21,7 @@ import { JOB_RULES } from "./job.ts";
 import { LIMIT_RULES } from "./limit.ts";
 import { NODE_SETUP_RULES } from "./node_setup.ts";
 import { NODE_STATE_RULES } from "./node_state.ts";
+import { READER_RULES } from "./readers.ts";
 import { ROUTER_RULES } from "./router.ts";
 import { SETTING_RULES } from "./setting.ts";
 import { SLOT_RULES } from "./slot.ts";
@@ -38,6 +39,7 @@ export const STATUS_RULES: readonly Rule[] = [
   ...NODE_SETUP_RULES,
   ...ROUTER_RULES,
   ...CLIENT_RULES,
+  ...READER_RULES,
   ...BACKUP_RULES,
   ...FAILOVER_RULES,
   ...JOB_RULES,

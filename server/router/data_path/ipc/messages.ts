@@ -6,10 +6,11 @@
  */
 import type { HostPort, LogCode, LogFields } from "../../../../base/mod.ts";
 import type { NodeConfig } from "../../../platform/config/node_config.ts";
+import type { ConnectResult } from "../connect_failure.ts";
 import type { HbaCheckSettings } from "../hba_check.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
 import type { HeldCancel, LoopQuestion, SessionAnswer, SessionQuery } from "../questions.ts";
-import type { Routes } from "../route_table.ts";
+import type { Routes, RoutingTarget } from "../route_table.ts";
 import type { RouterStats } from "../stats.ts";
 import type { StopProgress } from "../stop_progress.ts";
 import type { PortKind, SharedMemory } from "./shared_state.ts";
@@ -51,11 +52,14 @@ export interface LoopStart {
   readonly handFd: number;
 }
 
-/**
- * What the main thread asks of the loops. Each replies with {@linkcode RouterStats} or a {@linkcode SessionAnswer}. Only
- * the listening loop is asked for a self-test, and replies with its failure, or with null.
- */
-export type LoopRequest = SessionQuery | { readonly kind: "stats" } | { readonly kind: "self_test" };
+/** What the main thread asks of the loops. Each replies with {@linkcode RouterStats} or a {@linkcode SessionAnswer}. */
+export type LoopRequest =
+  | SessionQuery
+  | { readonly kind: "stats" }
+  /** Only for the listening loop. It replies with a {@linkcode SelfTestFailure}, or with null if the test has passed. */
+  | { readonly kind: "self_test" }
+  /** Connects to a server without a login. The first loop replies with a {@linkcode ConnectResult}, the others with null. */
+  | { readonly kind: "check_connection"; readonly target: RoutingTarget };
 
 /** Why a self-test has failed. */
 export interface SelfTestFailure {
@@ -98,8 +102,10 @@ export type ThreadEvent =
   | {
     readonly kind: "reply";
     readonly id: number;
-    readonly reply: RouterStats | SessionAnswer | SelfTestFailure | null;
+    readonly reply: RouterStats | SessionAnswer | SelfTestFailure | ConnectResult | null;
   }
+  /** A session could not connect to a standby. */
+  | { readonly kind: "standby_failed"; readonly target: RoutingTarget }
   | { readonly kind: "question"; readonly id: number; readonly question: LoopQuestion | HeldCancel }
   | { readonly kind: "progress"; readonly progress: StopProgress }
   | {

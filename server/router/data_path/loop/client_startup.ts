@@ -16,7 +16,7 @@ import { readClientHello } from "../wire/client_hello.ts";
 import { readProxyHeader } from "../wire/proxy_header.ts";
 import { parseFirstPacket, readLogin } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
-import { connectClient } from "./connecting.ts";
+import { abandonConnect, connectClient } from "./connecting.ts";
 import { dropClient, refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
 import { forwardStartup } from "./server_startup.ts";
@@ -83,6 +83,8 @@ function onClientWithoutRelay(session: Session, events: number): void {
       if (size !== WOULD_BLOCK) session.close();
       return;
     }
+    case "connecting":
+      return abandonConnect(session);
     case "cancelling":
       // The request continues without its client.
       return loop.poller.remove(client);

@@ -6,7 +6,7 @@
  */
 import { messageOf, present } from "../../../../base/mod.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
-import type { RoutingTarget } from "../route_table.ts";
+import { isPrimaryTarget, type RoutingTarget } from "../route_table.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { parkSession } from "./parking.ts";
@@ -16,6 +16,8 @@ import { forwardStartup, onEncryptionResponse } from "./server_startup.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
+/** A connect that its client gives up after this long counts as failed. No client can make a connect slow. */
+const ABANDONED_CONNECT_MS = 500;
 /** All other events mean that the peer has closed the connection, or that it has failed. */
 const DATA_EVENTS = POLL_EVENT.readable | POLL_EVENT.writable;
 
@@ -140,9 +142,23 @@ export function failConnect(session: Session, cause?: string): void {
   connectAgain(session);
 }
 
+/** Closes a session whose client has left during the TCP connect. Its own timeout may be shorter than the router's. */
+export function abandonConnect(session: Session): void {
+  const { loop, target, deadlineMs } = session;
+  const startMs = deadlineMs - loop.settings.connectTimeoutMs;
+  if (target && loop.nowMs - startMs >= ABANDONED_CONNECT_MS) reportFailedConnect(loop, target);
+  session.close();
+}
+
+/** Lets the main thread keep all loops' readers away from a standby. The primary has no alternative. */
+export function reportFailedConnect(loop: Loop, target: RoutingTarget): void {
+  if (!isPrimaryTarget(target)) loop.main.emit({ kind: "standby_failed", target });
+}
+
 function noteFailure(session: Session, target: RoutingTarget, cause?: string): void {
   const message = `node ${target.member} is unreachable at ${target.host} port ${target.port}`;
   session.attempts.recordFailure(target);
   reportLoginFailure(session);
+  reportFailedConnect(session.loop, target);
   session.connectError = cause ? `${message}: ${cause}` : message;
 }

@@ -14,7 +14,7 @@ import { logInAgain } from "../scripts/log_in.ts";
 import { type MoveBlocker, MoveRefusedError } from "../scripts/move_blocker.ts";
 import { awaitReplay, rebuildSession, requireSpareConnections } from "../scripts/rebuild_session.ts";
 import type { Session } from "../state/session.ts";
-import { openServer } from "./connecting.ts";
+import { openServer, reportFailedConnect } from "./connecting.ts";
 import { resumeRelay } from "./relay.ts";
 import { fetchVerifier, serverConnectionOf } from "./script_io.ts";
 import { checkClientHba, READ_ONLY_SETTING, startupPacketFor } from "./server_startup.ts";
@@ -81,13 +81,18 @@ function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socke
   const { loop, deadlineMs } = session;
   const server = openServer(session, target);
   session.setDeadline(loop.nowMs + loop.settings.connectTimeoutMs);
-  if (server) yield* server.until("writable");
-  if (!server || !loop.poller.tcp.isConnected(server.fd)) throw new Error(`node ${target.member} is unreachable`);
-  // There is no other primary to try, and a busy one would only have to begin its handshakes again.
-  if (isPrimaryTarget(target)) session.setDeadline(deadlineMs);
-  if (session.hasServerTls) {
-    yield* server.requestTls();
-    yield* server.connectTls(target.name);
+  try {
+    if (server) yield* server.until("writable");
+    if (!server || !loop.poller.tcp.isConnected(server.fd)) throw new Error(`node ${target.member} is unreachable`);
+    // There is no other primary to try, and a busy one would only have to begin its handshakes again.
+    if (isPrimaryTarget(target)) session.setDeadline(deadlineMs);
+    if (session.hasServerTls) {
+      yield* server.requestTls();
+      yield* server.connectTls(target.name);
+    }
+  } catch (error) {
+    reportFailedConnect(loop, target);
+    throw error;
   }
   session.setDeadline(deadlineMs);
   return server;

@@ -11,6 +11,7 @@ import { BYTES_FROM } from "../state/loop_state.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { type RouterStats, type SessionCount, sumSessions } from "../stats.ts";
 import { adoptCancel } from "./cancels.ts";
+import { beginConnectionCheck } from "./connection_checks.ts";
 import { beginRound } from "./holding.ts";
 import type { Listeners } from "./listeners.ts";
 import { beginSelfTest } from "./self_test.ts";
@@ -30,6 +31,9 @@ export function handleRequest(loop: Loop, listeners: Listeners, id: number, requ
     case "survey":
       beginRound(loop).surveys.push((survey) => reply({ survey }));
       return;
+    case "check_connection":
+      if (loop.index !== 0) return loop.main.emit({ kind: "reply", id, reply: null });
+      return beginConnectionCheck(loop, request.target, (reply) => loop.main.emit({ kind: "reply", id, reply }));
     case "cancel":
       return adoptCancel(loop, request, reply);
     case "clients":

@@ -15,6 +15,7 @@ import type { Loop } from "../state/session.ts";
 import { closeCancelConnections } from "./cancels.ts";
 import { startSession } from "./client_startup.ts";
 import { retryWaitingSessions } from "./connecting.ts";
+import { expireConnectionChecks } from "./connection_checks.ts";
 import { inspectQueued } from "./holding.ts";
 import { Listeners } from "./listeners.ts";
 import { watchIntervalMs, watchSessions } from "./planned_stop.ts";
@@ -132,6 +133,7 @@ async function runLoop(loop: Loop, listeners: Listeners, inbox: CommandInbox): P
     // 4. Enforce the deadlines.
     if (loop.nowMs - sweptMs >= SWEEP_MS) {
       sweep(loop, loop.nowMs - sweptMs);
+      expireConnectionChecks(loop, loop.nowMs);
       sweptMs = loop.nowMs;
       poller.closeRemoved();
       listeners.resumeIfDue();
@@ -170,6 +172,7 @@ function closeSockets(loop: Loop, listeners: Listeners): void {
     else session.close();
   }
   closeCancelConnections(loop, Infinity);
+  expireConnectionChecks(loop, Infinity);
   listeners.close();
   loop.poller.close();
 }
@@ -180,7 +183,7 @@ function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   if (watchMs < SWEEP_MS) return watchMs;
   // Paused listeners cause no events, so even a loop without sessions must wake up to resume them.
   if (pausedUntilMs > 0) return SWEEP_MS;
-  if (loop.selfTest) return SWEEP_MS;
+  if (loop.selfTest || loop.connectionChecks.size > 0) return SWEEP_MS;
   if (loop.sessions.size + loop.cancels.size === 0) return NO_TIMEOUT;
   return loop.needsFrequentSweeps ? SWEEP_MS : SLOW_SWEEP_MS;
 }

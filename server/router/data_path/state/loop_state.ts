@@ -11,6 +11,7 @@
 import type { HostPort } from "../../../../base/mod.ts";
 import type { MemberId } from "../../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../../pg/policy/mod.ts";
+import type { ConnectResult } from "../connect_failure.ts";
 import { HbaCheck } from "../hba_check.ts";
 import { Libc } from "../io/libc.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
@@ -120,6 +121,8 @@ export class LoopState<S> {
   /** False if all moving sessions only wait for the planned stop. Each pass of loop/restoring.ts recomputes it. */
   needsFrequentRestores = false;
   readonly cancels = new Set<PendingCancel<S>>();
+  /** The connections without a login that are in progress. Written by loop/connection_checks.ts. */
+  readonly connectionChecks = new Set<{ readonly deadlineMs: number; finish(result: ConnectResult): void }>();
   /** Set by work with a short deadline, such as a login. Each sweep (the periodic deadline check) recomputes it. */
   needsFrequentSweeps = false;
   /** Whether a login slot was released since the waiting sessions were last retried. */
