@@ -33,6 +33,29 @@ export const ADDED_INCIDENTS: readonly Incident[] = [
     needsOperator: true,
   },
   {
+    id: "network/replica-port-blocked",
+    summary: "A read replica's firewall does not admit its PostgreSQL port. The replica streams, so it is eligible.",
+    source: [
+      "PostgreSQL manual",
+      "https://www.postgresql.org/docs/current/server-start.html#CLIENT-CONNECTION-PROBLEMS",
+    ],
+    expected:
+      "One read-only login waits on each router. The status names them, and the replica returns once it is fixed.",
+    allowed: {},
+    maxDowntimeMs: DOWNTIME.none,
+  },
+  {
+    id: "network/switchover-target-blocked",
+    summary: "A standby's firewall admits the voters, but neither a read replica nor the application's host.",
+    source: [
+      "PostgreSQL manual",
+      "https://www.postgresql.org/docs/current/server-start.html#CLIENT-CONNECTION-PROBLEMS",
+    ],
+    expected: "The dry run of a switchover to it names both routers. The switchover itself is not refused.",
+    allowed: {},
+    maxDowntimeMs: DOWNTIME.takeover,
+  },
+  {
     id: "network/flapping-link",
     summary: "The primary's link is down for 7 of every 8 seconds, so that no outage lasts `failover_timeout`.",
     source: ["repmgr #173", "https://github.com/EnterpriseDB/repmgr/issues/173"],

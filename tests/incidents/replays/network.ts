@@ -1,5 +1,5 @@
-import { assert, assertEquals } from "@std/assert";
-import { pause, quoteShellWord, Scope, systemClock } from "../../../base/mod.ts";
+import { assert, assertEquals, assertNotMatch } from "@std/assert";
+import { pause, present, quoteShellWord, Scope, systemClock } from "../../../base/mod.ts";
 import { connectPostgres, LEDGER_TABLE, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import {
   addFirewallRule,
@@ -23,8 +23,13 @@ const PATH_MTU = 1100;
 const LARGE_WRITE_TIMEOUT_MS = 5000;
 /** Matches the first packet of a TCP connection. */
 const NEW_CONNECTION = "tcp flags & (syn | ack) == syn";
+/** Matches what PostgreSQL logs about a connection that ends uncleanly before its login. */
+const CONNECTION_COMPLAINT = /SSL|startup packet|from client/;
 const FLAPPING = { downMs: 7000, upMs: 1000 };
 const APPLICATION_CONNECT_TIMEOUT_S = 5;
+/** The default of `router.connect_timeout`. */
+const ROUTER_CONNECT_TIMEOUT_MS = 2000;
+const READER_LOGINS = 9;
 /** One login a second, for long enough that every timeout of pgraft expires. */
 const APPLICATION_LOGINS = { count: 30, everyMs: 1000 };
 
@@ -47,6 +52,16 @@ function logInAsApplication(host: Host): Promise<string> {
     `?target_session_attrs=read-write&connect_timeout=${APPLICATION_CONNECT_TIMEOUT_S}`;
   const query = `select count(*) from ${LEDGER_TABLE}`;
   return host.sh(`PGPASSWORD=${quoteShellWord(TEST_PASSWORD)} psql --no-psqlrc '${url}' -c '${query}'`);
+}
+
+/** Logs in through the read-only port of the host's own router. Returns the server's address, and the time taken. */
+async function logInAsReader(host: Host): Promise<{ server: string; tookMs: number }> {
+  const url = `postgresql://app@127.0.0.1:${PORTS.readOnly}/postgres?connect_timeout=${APPLICATION_CONNECT_TIMEOUT_S}`;
+  const startedMs = performance.now();
+  const server = await host.sh(
+    `PGPASSWORD=${quoteShellWord(TEST_PASSWORD)} psql --no-psqlrc '${url}' -Atc 'select inet_server_addr()'`,
+  );
+  return { server, tookMs: performance.now() - startedMs };
 }
 
 function verifyDrops(scene: Scene): Promise<void> {
@@ -310,6 +325,88 @@ export const REPLAYS: Replays = {
       assert((await testbed.status()).findings.some(({ severity }) => severity === "problem"), "a problem is reported");
       await standby.sh(`echo >${reservedPorts}`);
       await scene.expectLogins([standby]);
+    },
+  },
+
+  "network/replica-port-blocked": {
+    size: 4,
+    initFlags: (host) => host.id === 4 ? "--replica" : "",
+    run: async (scene) => {
+      const { testbed, standby } = scene;
+      const replica = present(scene.standbys[2], "the replica");
+      const application = await addApplicationHost(testbed, standby);
+      const serverLog = replica.serverLog();
+
+      await addFirewallRule(replica, `iif != lo tcp dport ${PORTS.postgres}`);
+      await scene.verifyFault("new connections time out", async () => await tryLogin(replica) === "timeout");
+
+      const slowLogins: number[] = [];
+      for (const host of [standby, application]) {
+        let count = 0;
+        for (let login = 0; login < READER_LOGINS; login++) {
+          if ((await logInAsReader(host)).tookMs >= ROUTER_CONNECT_TIMEOUT_MS) count += 1;
+        }
+        note(`${count} of ${READER_LOGINS} read-only logins through the router on ${host.name} waited`);
+        slowLogins.push(count);
+      }
+      assertEquals(slowLogins, [1, 1], "the logins that waited");
+
+      // These clients give up before the router would.
+      const url = `postgresql://app@127.0.0.1:${PORTS.readOnly}/postgres`;
+      const impatientLogin = `PGPASSWORD=${quoteShellWord(TEST_PASSWORD)} timeout 1.5 psql --no-psqlrc '${url}' -c ''`;
+      let failures = 0;
+      for (let login = 0; login < READER_LOGINS; login++) {
+        if ((await scene.otherStandby.trySh(impatientLogin)).code !== 0) failures += 1;
+      }
+      assertEquals(failures, 1, "the impatient logins that failed");
+
+      await scene.expectFinding(
+        new RegExp(`^router_standby_unreachable cluster: ${replica.name} `),
+        new RegExp(`router on ${standby.name}`),
+        new RegExp(`${application.address} \\(token web\\)`),
+      );
+
+      await clearFirewall(replica);
+      for (const host of [standby, application]) {
+        await waitFor("the replica gets readers", async () => (await logInAsReader(host)).server === replica.address);
+      }
+      note("The replica gets readers again");
+      await waitFor("the warning has ended", async () => {
+        const { findings } = await testbed.status();
+        return findings.every(({ code }) => code !== "router_standby_unreachable");
+      });
+      assertNotMatch(replica.serverLog().slice(serverLog.length), CONNECTION_COMPLAINT);
+    },
+  },
+
+  "network/switchover-target-blocked": {
+    size: 4,
+    initFlags: (host) => host.id === 4 ? "--replica" : "",
+    run: async (scene) => {
+      const { testbed, standby, otherStandby } = scene;
+      const replica = present(scene.standbys[2], "the replica");
+      const application = await addApplicationHost(testbed, standby);
+      const serverLog = otherStandby.serverLog();
+
+      await addFirewallRule(
+        standby,
+        `ip saddr { ${replica.address}, ${application.address} } tcp dport ${PORTS.postgres}`,
+      );
+      const dryRun = await testbed.ctl(`switchover ${standby.name} --dry-run`);
+      note(dryRun);
+      await scene.verifyFault("the firewall drops packets", () => hasFirewallMatched(standby));
+
+      assertEquals(dryRun.match(/(?<=^The ).*(?= cannot connect to )/gm)?.sort(), [
+        `router on ${replica.name}`,
+        `standalone router at ${application.address} (token web)`,
+      ]);
+      assertNotMatch(await testbed.ctl(`switchover ${otherStandby.name} --dry-run`), /connect to/);
+      assertNotMatch(otherStandby.serverLog().slice(serverLog.length), CONNECTION_COMPLAINT);
+
+      await testbed.ctl(`switchover ${standby.name} --yes`);
+      assertEquals((await testbed.primary()).name, standby.name);
+      await clearFirewall(standby);
+      await waitFor("the application can log in", () => logInAsApplication(application));
     },
   },
 
