@@ -32,6 +32,7 @@ import {
   type RouterUpdate,
 } from "./router_update.ts";
 import type { RouterPoll } from "./schemas.ts";
+import { withAttributedChecks } from "./target_checks.ts";
 
 /** A router that has sent no request for this long gets no queries. */
 const ABSENT_MS = 2 * POLL_MS;
@@ -181,7 +182,7 @@ export class AttachedRouters {
     const timeoutMs = query.kind === "survey" ? SURVEY_TIMEOUT_MS : QUERY_TIMEOUT_MS;
     const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs });
     this.#pendingQueries.delete(id);
-    if (answer) return answer.value;
+    if (answer) return withAttributedChecks(answer.value, query, router);
     throw new Problem("conflict", "A standalone router did not respond");
   }
 

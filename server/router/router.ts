@@ -33,6 +33,7 @@ import {
   mergeSessionAnswers,
   type SessionAnswer,
   type SessionQuery,
+  type TargetCheck,
 } from "./data_path/questions.ts";
 import { EMPTY_ROUTING_TABLE, isPrimaryTarget, type Routes } from "./data_path/route_table.ts";
 import { mergeStats } from "./data_path/stats.ts";
@@ -47,6 +48,7 @@ import type { RouterJson } from "./schemas.ts";
 import { failsProbe } from "./self_test/history.ts";
 import type { SelfTestJson } from "./self_test/schemas.ts";
 import { SelfTester, type SelfTestOptions } from "./self_test/tester.ts";
+import { targetsOf } from "./target_checks.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
@@ -247,7 +249,11 @@ export class Router {
 
   /** Asks all loops about their sessions. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
-    return mergeSessionAnswers(await this.#requests.send(this.#pool, query));
+    const [answers, checks] = await Promise.all([
+      this.#requests.send<SessionAnswer>(this.#pool, query),
+      Promise.all(targetsOf(query).map((member) => this.#checkTarget(member))),
+    ]);
+    return { ...mergeSessionAnswers(answers), checks };
   }
 
   /** The router's progress towards a planned stop; null once it has stopped. */
@@ -433,6 +439,11 @@ export class Router {
     const replies = await this.#requests.send<ConnectResult | null>(this.#pool, { kind: "check_connection", target })
       .catch(nullIf(RouterUnavailableError));
     return replies?.find((reply) => reply !== null) ?? null;
+  }
+
+  async #checkTarget(member: MemberId): Promise<TargetCheck> {
+    const check = await this.#checkConnection(member);
+    return { member, result: check ? check.failure ?? "connected" : "unknown" };
   }
 
   async #collectStats(): Promise<RouterJson> {

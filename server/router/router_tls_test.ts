@@ -1,4 +1,4 @@
-import { assertRejects, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import net from "node:net";
 import tls from "node:tls";
 import type { ClusterPhase } from "../../pg/cluster/mod.ts";
@@ -89,3 +89,35 @@ Deno.test("a client that is still being connected when a switchover holds all se
   const why = await failedLogin({ names: "IP:127.0.0.1", phase: () => phase, beforeTls });
   assertStringIncludes(why, ROUTER.noPrimary);
 });
+
+for (const [names, result] of [["IP:127.0.0.1", "connected"], ["DNS:unrelated.example", "tls"]] as const) {
+  Deno.test(`a dry run's check of a target whose certificate names ${names} has the result "${result}"`, () =>
+    withCertificates(async (directory) => {
+      await using stack = new AsyncDisposableStack();
+      const authority = await makeAuthority(directory);
+      const files = await authority.issue("standby", { names });
+      const server = tls.createServer({
+        cert: await Deno.readTextFile(files.cert),
+        key: await Deno.readTextFile(files.key),
+      }, (socket) => socket.on("error", () => {}).resume());
+      const serverPort = await listen(stack, server);
+      const relay = net.createServer((raw) => {
+        raw.on("error", () => {}).once("data", () => {
+          raw.write("S");
+          raw.pipe(net.connect(serverPort, "127.0.0.1").on("error", () => {})).pipe(raw);
+        });
+      });
+      const members = [routedMember(1), routedMember(2, { port: await listen(stack, relay) })];
+      const { phase, grant, seen } = HEALTHY_CLUSTER;
+      await using router = await startTestRouter({ ...NO_TIMEOUTS, tls: "terminate" }, "", {
+        electionTimeoutMs: () => NEVER_MS,
+        state: () => routedState(phase, grant, members),
+        observations: () => seen,
+        confirm: () => Promise.resolve(),
+      }, { ...await authority.issue("router"), ca: authority.ca });
+
+      const { checks } = await router.query({ kind: "survey", targets: [2] });
+
+      assertEquals(checks, [{ member: 2, result }]);
+    }));
+}

@@ -37,10 +37,11 @@ export function routerRoutes(routing: Routing): Route[] {
       "GET /v1/ca": () => describeApiCa(routing.ha.node),
       "GET /v1/routers": () => routersToJson(routing.ha.node),
       "POST /v1/router/preflight": async () => {
-        const { survey, missing } = await routing.askRouters({ kind: "survey" });
+        const { survey, unreachableTargets, missing } = await routing.surveyRouters();
         return {
           movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,
           unmovable: survey.filter(({ reason }) => reason !== "movable"),
+          unreachable_targets: unreachableTargets,
           missing,
         };
       },

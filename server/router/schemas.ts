@@ -12,7 +12,7 @@ import {
   stringParameter,
 } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
-import { CONNECT_FAILURES, MAX_REPORTED_SERVERS } from "./data_path/connect_failure.ts";
+import { CONNECT_FAILURES, MAX_REPORTED_SERVERS, TARGET_RESULTS } from "./data_path/connect_failure.ts";
 import { MOVE_RISKS_RESPONSE } from "./search/schemas.ts";
 import { SELF_TEST_SCHEMA } from "./self_test/schemas.ts";
 
@@ -29,6 +29,10 @@ const SESSION_ANSWER = v.object({
   clients: v.record(NAME, NAME),
   isTaken: v.boolean(),
   members: v.array(MEMBER_ID_FIELD),
+  checks: v.optional(v.pipe(
+    v.array(v.object({ member: MEMBER_ID_FIELD, result: v.picklist(TARGET_RESULTS) })),
+    v.maxLength(MAX_REPORTED_SERVERS),
+  )),
 });
 
 /** A standalone router's long poll for routes. The response is `RouterUpdate` in router_update.ts. */
@@ -123,6 +127,23 @@ export const CA_RESPONSE = responseSchema("How clients verify this node's API", 
   ),
 });
 
+const UNREACHABLE_TARGET = v.object({
+  target_id: described(UINT, "A standby that a switchover may promote"),
+  other_site: described(v.nullable(v.string()), "The standby's site; null if it is the primary's"),
+  node_id: described(UINT, "The node that runs the router, or that the standalone router follows"),
+  standalone: described(
+    v.nullable(v.object({ caller: v.string(), address: v.string() })),
+    "A standalone router's token name and address; null for the node's own router",
+  ),
+  reason: described(
+    v.picklist(["unknown", ...CONNECT_FAILURES]),
+    "unknown: the router did not try, as in an older release",
+  ),
+  text: v.string(),
+});
+/** A router that has not connected to a standby that a switchover may promote. */
+export type UnreachableTargetJson = JsonOf<typeof UNREACHABLE_TARGET>;
+
 /** What the contracts for draining and resuming share. */
 const DRAIN = {
   access: "operate",
@@ -162,7 +183,8 @@ export const ROUTER_API = {
   "POST /v1/router/preflight": {
     isDryRun: () => true,
     access: "operate",
-    summary: "Check which sessions on all routers would survive a switchover",
+    summary:
+      "Check which sessions on all routers would survive a switchover, and whether the routers reach its targets",
     body: EMPTY_BODY,
     response: responseSchema("Expected effect of a switchover on the primary's sessions", {
       movable: described(UINT, "Sessions that would move to the new primary"),
@@ -173,6 +195,10 @@ export const ROUTER_API = {
           count: UINT,
         }),
       ),
+      unreachable_targets: v.optional(described(
+        v.array(UNREACHABLE_TARGET),
+        "The routers that cannot connect to a possible new primary. They never prevent a switchover",
+      )),
       missing: MISSING,
     }),
   },

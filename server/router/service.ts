@@ -10,7 +10,7 @@ import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
-import { MemberCall } from "../platform/member_call.ts";
+import { MemberCall, type MemberResponses } from "../platform/member_call.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import { postgresCertificatesOf, routerAccessOf } from "../postgres/options.ts";
 import { registerAgentQueries } from "./agent_queries.ts";
@@ -29,10 +29,12 @@ import {
 import { isDelayingStop, mergeProgress } from "./data_path/stop_progress.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import type { Router } from "./router.ts";
+import type { UnreachableTargetJson } from "./schemas.ts";
 import { DatabaseSearch } from "./search/database_search.ts";
 import { type MoveRisks, queryMoveRisks } from "./search/move_risks.ts";
 import type { SelfTestJson } from "./self_test/schemas.ts";
 import { SELF_TEST_INTERVAL_MS } from "./self_test/tester.ts";
+import { listUnreachableTargets, possibleTargets } from "./target_checks.ts";
 
 /** A survey is the dry run of a switchover. Its peer call must outlast the routers' own time limit. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 1000;
@@ -45,6 +47,13 @@ const MAX_CANCEL_LOOKUP_WAIT_MS = 2000;
 export interface DelayingRouters {
   readonly hasOwn: boolean;
   readonly standalone: readonly StandaloneRouterName[];
+}
+
+/** What all routers say to a switchover's dry run. */
+interface RouterSurvey {
+  readonly survey: SessionAnswer["survey"];
+  readonly unreachableTargets: UnreachableTargetJson[];
+  readonly missing: MissingMembersJson;
 }
 
 /** A standby that gets no readers from one router, which cannot connect to it. */
@@ -177,12 +186,23 @@ export class Routing {
   }
 
   /** Asks all routers about their sessions. A node that is known to be down is not waited for. */
-  async askRouters(query: SessionQuery): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
+  async askRouters(query: SessionQuery): Promise<SessionAnswer & MemberResponses<SessionAnswer>> {
     const { node, reports } = this.ha;
     const members = node.members().filter(({ kind }) => kind === "database");
     const question = query.kind === "survey" ? this.#surveyCall : this.#sessionsCall;
     const { answers, missing } = await question.callEach(members, query, (id) => reports.isLost(id));
-    return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };
+    return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), answers, missing };
+  }
+
+  /** A switchover's dry run: which sessions could move, and which routers cannot connect to a possible target. */
+  async surveyRouters(): Promise<RouterSurvey> {
+    const { node, reports } = this.ha;
+    const targets = possibleTargets(this.ha.state(), reports.observations());
+    const { survey, answers, missing } = await this.askRouters({
+      kind: "survey",
+      targets: targets.map(({ id }) => id),
+    });
+    return { survey, unreachableTargets: listUnreachableTargets(targets, answers, node.nameOf), missing };
   }
 
   /** Asks the primary what in its databases could keep sessions from moving to another server. */

@@ -13,6 +13,13 @@ import type { ConfirmFlags } from "../options.ts";
 import type { CtlSession } from "../session.ts";
 
 type RiskPage = ResponseFrom<"GET /v1/router/risks">;
+type Preflight = ResponseFrom<"POST /v1/router/preflight">;
+
+/** Where a switchover would move the primary: to a node, to another site, or else to any standby of its own site. */
+interface Destination {
+  readonly target?: number | null;
+  readonly site?: string;
+}
 
 /**
  * Counts the routers' sessions that would be moved and terminated. Set `keepsUnlogged` if the same primary resumes
@@ -22,8 +29,19 @@ export async function sessionImpactLines(
   { client }: CtlSession,
   { keepsUnlogged } = { keepsUnlogged: false },
 ): Promise<string[]> {
-  const { missing, unmovable, movable } = await client.call("POST /v1/router/preflight");
+  return formatSessions(await client.call("POST /v1/router/preflight"), keepsUnlogged);
+}
 
+/** Like {@linkcode sessionImpactLines}, and names the routers that cannot connect to the new primary. */
+export async function switchoverImpactLines({ client }: CtlSession, { target, site }: Destination): Promise<string[]> {
+  const preflight = await client.call("POST /v1/router/preflight");
+  const unreachable = (preflight.unreachable_targets ?? []).filter(({ target_id, other_site }) =>
+    target ? target_id === target : other_site === (site ?? null)
+  );
+  return [...formatSessions(preflight, false), ...unreachable.map(({ text }) => `${text}.`)];
+}
+
+function formatSessions({ missing, unmovable, movable }: Preflight, keepsUnlogged: boolean): string[] {
   let movedCount = movable;
   let terminatedCount = 0;
   const reasons: string[] = [];

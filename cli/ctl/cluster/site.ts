@@ -10,6 +10,7 @@ import type { Outcome } from "../../framework/command.ts";
 import type { Values } from "../../framework/options.ts";
 import type { CtlSession } from "../session.ts";
 import { submitJob } from "./jobs.ts";
+import { switchoverImpactLines } from "./session_impact.ts";
 import { type SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
 
 /** Checks the site, asks for confirmation, and submits the job. */
@@ -23,7 +24,8 @@ export async function switchToSite(
   const lines = [
     `The primary and the Raft voters will move to site ${site}. ` +
     "Sessions that a router cannot reconnect will be terminated.",
-    ...startTimeLines(body.at_ms),
   ];
+  if (options.dryRun) lines.push(...await switchoverImpactLines(session, { site }));
+  lines.push(...startTimeLines(body.at_ms));
   if (await session.mayProceed(options, lines)) await submitJob(session, body, options);
 }

@@ -14,7 +14,7 @@ import { NODE_TYPE, resolveNodeNames } from "../node_names.ts";
 import type { CtlSession } from "../session.ts";
 import { changePrimary, NEW_PRIMARY_ARGUMENT, newPrimaryTimeoutOption } from "./change_primary.ts";
 import { submitJob } from "./jobs.ts";
-import { moveRiskLines, sessionImpactLines } from "./session_impact.ts";
+import { moveRiskLines, switchoverImpactLines } from "./session_impact.ts";
 import { switchToSite } from "./site.ts";
 import { SCHEDULE_OPTIONS, startTimeLines } from "./start_time.ts";
 
@@ -74,7 +74,7 @@ async function switchOver(
     describeTakeover(session, target, primary?.id),
     "Sessions connected through a router will be moved if possible. All other sessions will be terminated.",
   ];
-  if (options.dryRun) lines.push(...await sessionImpactLines(session));
+  if (options.dryRun) lines.push(...await switchoverImpactLines(session, { target }));
   lines.push(...await moveRiskLines(session, options), ...startTimeLines(atMs));
   const coldLines = atMs === null ? coldCacheLines(members, target) : [];
   if (!await session.mayProceed(options, [...lines, ...coldLines])) return;
@@ -93,7 +93,8 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   about: [
     "The target must be streaming, have little replication lag, and not be tagged nofailover. The routers " +
     "pause their sessions and move them to the new primary; --dry-run counts the sessions that would be " +
-    "terminated. The old primary becomes a standby, or remains the primary if the target cannot be promoted. " +
+    "terminated, and names the routers that cannot connect to the target. " +
+    "The old primary becomes a standby, or remains the primary if the target cannot be promoted. " +
     "The command returns when the new primary accepts connections, which can take minutes with thousands of " +
     "idle sessions.",
     "A scheduled switchover fails if another node has become the primary by then.",

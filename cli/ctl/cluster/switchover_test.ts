@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { WarmingJson } from "../../../server/platform/http/schemas.ts";
+import { ROUTER_API } from "../../../server/router/schemas.ts";
 import { CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
@@ -22,5 +23,28 @@ Deno.test("a switchover warns of a successor that may be cold, and proceeds", as
     });
     const { code, err } = await ctl(["switchover", ...target, "--yes"], node);
     assertEquals([code, err.includes("node2")], [0, warns], name);
+  }
+});
+
+Deno.test("a dry run names the routers that cannot connect to its target, and succeeds", async () => {
+  const unreachable = [[2, null], [3, null], [4, "west"]] as const;
+  const preflight = sampleOf(ROUTER_API["POST /v1/router/preflight"].response, {
+    unreachable_targets: unreachable.map(([id, site]) => ({ target_id: id, other_site: site, text: `blocked-${id}` })),
+  });
+  const cases: [args: string[], named: string[]][] = [
+    [[], ["blocked-2", "blocked-3"]],
+    [["3"], ["blocked-3"]],
+    [["--site", "west"], ["blocked-4"]],
+  ];
+  for (const [args, named] of cases) {
+    const node = fakeRoutes({
+      "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, {}),
+      "POST /v1/dry-run": { nodes: [1] },
+      "POST /v1/router/preflight": preflight,
+    });
+
+    const { code, out } = await ctl(["switchover", ...args, "--dry-run"], node);
+
+    assertEquals([code, [...out.match(/blocked-\d/g) ?? []]], [0, named]);
   }
 });

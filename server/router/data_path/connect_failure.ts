@@ -7,6 +7,9 @@
 export const CONNECT_FAILURES = ["timeout", "connection", "tls", "unresolved"] as const;
 export type ConnectFailure = typeof CONNECT_FAILURES[number];
 
+/** What a switchover's dry run learns of one router and one standby. `unknown`: the router did not try. */
+export const TARGET_RESULTS = ["connected", "unknown", ...CONNECT_FAILURES] as const;
+
 /** Each failure as a clause that can follow a colon. */
 export const CONNECT_FAILURE_TEXTS: Readonly<Record<ConnectFailure, string>> = {
   timeout: "the connection timed out",

@@ -7,6 +7,7 @@
  */
 import { formatHostPort, type HostPort } from "../../../base/mod.ts";
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
+import type { TARGET_RESULTS } from "./connect_failure.ts";
 import type { PasswordProof } from "./scripts/credential.ts";
 import { sumCounts } from "./stats.ts";
 import type { CancelRequest } from "./wire/startup.ts";
@@ -31,6 +32,14 @@ export type LoopQuestion =
 /** The answer to `verifier` if the client's challenge response is wrong, or the role has no password. */
 export const PROOF_REJECTED = "";
 
+/** Whether one router can connect to a standby that a switchover may promote. */
+export interface TargetCheck {
+  readonly member: MemberId;
+  readonly result: typeof TARGET_RESULTS[number];
+  /** Set by the node that has asked a standalone router. */
+  readonly standalone?: { readonly caller: string; readonly host: string };
+}
+
 /** The answer of one or more loops to a {@linkcode SessionQuery}. Only the fields for that query are filled. */
 export interface SessionAnswer {
   /** Counts the primary's sessions by reason: `movable`, or that of a `MoveBlocker`. */
@@ -41,12 +50,14 @@ export interface SessionAnswer {
   readonly isTaken: boolean;
   /** If `isTaken` is false: the servers with TLS passthrough sessions, whose cancel keys no router knows. */
   readonly members: readonly MemberId[];
+  /** For the `targets` of a survey. An older release omits it. */
+  readonly checks?: readonly TargetCheck[] | undefined;
 }
 
 /** A query to a router about its sessions. */
 export type SessionQuery =
-  /** A dry run of a switchover: checks which of the primary's sessions could move. */
-  | { readonly kind: "survey" }
+  /** A dry run of a switchover: checks which of the primary's sessions could move, and tries to connect to the targets. */
+  | { readonly kind: "survey"; readonly targets?: readonly MemberId[] }
   /** Finds the client addresses of some backends, which `backendKeysOf()` identifies. */
   | { readonly kind: "clients"; readonly backends: readonly string[] }
   /** Cancel the statement of the session that has this key. */
@@ -79,6 +90,7 @@ export function mergeSessionAnswers(parts: readonly SessionAnswer[]): SessionAns
     clients: Object.assign({}, ...parts.map(({ clients }) => clients)),
     isTaken: parts.some(({ isTaken }) => isTaken),
     members: [...new Set(parts.flatMap(({ members }) => members))],
+    checks: parts.flatMap(({ checks }) => checks ?? []),
   };
 }
 

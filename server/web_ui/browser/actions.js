@@ -116,7 +116,7 @@ export function switchoverAction(cluster, chosen) {
       return {
         effects: [
           `${successor} takes over from ${nodeName(from)}.`,
-          ...await describeSwitchoverImpact(),
+          ...await describeSwitchoverImpact(to.target),
           ...cold.map(({ name }) =>
             `${name} may have cold caches. If it is promoted now, queries may be slow at first.`
           ),

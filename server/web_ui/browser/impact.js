@@ -3,12 +3,17 @@
  *
  * @module
  */
+/** @import { ResponseFrom } from "./core/types.ts" */
 import { call } from "./core/api.js";
 import { durationText, sizeText } from "./core/format.js";
 
 /** Describes which client sessions would survive a change of primary. */
 export async function describeSessionImpact() {
-  const { movable, unmovable, missing } = await call("POST /v1/router/preflight");
+  return describeSessions(await call("POST /v1/router/preflight"));
+}
+
+/** @param {ResponseFrom<"POST /v1/router/preflight">} preflight */
+function describeSessions({ movable, unmovable, missing }) {
   const endingCount = unmovable.reduce((sum, group) => sum + group.count, 0);
   return [
     `Routed sessions on the primary: ${movable} would move and ${endingCount} would be terminated. ` +
@@ -28,10 +33,15 @@ function readSwitchoverRisks() {
   }));
 }
 
-/** Describes the impact of a switchover: the expected downtime, terminated sessions, and lost unlogged tables. */
-export async function describeSwitchoverImpact() {
-  const [sessions, risks, { history }] = await Promise.all([
-    describeSessionImpact(),
+/**
+ * Describes the impact of a switchover: the expected downtime, terminated sessions, routers that cannot connect to the
+ * new primary, and lost unlogged tables.
+ *
+ * @param {number} [target] The new primary's ID. By default it may be any standby of the primary's site.
+ */
+export async function describeSwitchoverImpact(target) {
+  const [preflight, risks, { history }] = await Promise.all([
+    call("POST /v1/router/preflight"),
     readSwitchoverRisks(),
     call("GET /v1/failover/history"),
   ]);
@@ -41,8 +51,11 @@ export async function describeSwitchoverImpact() {
     downtimeMs === null
       ? "Writes pause briefly, and no commit is lost."
       : `Writes pause (about ${durationText(downtimeMs)} in the last switchover). No commit is lost.`,
-    ...sessions,
+    ...describeSessions(preflight),
   ];
+  for (const { target_id, other_site, text } of preflight.unreachable_targets ?? []) {
+    if (target ? target_id === target : other_site === null) effects.push(`${text}.`);
+  }
   if (risks.next_database !== null) {
     effects.push(
       `${risks.next_database} and all later databases were not checked; see pgraft ctl switchover --dry-run.`,
