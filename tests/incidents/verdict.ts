@@ -3,6 +3,8 @@
  *
  * @module
  */
+import { verdictOf } from "../../cli/ctl/observe/status.ts";
+import type { ClusterJson } from "../../server/status/schemas.ts";
 import type { Impact } from "./incident.ts";
 
 /** What one node's status claimed at a moment, and what was true. */
@@ -31,6 +33,11 @@ const LOGIN_GRACE_MS = 15_000;
 /** Writes are considered to work at a moment if one was acknowledged this recently. */
 const RECENT_WRITE_MS = 1000;
 const SESSION_LOSSES: readonly Impact["sessions"][] = ["none", "standby", "all"];
+
+/** Whether the verdict of `pgraft ctl status` is "Healthy". A warning ends that, as a problem does. */
+export function saysHealthy(status: ClusterJson): boolean {
+  return verdictOf(status) === "Healthy";
+}
 
 /** Returns the false claims of one node. `ackTimesMs` are the times at which clients' writes were acknowledged. */
 export function findFalseClaims(samples: readonly StatusSample[], ackTimesMs: readonly number[]): string[] {

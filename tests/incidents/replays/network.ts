@@ -36,13 +36,7 @@ const APPLICATION_LOGINS = { count: 30, everyMs: 1000 };
 /** Boots an application's host with a standalone router, which first hears from `node` and so follows it. */
 async function addApplicationHost(testbed: Testbed, node: Host): Promise<Host> {
   const host = await testbed.addHost();
-  await Deno.writeTextFile(host.path("/etc/router.token"), await testbed.ctl("token create web --permission route"), {
-    mode: 0o600,
-  });
-  await Deno.copyFile(node.path("/etc/pgraft/ca.crt"), host.path("/etc/router.crt"));
-  const files = "--token-file /etc/router.token --ca-file /etc/router.crt";
-  await host.spawn(`pgraft router --api https://${node.address}:${PORTS.api} ${files} --encrypt-loopback`);
-  await waitFor("the application can log in", () => logInAsApplication(host));
+  await testbed.addRouter(host, node);
   return host;
 }
 

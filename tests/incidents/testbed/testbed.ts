@@ -12,6 +12,7 @@ import { StandDisk } from "../../stand/machine.ts";
 import { StandNetwork } from "../../stand/network.ts";
 import { Host } from "./host.ts";
 import { buildImage } from "./image.ts";
+import { queryThrough, type Router, spawnRouter } from "./router.ts";
 
 const NETWORK = "192.168.10";
 const IPV6_NETWORK = "fd00::";
@@ -40,6 +41,7 @@ export class Testbed implements AsyncDisposable {
   readonly hosts: Host[] = [];
   /** The hosts that belong to the cluster. A replay that removes or replaces a node updates this. */
   readonly nodes = new Set<Host>();
+  readonly standaloneRouters: Router[] = [];
   readonly network = new StandNetwork(HOST_IDS, NETWORK);
   /** The name server's IPv4 and IPv6 addresses for each name. The clients do not depend on it. */
   readonly dnsRecords = new Map<string, readonly string[]>();
@@ -115,6 +117,14 @@ export class Testbed implements AsyncDisposable {
     }
     await this.#options.prepare?.(host);
     return host;
+  }
+
+  /** Starts a standalone router on a host, with its first routes from `node`, and waits until a client can log in. */
+  async addRouter(host: Host, node: Host): Promise<Router> {
+    const router = await spawnRouter(host, node, this.standaloneRouters);
+    await waitFor(`a client can log in through ${router.name}`, () => queryThrough(router, "select 1"));
+    this.standaloneRouters.push(router);
+    return router;
   }
 
   /** Runs `pgraft init` on a host, and returns its output. The hosts share this machine's memory. */

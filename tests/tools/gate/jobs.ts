@@ -63,6 +63,7 @@ const SOAK = [
   "cluster/stand/faults_planted",
   "fuzz/operators",
   "fuzz/protocols",
+  "health/false-alarms",
 ];
 
 /** These run alone, because they saturate the CPUs on purpose, or need most of them. */
@@ -100,7 +101,7 @@ export function lockOf(job: GateJob): Demand["lock"] {
 
 export function priorityOf(job: GateJob): Demand["priority"] {
   const { work } = job;
-  if (matches(job, "incidents")) return "normal";
+  if (matches(job, "incidents") || matches(job, "health")) return "normal";
   if (work.kind === "program") return job.postgres === null ? null : "raised";
   if (work.tests.kind !== "cluster") return null;
   return work.tests.files.some(startsNormalPriorityNodes) ? "normal" : "raised";
@@ -142,6 +143,12 @@ function incidentJob(id: string): GateJob {
   return { name: `incidents/${id}`, work, postgres: POSTGRES.image, expectedSeconds: DEFAULT_SECONDS };
 }
 
+/** A program of `tests/health`. It runs on the incidents' testbed. */
+function healthJob(name: string, path: string, args: readonly string[], minutes: number): GateJob {
+  const work: Work = { kind: "program", args: ["run", "-A", path, ...args], seedFlag: null, entries: [path] };
+  return { name: `health/${name}`, work, postgres: POSTGRES.image, expectedSeconds: minutes * 60 };
+}
+
 function shards(count: number, create: (shard: number) => GateJob): GateJob[] {
   return Array.from({ length: count }, (_, index) => create(index + 1));
 }
@@ -153,6 +160,7 @@ export async function discoverJobs(): Promise<GateJob[]> {
     task("check", "check", await listFiles("tests/tools/architecture", ".ts")),
     ...tests.flatMap(testJobs),
     ...ALL_INCIDENTS.map(({ id }) => incidentJob(id)),
+    healthJob("false-alarms", "tests/health/false_alarms.ts", ["--minutes=60"], 64),
     simulation("fixed", "--ci"),
     simulation("search", "--search"),
     ...shards(2, (shard) => simulation(`raft/${shard}`, "--seeds=1500", "--from")),

@@ -1,0 +1,63 @@
+import { assertEquals } from "@std/assert";
+import type { SymptomJson } from "../../server/status/finding_schemas.ts";
+import { findFailedProbes, findRouterAlarms, timeUntilNotHealthyMs } from "./figures.ts";
+import type { NodeSample } from "./monitor.ts";
+
+function sample(second: number, rest: Partial<NodeSample>): NodeSample {
+  return { atMs: second * 1000, node: "node1", hasQuorum: true, isHealthy: false, findings: [], ...rest };
+}
+
+function finding(code: string, severity = "warning", member = "node2"): SymptomJson {
+  return { code, severity, member } as SymptomJson;
+}
+
+Deno.test("only the findings of failed self-tests count as router alarms", () => {
+  const cases = [
+    { found: finding("router_failing", "problem"), alarms: 1 },
+    { found: finding("router_intermittent"), alarms: 1 },
+    { found: finding("standalone_router_failing"), alarms: 1 },
+    { found: finding("standalone_router_failing", "notice"), alarms: 0 },
+    { found: finding("router_delay"), alarms: 0 },
+    { found: finding("node_unreachable", "problem"), alarms: 0 },
+  ];
+  for (const { found, alarms } of cases) {
+    assertEquals(findRouterAlarms([sample(0, { findings: [found] })]).length, alarms, found.code);
+  }
+});
+
+Deno.test("a router alarm counts once while it lasts, and again when it returns", () => {
+  const findings = [finding("router_failing")];
+  const statuses = [0, 1, 2, 3, 4, 30].flatMap((second) =>
+    ["a", "b"].map((node) => sample(second, { node, findings }))
+  );
+
+  assertEquals(findRouterAlarms(statuses).length, 2);
+});
+
+Deno.test("a failed probe is excused only while its own router is absent", () => {
+  const probes = [
+    { router: "node1", atMs: 5, isReady: false },
+    { router: "node1", atMs: 11, isReady: false },
+    { router: "node2", atMs: 5, isReady: false },
+    { router: "node2", atMs: 6, isReady: true },
+  ];
+
+  const failed = findFailedProbes(probes, [{ router: "node1", fromMs: 0, untilMs: 10 }]);
+
+  assertEquals(failed, probes.slice(1, 3));
+});
+
+Deno.test("the detection time ends when the last node has stopped saying Healthy permanently", () => {
+  const cases = [
+    { first: "HH---", second: "HHH--", expectedMs: 2000 },
+    { first: "H--H-", second: "H----", expectedMs: 3000 },
+    { first: "-----", second: "-----", expectedMs: 0 },
+    { first: "H----", second: "H---H", expectedMs: null },
+  ];
+  for (const { expectedMs, ...verdicts } of cases) {
+    const statuses = Object.entries(verdicts).flatMap(([node, marks]) =>
+      Array.from(marks, (mark, second) => sample(second, { node, isHealthy: mark === "H" }))
+    );
+    assertEquals(timeUntilNotHealthyMs(statuses, 1000), expectedMs, JSON.stringify(verdicts));
+  }
+});
