@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { pause, Scope, systemClock } from "../../base/mod.ts";
+import { pause, probePort, Scope, systemClock } from "../../base/mod.ts";
 import { type ClusterJson, type HistoryRecordJson, isNodeUnreachable } from "../../server/status/schemas.ts";
 import { print } from "../kits/base/print.ts";
 import {
@@ -14,13 +14,22 @@ import {
   WireError,
 } from "../kits/postgres/mod.ts";
 import type { Impact } from "./incident.ts";
-import type { Host } from "./testbed/host.ts";
+import { type Host, PORTS } from "./testbed/host.ts";
+import { queryThrough, type Router, routerOf } from "./testbed/router.ts";
 import { type Testbed, waitFor } from "./testbed/testbed.ts";
-import { findFalseClaims, isHealthyDespite, type LoginSample, type StatusSample } from "./verdict.ts";
+import {
+  contradictsHealthy,
+  findFalseClaims,
+  isHealthyDespite,
+  type LoginSample,
+  saysHealthy,
+  type StatusSample,
+} from "./verdict.ts";
 
 const WRITERS = 3;
 const WRITE_INTERVAL_MS = 150;
 const SAMPLE_INTERVAL_MS = 1000;
+const CONNECT_TIMEOUT_MS = 3000;
 const DISK_FULL = "53100";
 
 /** Selects the ledger's rows as one value, for {@linkcode assertNoRowLost}. */
@@ -77,6 +86,45 @@ async function claimAboutWrites(testbed: Testbed, host: Host, status: ClusterJso
   return { isWritable: service.writable, spareNodes: service.spare_nodes, text: service.text };
 }
 
+/** Logs in through a node's router. Returns the SQLSTATE of a failure, which may be empty, or null after a success. */
+async function tryNodeRouter({ host }: Router): Promise<string | null> {
+  try {
+    using session = await connectPostgres({ place: host.router, timeoutMs: CONNECT_TIMEOUT_MS });
+    return session.parameters.get("in_hot_standby") === "on" ? "" : null;
+  } catch (error) {
+    if (!(error instanceof WireError)) throw error;
+    return error.code;
+  }
+}
+
+/** Like {@linkcode tryNodeRouter}, with a client that accepts the certificate that a standalone router generates. */
+function tryStandaloneRouter(router: Router): Promise<string | null> {
+  // A socket's error has a code too, but no severity.
+  const sqlStateOf = (error: Error): string => "severity" in error && "code" in error ? String(error.code) : "";
+  return queryThrough(router, "select pg_is_in_recovery()").then((value) => value === "true" ? "" : null, sqlStateOf);
+}
+
+/** Whether a router's process runs, and can talk to the cluster. The status is not asked, because it is on trial. */
+async function isInContact({ nodes }: Testbed, { host, name }: Router, isStandalone: boolean): Promise<boolean> {
+  if (!isStandalone) return nodes.has(host) && await host.status() !== null;
+  if (!host.isRunning || host.processes(new RegExp(` router .*/${name}\\.token`)).length === 0) return false;
+  const connect = (node: Host): Promise<string> =>
+    host.sh(`timeout 1 bash -c ': </dev/tcp/${node.address}/${PORTS.api}'`);
+  return await Promise.any(Array.from(nodes, connect)).then(() => true, () => false);
+}
+
+/** Tries to log in through a router. Returns whether that has failed in a way that "Healthy" excludes. */
+async function hasLoginFailed(testbed: Testbed, router: Router): Promise<boolean> {
+  const isStandalone = testbed.standaloneRouters.includes(router);
+  const code = await (isStandalone ? tryStandaloneRouter(router) : tryNodeRouter(router));
+  if (code === null) return false;
+
+  const address = { host: router.host.address, port: router.ports.readWrite };
+  const { kind } = await probePort(address, AbortSignal.timeout(CONNECT_TIMEOUT_MS));
+  const isHostReachable = kind !== "unknown";
+  return contradictsHealthy({ code, isHostReachable, isInContact: await isInContact(testbed, router, isStandalone) });
+}
+
 /** Watches an incident as users would: it logs in, writes and idles through every router, and reads the status. */
 export class Observer implements AsyncDisposable {
   /** The addresses that the writers try. A replay may change them. */
@@ -87,7 +135,7 @@ export class Observer implements AsyncDisposable {
   readonly #scope = new Scope();
   readonly #idleSessions = new Map<Host, WireConnection>();
   readonly #samples = new Map<Host, StatusSample[]>();
-  readonly #logins = new Map<Host, LoginSample[]>();
+  readonly #logins = new Map<Router, LoginSample[]>();
   #baseline = { epoch: 0, clones: 0 };
 
   constructor(testbed: Testbed, primary: Host) {
@@ -102,8 +150,9 @@ export class Observer implements AsyncDisposable {
     for (const host of this.#testbed.nodes) {
       this.#idleSessions.set(host, await connectPostgres({ place: host.router }));
       this.#scope.spawn((signal) => this.#sampleStatus(host, signal));
-      this.#scope.spawn((signal) => this.#sampleLogins(host, signal));
+      this.#scope.spawn((signal) => this.#sampleLogins(routerOf(host), signal));
     }
+    this.#scope.spawn((signal) => this.#watchStandaloneRouters(signal));
     const [latest] = await this.#testbed.history();
     this.#baseline = { epoch: latest?.epoch ?? 0, clones: this.#countClones() };
   }
@@ -177,7 +226,7 @@ export class Observer implements AsyncDisposable {
         ? await claimAboutWrites(this.#testbed, host, status)
         : null;
       const receivers = this.#testbed.hosts.filter((one) => one.isRunning && one.processes(/walreceiver/).length > 0);
-      const isHealthy = status?.findings.every(({ severity }) => severity !== "problem") ?? false;
+      const isHealthy = status !== null && saysHealthy(status);
       samples.push({ atMs: performance.now(), claim, receivers: receivers.length, isHealthy });
 
       const summary = status ? `${status.service?.text} [${status.findings.map(({ code }) => code)}]` : "no response";
@@ -188,15 +237,21 @@ export class Observer implements AsyncDisposable {
     }
   }
 
-  async #sampleLogins(host: Host, signal: AbortSignal): Promise<void> {
+  /** A replay may start such a router at any time. */
+  async #watchStandaloneRouters(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+      const added = this.#testbed.standaloneRouters.filter((router) => !this.#logins.has(router));
+      for (const router of added) this.#scope.spawn(() => this.#sampleLogins(router, signal));
+      await pause(systemClock(), SAMPLE_INTERVAL_MS, signal);
+    }
+  }
+
+  async #sampleLogins(router: Router, signal: AbortSignal): Promise<void> {
     const logins: LoginSample[] = [];
-    this.#logins.set(host, logins);
+    this.#logins.set(router, logins);
     while (!signal.aborted) {
       const atMs = performance.now();
-      const session = await connectToWritable([host.router]);
-      session?.[Symbol.dispose]();
-      const hasFailed = session === null && this.#testbed.nodes.has(host) && await host.status() !== null;
-      logins.push({ atMs, hasFailed });
+      logins.push({ atMs, hasFailed: await hasLoginFailed(this.#testbed, router) });
       await pause(systemClock(), SAMPLE_INTERVAL_MS, signal);
     }
   }

@@ -14,7 +14,7 @@ export interface StatusSample {
   readonly claim: { readonly isWritable: boolean; readonly spareNodes: number; readonly text: string } | null;
   /** How many running hosts had a WAL receiver. */
   readonly receivers: number;
-  /** Whether `pgraft ctl health` would have said "Healthy". */
+  /** Whether `pgraft ctl status` would have said "Healthy". */
   readonly isHealthy: boolean;
 }
 
@@ -22,8 +22,18 @@ export interface StatusSample {
 export interface LoginSample {
   /** When the attempt began. */
   readonly atMs: number;
-  /** Whether it failed although the router's node was up and reachable. */
+  /** Whether it failed in a way that "Healthy" excludes. See {@linkcode contradictsHealthy}. */
   readonly hasFailed: boolean;
+}
+
+/** What is known about a login that did not reach the primary. */
+export interface LoginFailure {
+  /** The SQLSTATE; empty if there was none, as after a timeout. */
+  readonly code: string;
+  /** Whether the router's host answered a TCP connection of the client, if only by refusing it. */
+  readonly isHostReachable: boolean;
+  /** Whether the router's node was running, or the standalone router was and could connect to a node's API. */
+  readonly isInContact: boolean;
 }
 
 /** The status is based on periodic checks, so it counts as false only if it is wrong for this long. */
@@ -32,11 +42,24 @@ const STATUS_GRACE_MS = 10_000;
 const LOGIN_GRACE_MS = 15_000;
 /** Writes are considered to work at a moment if one was acknowledged this recently. */
 const RECENT_WRITE_MS = 1000;
+/**
+ * The SQLSTATEs of the user's own doing: a password or a pg_hba rule (class 28), a privilege, a database that is missing
+ * or allows no connections, and a trigger's exception (class P0).
+ */
+const USERS_ERRORS = /^(?:28...|42501|3D000|55000|P0...)$/;
 const SESSION_LOSSES: readonly Impact["sessions"][] = ["none", "standby", "all"];
 
 /** Whether the verdict of `pgraft ctl status` is "Healthy". A warning ends that, as a problem does. */
 export function saysHealthy(status: ClusterJson): boolean {
   return verdictOf(status) === "Healthy";
+}
+
+/**
+ * Whether a failed login contradicts the definition of "Healthy" in the guarantees. That says nothing about the network
+ * between a client and its router, about what the user's rules refuse, or about a router that has lost contact.
+ */
+export function contradictsHealthy({ code, isHostReachable, isInContact }: LoginFailure): boolean {
+  return isHostReachable && isInContact && !USERS_ERRORS.test(code);
 }
 
 /** Returns the false claims of one node. `ackTimesMs` are the times at which clients' writes were acknowledged. */

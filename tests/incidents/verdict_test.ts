@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import {
+  contradictsHealthy,
   findExcessImpact,
   findFalseClaims,
   isHealthyDespite,
@@ -43,6 +44,28 @@ Deno.test("a healthy status is false once the logins through a router have faile
     ));
     const logins = everySecond(30).map((atMs) => ({ atMs, hasFailed: fails(atMs / 1000) }));
     assertEquals(isHealthyDespite(samples, logins), isFalse, `case ${index}`);
+  }
+});
+
+Deno.test("a failed login contradicts a healthy status unless the definition leaves its cause out", () => {
+  const cases = [
+    { what: "a timeout", contradicts: true },
+    { what: "an unreachable primary", code: "08006", contradicts: true },
+    { what: "no quorum", code: "57P03", contradicts: true },
+    { what: "too many connections", code: "53300", contradicts: true },
+    { what: "a wrong password", code: "28P01", contradicts: false },
+    { what: "a pg_hba rule", code: "28000", contradicts: false },
+    { what: "a revoked CONNECT", code: "42501", contradicts: false },
+    { what: "a login trigger", code: "P0001", contradicts: false },
+    { what: "the client's network", isHostReachable: false, contradicts: false },
+    { what: "a router out of contact", code: "57P03", isInContact: false, contradicts: false },
+  ];
+  for (const { what, contradicts, ...failure } of cases) {
+    assertEquals(
+      contradictsHealthy({ code: "", isHostReachable: true, isInContact: true, ...failure }),
+      contradicts,
+      what,
+    );
   }
 });
 
