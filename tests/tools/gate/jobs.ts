@@ -160,6 +160,8 @@ export async function discoverJobs(): Promise<GateJob[]> {
     task("check", "check", await listFiles("tests/tools/architecture", ".ts")),
     ...tests.flatMap(testJobs),
     ...ALL_INCIDENTS.map(({ id }) => incidentJob(id)),
+    healthJob("detection", "tests/health/detection.ts", [], 8),
+    healthJob("packet-loss", "tests/health/packet_loss.ts", [], 3),
     healthJob("false-alarms", "tests/health/false_alarms.ts", ["--minutes=60"], 64),
     simulation("fixed", "--ci"),
     simulation("search", "--search"),
