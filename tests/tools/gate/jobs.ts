@@ -80,6 +80,7 @@ const EXCLUSIVE = [
 
 const DEFAULT_SECONDS = 120;
 const MUTATION_SHARDS = 8;
+const MATRIX_SHARDS = 6;
 
 /** Whether `name` is the job's name or that of one of its folders. */
 export function matches(job: { readonly name: string }, name: string): boolean {
@@ -160,6 +161,10 @@ export async function discoverJobs(): Promise<GateJob[]> {
     task("check", "check", await listFiles("tests/tools/architecture", ".ts")),
     ...tests.flatMap(testJobs),
     ...ALL_INCIDENTS.map(({ id }) => incidentJob(id)),
+    ...shards(
+      MATRIX_SHARDS,
+      (shard) => healthJob(`matrix/${shard}`, "tests/health/matrix/main.ts", [`--shard=${shard}/${MATRIX_SHARDS}`], 15),
+    ),
     healthJob("detection", "tests/health/detection.ts", [], 8),
     healthJob("packet-loss", "tests/health/packet_loss.ts", [], 3),
     healthJob("false-alarms", "tests/health/false_alarms.ts", ["--minutes=60"], 64),

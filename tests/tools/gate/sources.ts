@@ -11,6 +11,7 @@ import { createHash } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { nullIfMissing } from "../../../base/mod.ts";
+import { MATRIX_RESULTS_FILE } from "../../health/matrix/results.ts";
 import { RESULTS_FILE } from "../../incidents/results.ts";
 import { runTool } from "../../kits/programs.ts";
 import type { GateJob } from "./jobs.ts";
@@ -48,7 +49,7 @@ export async function readWorkingTree(root: string): Promise<Map<string, string>
   const listing = await runTool(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], { cwd: root });
   const files = new Map<string, string>();
   for (const path of listing.split("\0")) {
-    if (["", RECORD_FILE, RESULTS_FILE].includes(path)) continue;
+    if (["", RECORD_FILE, RESULTS_FILE, MATRIX_RESULTS_FILE].includes(path)) continue;
     const content = await nullIfMissing(readFile(join(root, path), "latin1"));
     if (content !== null) files.set(path, content);
   }
