@@ -11,6 +11,7 @@ export const RAMD_HELP = `Run a node like pgraft serve, with ramd's options and 
 
 Usage:
   ramd [start] [options] [SETTING...]
+  ramd stop [options] [SETTING...]    Stop the node and its PostgreSQL
 
 Options:
   -c, --config FILE      Configuration file; defaults to ${DEFAULT_CONFIG_FILE}
@@ -39,7 +40,7 @@ const FLAG_ALIASES: ReadonlyMap<string, string> = new Map([
 
 /** ramd's command line. A null field was not given, and falls back to the file or to a default. */
 interface RamdFlags {
-  action: "run" | "check" | "help" | "version";
+  action: "run" | "stop" | "check" | "help" | "version";
   configFile: string | null;
   pidFile: string | null;
   daemonize: boolean | null;
@@ -67,8 +68,9 @@ function requireFile(flag: string, value: string | null): string {
 /** Separates ramd's own flags from the node's settings. Of conflicting flags, the last one wins. */
 export function parseRamdFlags(args: readonly string[]): RamdFlags {
   const flags: RamdFlags = { action: "run", configFile: null, pidFile: null, daemonize: null, settings: [] };
-  // `ramd start` is the same as `ramd`. In any later position, the word may be the value of a setting.
-  const options = args[0] === "start" ? args.slice(1) : args;
+  // `ramd start` is the same as `ramd`. In any later position, such a word may be the value of a setting.
+  const options = args[0] === "start" || args[0] === "stop" ? args.slice(1) : args;
+  if (args[0] === "stop") flags.action = "stop";
   for (const token of splitArguments(options, takesValue)) {
     if (token.flag === null) {
       flags.settings.push(formatArgument(token));

@@ -10,3 +10,9 @@ Deno.test("ramd start is the same as ramd", () => {
 Deno.test("ramd keeps the word start where it is the value of a setting", () => {
   assertEquals(parseRamdFlags(["--node-name", "start"]).settings, ["--node-name", "start"]);
 });
+
+Deno.test("ramd stop takes the options of ramd start", () => {
+  const args = ["-c", "ramd.conf", "--node-name", "stop"];
+
+  assertEquals(parseRamdFlags(["stop", ...args]), { ...parseRamdFlags(args), action: "stop" });
+});

@@ -1,4 +1,4 @@
-import { assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { MACHINES_NEED, withMachines } from "../kits/docs/machines.ts";
 import { canMakeNetworks } from "../kits/nodes/mod.ts";
@@ -17,7 +17,7 @@ max_replication_slots = 10`;
 
 Deno.test(`ramd finds /etc/ramd.conf, and prints the command that completes it (${MACHINES_NEED})`, {
   ignore: !canMakeNetworks(),
-}, () =>
+}, (t) =>
   withMachines(async ({ add }) => {
     const machine = await add("10.0.0.1");
     await machine.run(`echo '${FILE}' > /etc/ramd.conf
@@ -26,4 +26,23 @@ Deno.test(`ramd finds /etc/ramd.conf, and prints the command that completes it (
     await machine.run(`${present(/sudo ramd start .*/.exec(output), output)[0]} > /run/pgraft.log 2>&1 &`);
     await machine.retry("grep -E 'accepting_connections|error' /run/pgraft.log");
     assertMatch(await machine.run("pgraft --program-name=ramctrl status"), /primary/);
+
+    await t.step("a local client can log in with a password", async () => {
+      const password = await machine.retry("pgraft --program-name=ramctrl database user create shop 2> /dev/null");
+
+      const user = await machine.run(`PGPASSWORD='${password}' psql -h 127.0.0.1 -U shop postgres -Atc 'select user'`);
+
+      assertEquals(user, "shop");
+    });
+
+    await t.step("an unknown subcommand gets no recommendation", async () => {
+      assertNotMatch(await machine.run("! sudo ramd halt"), /ramd halt/);
+    });
+
+    await t.step("ramd stop stops the node and PostgreSQL", async () => {
+      await machine.run("sudo ramd stop");
+
+      await machine.run("! pg_isready -h 127.0.0.1");
+      await machine.run("! pgraft --program-name=ramctrl leader");
+    });
   }));
