@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { Instance } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
@@ -31,7 +32,7 @@ export function catalogRoutes(ha: Ha, watch: ExtensionWatch): Route[] {
   const extensions = new MemberCall(
     node,
     "extensions",
-    (database: string) => inDatabase(ha.requireQueryable(), database, queryExtensions),
+    (database: string) => inDatabase(requireRunning(ha), database, queryExtensions),
     { timeoutMs: QUERY_TIMEOUT_MS },
   );
   const dropPreviews = new MemberCall(
@@ -107,7 +108,10 @@ export function catalogRoutes(ha: Ha, watch: ExtensionWatch): Route[] {
       return { extensions: listed, missing: inventory.missing };
     },
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
-      const plan = planExtension(await collectExtensions(call, body.database), body, ha.node.nameOf);
+      const inventory = await collectExtensions(call, body.database);
+      // A read replica is never promoted, so it need not respond. If it lacks the files, its status says so later.
+      const missing = inventory.missing.filter(({ node_id }) => !ha.state().members.get(node_id)?.isReplica);
+      const plan = planExtension({ ...inventory, missing }, body, ha.node.nameOf);
       if (isDryRun) return plan;
       if (plan.nodes_to_restart.length > 0) {
         const libraries = plan.required_libraries.join(", ");
@@ -132,6 +136,13 @@ export function catalogRoutes(ha: Ha, watch: ExtensionWatch): Route[] {
       return { name: drop.name, effects };
     },
   });
+}
+
+/** Returns the instance for a query. Without a server, as during a clone, a connection would fail with `ENOENT`. */
+function requireRunning(ha: Ha): Instance {
+  const instance = ha.requireQueryable();
+  if (instance.processes.isOccupied()) return instance;
+  throw new Problem("conflict", "PostgreSQL is not running; see pgraft ctl status");
 }
 
 function isValidName(name: string): boolean {
