@@ -116,8 +116,7 @@ export function clientReport(screen: DemoScreen): string {
   const lastEvent = screen.events.at(-1);
   if (!lastEvent) return `${summary}.`;
 
-  const sentence = eventLine(lastEvent).replace(/^./, (letter) => letter.toUpperCase());
-  return `${summary}. ${sentence}.`;
+  return `${summary}. Most recently, ${eventLine(lastEvent)}.`;
 }
 
 export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {

@@ -28,6 +28,12 @@ Deno.test("the whole page is under 150 KB", () => {
   assert(size < MAX_PAGE_BYTES, `${size} bytes`);
 });
 
+Deno.test("the web UI never capitalizes a text, which may begin with the name of a host or a table", () => {
+  const code = [...PAGE_FILES.values()].join("\n");
+
+  assertEquals(code.match(/to(?:Locale)?UpperCase|text-transform|first-letter/g), null);
+});
+
 Deno.test("browserOrigins() lets nothing into the policy that is not a plain address", () => {
   assertEquals(
     browserOrigins("https", [

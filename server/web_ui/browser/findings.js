@@ -7,7 +7,7 @@
 import { commandBox, factList, panel, quiet } from "./core/components.js";
 import { actionButton } from "./core/dialog.js";
 import { h, tag } from "./core/dom.js";
-import { ageText, asSentence, byId, capitalized, countText, nodeName, timeText } from "./core/format.js";
+import { ageText, asSentence, byId, countText, nodeName, timeText } from "./core/format.js";
 import { nodeNowMs } from "./core/state.js";
 import { maintenanceAction, pauseAction, restartAction } from "./actions.js";
 import { replaceAction } from "./join.js";
@@ -21,7 +21,7 @@ export function isInContainers({ members }) {
   return members.every(({ deployment }) => deployment === "container" || deployment === "kubernetes");
 }
 
-const URGENCIES = { problem: "Problem", warning: "Warning", notice: "Active" };
+const URGENCIES = { problem: "Problem", warning: "Warning", notice: "Notice" };
 
 /**
  * Says where to run a finding's command, judging by the program that it invokes.
@@ -98,8 +98,8 @@ function findingCard(overview, finding) {
   return h(
     `li.finding.${severity}`,
     { key: `${code} ${id}`, "data-code": code },
-    tag("h3", capitalized(title)),
-    tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${urgency} since ${time}, for ${age}`),
+    tag("h3", `${urgency}: ${title}`),
+    tag("small", code === "failover" ? `At ${time}, ${age} ago` : `Active since ${time}, for ${age}`),
     tag("p", asSentence(text)),
     severity !== "notice" && [tag("small", `Run ${whereToRun(overview, finding)}:`), commandBox(command)],
     help && tag("div.row", help),

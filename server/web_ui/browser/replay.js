@@ -9,7 +9,7 @@
 import { requestTo } from "./core/api.js";
 import { panel, quiet, withResponse } from "./core/components.js";
 import { h, tag } from "./core/dom.js";
-import { asSentence, byId, capitalized, countText, durationText, nodeName, sizeText, timeText } from "./core/format.js";
+import { asSentence, byId, countText, durationText, nodeName, sizeText, timeText } from "./core/format.js";
 import { state, update } from "./core/state.js";
 import { clusterDiagram } from "./diagram.js";
 import { changeTitle, PHASE_LABELS, PHASES } from "./timeline.js";
@@ -122,7 +122,7 @@ function stepExplanations(record) {
     asSentence(detail),
     `The nodes stop streaming and report their WAL positions${ends && `: ${ends}`}. ${risk}`,
     to
-      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(selection_reason))}`
+      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(selection_reason)}`
       : "No new primary was selected.",
     "The new primary waits for any synchronous standbys to confirm a test commit, so that clients never read data that another failover could lose.",
     `The routers connect clients to the new primary.${tails.join("")}`,

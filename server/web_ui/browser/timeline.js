@@ -5,7 +5,7 @@
  */
 /** @import { HistoryRecordJson } from "./core/types.ts" */
 import { h, tag } from "./core/dom.js";
-import { capitalized, durationText, nodeName, timeText } from "./core/format.js";
+import { durationText, nodeName, timeText } from "./core/format.js";
 
 /**
  * The phases in order. In "compare", members stop streaming and report where their WAL ends. In "verify", the new primary
@@ -28,13 +28,21 @@ const PHASE_DESCRIPTIONS = {
   open: "accept clients",
 };
 
+const CHANGE_NAMES = {
+  bootstrap: "Bootstrap",
+  failover: "Failover",
+  switchover: "Switchover",
+  forced: "Forced failover",
+  restart: "Restart",
+};
+
 /**
  * Returns a title such as "Failover from a to b". A node ID of 0 means that there is no such primary.
  *
  * @param {HistoryRecordJson} record
  */
 export function changeTitle({ kind, from, to }) {
-  const what = kind === "forced" ? "Forced failover" : capitalized(kind);
+  const what = CHANGE_NAMES[kind];
   if (from === 0 || from === to) return `${what} on ${nodeName(to)}`;
   if (!to) return `${what} from ${nodeName(from)}`;
   return `${what} from ${nodeName(from)} to ${nodeName(to)}`;

@@ -7,7 +7,7 @@
 import { call, requestTo } from "./core/api.js";
 import { dataTable, factList, panel, warningText, withResponse } from "./core/components.js";
 import { actionButton } from "./core/dialog.js";
-import { capitalized, durationText, shellQuote, timeText } from "./core/format.js";
+import { durationText, shellQuote, timeText } from "./core/format.js";
 import { describeSessionImpact } from "./impact.js";
 
 /**
@@ -66,9 +66,10 @@ function endUpgradeAction(subcommand) {
   const effect = subcommand === "cancel"
     ? "The cluster stays on the old version, and no commit is lost."
     : "All nodes switch to the new version and delete the old data files. After that, rollback requires restoring a backup.";
+  const title = subcommand === "cancel" ? "Cancel the upgrade" : "Finish the upgrade";
   return {
-    title: `${capitalized(subcommand)} the upgrade`,
-    verb: `${capitalized(subcommand)} the upgrade`,
+    title,
+    verb: title,
     permission: "administer",
     command: () => `pgraft ctl upgrade ${subcommand}`,
     plan: () => ({ effects: [effect], run: () => call(`POST /v1/upgrade/${subcommand}`).then(() => effect) }),

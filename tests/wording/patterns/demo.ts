@@ -7,7 +7,7 @@ export const DEMO = {
   keys: "Keys: k kill primary, f freeze primary, t thaw, b bring back killed nodes, s switch over, q quit",
   killButton: "Kill the primary",
   killed: /^ {2}node\d was killed: T without writes; node\d is now the primary$/,
-  killedInWebUi: /none lost\. Node\d was killed: [\d.]+ s without writes; node\d is now the primary/,
+  killedInWebUi: /none lost\. Most recently, node\d was killed: [\d.]+ s without writes; node\d is now the primary/,
   noRowsLost: /N rows .*, none lost$/,
   nothingFrozen: /^No node is frozen$/,
   openWebUi: "Open the web UI in a browser for the same controls:",

@@ -51,7 +51,7 @@ export const WEB_UI = {
     /^The cluster state is unknown: 1 of 3 nodes are reachable and a quorum requires 2; node\d, node\d are unreachable\.$/,
   nodeLossTolerated: "Survives the loss of one node.",
   openStep: "Open",
-  overviewAfterFailover: /[1-9] clients?[^]*lag[^]*is unreachable[^]*There was a failover/,
+  overviewAfterFailover: /[1-9] clients?[^]*lag[^]*is unreachable[^]*there was a failover/,
   parameterAudited: /shared_buffers = 48MB[^]*Audit log[^]*token_file[^]*POST \/v1\/config/,
   parameterNeedsRestart: /shared_buffers = 48MB[^]*after a restart/,
   parameterRefused: /Preflight check failed. PostgreSQL rejected the configuration/,

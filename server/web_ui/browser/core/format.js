@@ -84,15 +84,6 @@ export function countText(count, noun) {
 }
 
 /**
- * Capitalizes a text, unless it begins with "pgraft" or an identifier such as `work_mem`.
- *
- * @param {string} text
- */
-export function capitalized(text) {
-  return text.replace(/^(?!pgraft|\w+_)./, (letter) => letter.toUpperCase());
-}
-
-/**
  * Adds the final period that the server's messages lack.
  *
  * @param {string} text
