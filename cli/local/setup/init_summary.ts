@@ -18,7 +18,7 @@ import { formatNextSteps } from "./next_steps.ts";
 const REPLACEMENT_NOTE = "Replacing a node invalidates the cluster secret, unless you supplied your own. " +
   "Running nodes need no action. Start this node before you create another join token";
 
-/** Prints what was written, how PostgreSQL will be tuned for this machine, and the next steps. */
+/** Prints what was written, the locale, how PostgreSQL will be tuned for this machine, and the next steps. */
 export async function printInitSummary(
   io: Io,
   node: InitializedNode,
@@ -26,6 +26,8 @@ export async function printInitSummary(
 ): Promise<void> {
   const { config } = node;
   const sections = [formatWrittenFiles(node)];
+  const isFirstNode = node.tokens.length > 0;
+  if (isFirstNode && config.postgresql.managed && !config.cluster.adopt) sections.push(formatLocale(node));
   const willBeTuned = config.postgresql.tune && !config.cluster.adopt;
   if (willBeTuned) {
     const { measureMachine } = await import("../../../server/postgres/tuning.ts");
@@ -52,6 +54,15 @@ function formatFailureDomain(config: NodeConfig): string {
   if (zone) parts.push(`zone ${zone}`);
   if (site) parts.push(`site ${site}`);
   return parts.length === 0 ? "" : `, in ${parts.join(" of ")}`;
+}
+
+function formatLocale({ config, configFile }: InitializedNode): string {
+  const { initdbLocale, initdbOptions } = config.postgresql;
+  const locale = initdbLocale ?? "C.UTF-8 (or C, if that is unavailable)";
+  // Nearly all of the allowed options override a part of the locale.
+  const options = initdbOptions.length > 0 ? `, with ${initdbOptions.join(" ")}` : "";
+  return `\nThe database will use the locale ${locale}${options}. It determines the sort order, and cannot be ` +
+    `changed later.\nFor another, set initdb_locale in [postgresql] of ${configFile} before you start the node.\n`;
 }
 
 function formatTuning(config: NodeConfig, machine: MachineResources): string {

@@ -1,4 +1,4 @@
-import { assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -34,6 +34,14 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   );
   const [token = ""] = joinTokensIn(printed);
   const firstNode = serve(one);
+
+  await t.step("init prints the locale that the database gets", async () => {
+    const [, locale = ""] = TUNING.locale.exec(printed) ?? [];
+
+    await eventually(() => query("select datcollate from pg_database where datname = 'app'"), /C\.UTF-8/);
+
+    assertEquals(locale, "C.UTF-8");
+  });
 
   await t.step("init shows what and why, and the first start has it", async () => {
     assertMatch(printed, TUNING.sharedMachinePlan);

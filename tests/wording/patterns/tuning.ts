@@ -1,5 +1,6 @@
 /** Messages about sizing PostgreSQL to the machine. */
 export const TUNING = {
+  locale: /will use the locale (\S+)/,
   memoryWarning: /Warning: .*512 MB of the 1.0 GB/,
   nothingToChange: /work_mem = 32MB was set manually.*\nThere is nothing to change/,
   operatorValue: /work_mem = 4MB .*replaces a manually set value/,
