@@ -18,6 +18,7 @@ import { describeFinding, remedyLine } from "./findings.ts";
 
 const STYLES = { ok: "green", incomplete: "yellow", warning: "yellow", problem: "red" } as const;
 const NAME_COLUMNS = 14;
+const NOT_CHECKED = "The firewall in front of a router is not checked. To test it, connect from an application's host.";
 
 /** Groups the members that have the same finding. Commands are not wrapped, so that they can be pasted. */
 function groupedLines(findings: readonly FindingJson[], io: Io): string[] {
@@ -39,6 +40,7 @@ export const DOCTOR_COMMAND: CliCommand = ctlCommand({
   about: [
     "Checks versions, disks, clocks, limits, pg_hba rules, certificates, replication slots, settings, and " +
     "connectivity between nodes. Makes no changes, and exits with code 1 if a problem is found.",
+    NOT_CHECKED,
     "Run each suggested command on the node named in the finding, and replace the uppercase placeholders.",
   ],
   examples: { "pgraft ctl health doctor": "Check all nodes" },
@@ -49,7 +51,7 @@ export const DOCTOR_COMMAND: CliCommand = ctlCommand({
       escapeLine(name).padEnd(NAME_COLUMNS) + session.paint(STYLES[status] ?? "red", escapeLine(status)),
       ...groupedLines(findings, session.io),
     ]);
-    await session.print({ checks }, lines);
+    await session.print({ checks }, [...lines, "", ...wrapText(NOT_CHECKED, PLAIN_COLUMNS)]);
 
     const statuses = checks.map(({ status }) => status);
     if (options.strict) return statuses.every((status) => status === "ok") ? EXIT.ok : EXIT.failure;
