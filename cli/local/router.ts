@@ -7,7 +7,9 @@ import { resolve } from "node:path";
 import { findAccount, type OsAccount, quoteShellWord } from "../../base/mod.ts";
 import { type CliCommand, defineCommand } from "../framework/command.ts";
 import { commandFailure } from "../framework/failure.ts";
-import { requiredOption, valueOption } from "../framework/options.ts";
+import type { Io } from "../framework/io.ts";
+import { valueOption } from "../framework/options.ts";
+import { promptForPassword } from "../framework/prompt.ts";
 import { escapeLine } from "../framework/text.ts";
 import { DIRECTORY_TYPE, textType } from "../framework/value_types.ts";
 import { parseRouterOptions, ROUTER_OPTIONS } from "./router_options.ts";
@@ -77,16 +79,26 @@ function formatStartLines(directory: string): string[] {
   ];
 }
 
+/** Reads the token from standard input, where neither the process list nor the shell's history shows it. */
+async function readRouterToken(io: Io): Promise<string> {
+  if (io.inIsTerminal) return await promptForPassword(io, "Router token");
+  return new TextDecoder().decode(await io.readInput());
+}
+
 export const ROUTER_INIT_COMMAND: CliCommand = defineCommand({
   path: "router init",
   summary: "Set up the router service on an application's host",
   about: [
     "The command verifies the cluster with the token, and writes the files of pgraft-router.service, replacing " +
     "earlier ones. It warns if no pg_hba rule allows this host, but changes nothing in the cluster.",
+    "It reads the token that pgraft ctl token router has printed from standard input, and prompts on a terminal.",
   ],
-  examples: { "pgraft router init --token TOKEN": "Set up the service (requires root)" },
+  examples: {
+    "pgraft router init": "Prompt for the token, and set up the service (requires root)",
+    "pgraft router init < router.token": "Read the token from a file",
+  },
   options: {
-    token: requiredOption(textType("TOKEN"), "The token that pgraft ctl token router has printed", {
+    token: valueOption(textType("TOKEN"), "Use this token instead; other users can see a command's arguments", {
       env: "PGRAFT_ROUTER_TOKEN",
     }),
     dir: valueOption(DIRECTORY_TYPE, `Directory for the router's files, instead of ${SERVICE_DIRECTORY}`),
@@ -95,7 +107,7 @@ export const ROUTER_INIT_COMMAND: CliCommand = defineCommand({
     const { initRouter } = await import("../../server/router/standalone/init.ts");
     const directory = resolve(options.dir ?? SERVICE_DIRECTORY);
     const reader = directory === SERVICE_DIRECTORY ? requireServiceAccount(io) : null;
-    const warnings = await initRouter(options.token, directory, reader);
+    const warnings = await initRouter(options.token ?? await readRouterToken(io), directory, reader);
     const lines = [
       `The router's files are in ${directory}.`,
       "",

@@ -63,8 +63,8 @@ async function formsCluster(site: Site): Promise<void> {
 async function startsApplications(site: Site): Promise<void> {
   const { app } = site;
   const node = anyNode(site);
-  const commands = await sh(node, docBlock("docs/operate/connect.md#router-token"));
-  assertEquals(commands.replace(/--token \S+/, "--token TOKEN"), docBlock("README.md#router").trim());
+  const token = await sh(node, `exec 2> /dev/null\n${docBlock("docs/operate/connect.md#router-token")}`);
+  const commands = `echo ${quoteShellWord(token)} | ${docBlock("docs/operate/connect.md#router-init")}`;
   const printed = present(/postgresql:\S+/.exec(await sh(app, commands))?.[0], "a URL");
   const password = await sh(node, "cat /etc/pgraft/first_user.password");
   const url = printed.replace("USER", `app:${password}`).replace("DATABASE", "app");

@@ -171,7 +171,7 @@ async function stopsAndStartsAll(machines: Machines): Promise<void> {
 }
 
 async function keepsData([machine]: Machines): Promise<void> {
-  await sh(machine, 'eval "$(pgraft ctl token router web | head -1)"; test -s /etc/pgraft-router/token');
+  await sh(machine, "pgraft ctl token router web | pgraft router init; test -s /etc/pgraft-router/token");
 
   await sh(machine, docBlock("docs/start/quick-start.md#remove"));
 

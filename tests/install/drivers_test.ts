@@ -108,7 +108,7 @@ async function createSite({ add }: DocNetwork, folder: string): Promise<Site> {
 async function setsUpRouter({ nodes: [node], app }: Site): Promise<void> {
   const createToken = async (name: string): Promise<string> =>
     JSON.parse(await node.run(`pgraft ctl token router ${name} --json 2> /dev/null`)).token;
-  const init = (token: string): Promise<string> => app.run(`pgraft router init --token ${token} --dir /etc/router`);
+  const init = (token: string): Promise<string> => app.run(`echo ${token} | pgraft router init --dir /etc/router`);
 
   const revoked = await createToken("old");
   await node.run("pgraft ctl token revoke old");

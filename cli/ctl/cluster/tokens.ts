@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { isoTime, quoteShellWord } from "../../../base/mod.ts";
+import { isoTime } from "../../../base/mod.ts";
 import { PERMISSIONS } from "../../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../../server/platform/http/schemas.ts";
 import { caPinOf, formatRouterToken } from "../../../server/router/standalone/token.ts";
@@ -39,6 +39,9 @@ function expiryCell(token: TokenJson): TableCell {
   return hasExpired ? { text: `${expiry} (expired)`, style: "red" } : expiry;
 }
 
+/** One line, because `router init` would read a second pasted line as its token. */
+const SET_UP_ROUTER = "sudo pgraft router init && sudo systemctl enable --now pgraft-router";
+
 async function listTokens(session: CtlSession): Outcome {
   const body = await session.client.call("GET /v1/tokens");
   const rows = body.tokens.map((token) => [
@@ -62,9 +65,9 @@ async function createRouterToken(session: CtlSession, name: string, lifetimeMs: 
   const response = await client.call("POST /v1/tokens", { body }, "pgraft ctl token list");
   const token = formatRouterToken({ apiToken: response.token, caPin: certificate && caPinOf(certificate), apis });
 
-  await session.note("Run these commands on the application's host. The token will not be shown again");
-  const init = escapeLine(`sudo pgraft router init --token ${quoteShellWord(token)}`);
-  await session.print({ ...response, token }, `${init}\nsudo systemctl enable --now pgraft-router`);
+  await session.print({ ...response, token }, escapeLine(token));
+  await session.note("The token will not be shown again. Paste it at the prompt of this command");
+  await session.note(`On the application's host, run: ${SET_UP_ROUTER}`);
 }
 
 export const TOKEN_COMMANDS: readonly CliCommand[] = [
@@ -116,10 +119,11 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     path: "ctl token router",
     summary: "Create a token that sets up a router on an application's host",
     about: [
+      "Only the token is written to standard output, and pgraft router init reads it from standard input.",
       "The token contains the nodes' addresses and the fingerprint of their CA. It has only the route permission, " +
       "and any number of hosts can use it. Revoking it terminates the sessions of their routers.",
     ],
-    examples: { "pgraft ctl token router web": "Print the commands for the web servers" },
+    examples: { "pgraft ctl token router web": "Create a token for the web servers" },
     options: { expires: EXPIRES_OPTION },
     args: { name: TOKEN_NAME },
     run: ({ options, args }, session) => createRouterToken(session, args.name, options.expires),

@@ -1,5 +1,6 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { docBlock } from "../../../tests/kits/docs/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
@@ -38,4 +39,18 @@ Deno.test("token revoke names the token, and fails where there is none", async (
   assertEquals(code, 0);
   await assertWording(t, out);
   assertEquals((await ctl(["token", "revoke", "x"], answer)).code, 1);
+});
+
+Deno.test("token router prints the token alone, and the guide's command without it", async () => {
+  const node = fakeRoutes({
+    "GET /v1/cluster": { members: [{ kind: "database", api: "10.0.0.1:8008" }] },
+    "GET /v1/ca": { scheme: "http", certificate: null },
+    "POST /v1/tokens": MADE,
+  });
+
+  const { out, err } = await ctl(["token", "router", "web"], node);
+
+  assertEquals(out, "pgraft_router_abc@http://10.0.0.1:8008\n");
+  assertStringIncludes(err, docBlock("docs/operate/connect.md#router-init"));
+  assertNotMatch(err, /pgraft_router_/);
 });
