@@ -41,11 +41,16 @@ export function admitsAnyClient(rules: readonly NamedHbaRule[], context: HbaChec
   const effective = parseNamedHba(rules).filter((rule) =>
     NAME_FIELDS.every((field) => unknownNames(rule, field, context).length < rule[field].length)
   );
-  const plainRules = effective.filter(({ type }) => type !== "hostssl");
-  const tlsRules = context.hasTls ? effective.filter(({ type }) => type !== "hostnossl") : [];
+  return admitsAnyHost(effective, context.routers, context.hasTls);
+}
+
+/** Whether the rules may admit a client from one of these hosts. What only PostgreSQL can resolve counts as a match. */
+export function admitsAnyHost(rules: readonly ParsedHbaRule[], routers: readonly string[], hasTls: boolean): boolean {
+  const plainRules = rules.filter(({ type }) => type !== "hostssl");
+  const tlsRules = hasTls ? rules.filter(({ type }) => type !== "hostnossl") : [];
 
   // Linux connects to every loopback address from 127.0.0.1.
-  const hosts = context.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host);
+  const hosts = routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host);
   // Without routers, clients may connect from anywhere, so the address is unknown.
   const origins = hosts.length > 0 ? hosts.map(ipBytes) : [null];
   return origins.some((origin) => admitsFrom(tlsRules, origin) || admitsFrom(plainRules, origin));

@@ -75,6 +75,7 @@ function standaloneRouterRoutes(routing: Routing): Route[] {
       // Refuse a router whose version does not support the cluster's feature level.
       const why = whyUnfit(body.levels, routing.ha.node.state(LEVEL));
       if (why !== null) throw new Problem("precondition_failed", `The cluster ${why}`);
+      routing.standaloneAddresses.record(identity.caller, from, body.apiHost);
       return jsonResponse(await requireAttached(routing).poll(body, identity.caller, from));
     }),
     defineRoute("POST /v1/routers/ask", {

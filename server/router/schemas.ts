@@ -41,6 +41,8 @@ export const POLL_BODY = v.object({
   router: NAME,
   /** The feature levels of its version. */
   levels: v.object({ min: UINT, max: UINT }),
+  /** The host to which it has sent this request. Absent if it may have used a proxy, and in an older release. */
+  apiHost: v.optional(TEXT),
   /** Orders the router's requests. */
   sequence: UINT,
   /** The version of the routes that the router has from this node. Empty asks for an immediate response. */

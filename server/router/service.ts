@@ -35,6 +35,7 @@ import { type MoveRisks, queryMoveRisks } from "./search/move_risks.ts";
 import type { SelfTestJson } from "./self_test/schemas.ts";
 import { SELF_TEST_INTERVAL_MS } from "./self_test/tester.ts";
 import { listUnreachableTargets, possibleTargets } from "./target_checks.ts";
+import { findUnadmittedRouters, StandaloneAddresses, type UnadmittedRouter } from "./unadmitted.ts";
 
 /** A survey is the dry run of a switchover. Its peer call must outlast the routers' own time limit. */
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 1000;
@@ -71,12 +72,15 @@ export interface RouterFacts {
   readonly unreachableStandbys?: readonly UnreachableStandbyFacts[];
   /** The result of its own router's self-tests; null without a router. */
   readonly selfTest: SelfTestJson | null;
+  /** Its own router and the standalone ones, if no pg_hba rule admits them. An older release omits it. */
+  readonly unadmitted?: readonly UnadmittedRouter[];
 }
 
 /** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
 export class Routing {
   /** The standalone routers that follow this node. Null on a witness, which runs no PostgreSQL. */
   readonly attached: AttachedRouters | null;
+  readonly standaloneAddresses: StandaloneAddresses;
   /** Null if none is configured, and until the node starts it. */
   router: Router | null = null;
   /** Called when {@linkcode facts} has changed in a way that changes a finding. */
@@ -102,6 +106,7 @@ export class Routing {
       (from: string) => queryMoveRisks(ha.requireQueryable(), search, clock, from),
     );
 
+    this.standaloneAddresses = new StandaloneAddresses(node.config.postgresql.advertise.host, clock);
     this.#describer = new ClusterDescriber(ha);
     this.#source = new ClusterRoutes({
       id,
@@ -158,7 +163,11 @@ export class Routing {
   }
 
   facts(): RouterFacts {
-    return { selfTest: this.router?.selfTest ?? null, unreachableStandbys: this.#unreachableStandbys() };
+    return {
+      selfTest: this.router?.selfTest ?? null,
+      unreachableStandbys: this.#unreachableStandbys(),
+      unadmitted: findUnadmittedRouters(this.ha, this.standaloneAddresses.list()),
+    };
   }
 
   /** Passes the routes on to all routers. Call it when the state or a report may have changed. */

@@ -89,6 +89,7 @@ type StatusCode =
   | "replay_lag"
   // Access
   | "hba_routers"
+  | "hba_router_address"
   | "secret_exposed"
   | "token_expiry"
   | "certificate"

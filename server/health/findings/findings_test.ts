@@ -18,6 +18,7 @@ import { ramdConditionOf } from "../../compat/ramd_status.ts";
 import { JOB_RESPONSE } from "../../operations/schemas.ts";
 import { CONNECT_FAILURE_TEXTS } from "../../router/data_path/connect_failure.ts";
 import { type SelfTestJson, UNTESTED } from "../../router/self_test/schemas.ts";
+import { formatAdmitCommand } from "../../router/unadmitted.ts";
 import { rateCluster } from "../../sql/functions/health_monitor.ts";
 import { type FindingCode, SEVERITIES, type SymptomJson } from "../../status/finding_schemas.ts";
 import { tagsToJson } from "../../status/node.ts";
@@ -913,6 +914,21 @@ Deno.test("a router's report is ignored if it names the primary or an unknown no
   const { findings } = clusterWith({ measured: { routers: { selfTest: null, unreachableStandbys } } });
 
   assertEquals(findings, []);
+});
+
+Deno.test("routers that no pg_hba rule admits are one warning, which names each once", async (t) => {
+  const standalone = { caller: "token web", address: "10.1.0.5", command: formatAdmitCommand("10.1.0.5", true) };
+  const own = { caller: null, address: "10.2.0.3", command: formatAdmitCommand("10.2.0.3", true) };
+
+  const { findings } = clusterWith({
+    each: {
+      2: { routers: { selfTest: null, unadmitted: [standalone] } },
+      3: { routers: { selfTest: null, unadmitted: [own, standalone] } },
+    },
+  });
+
+  assertEquals(findings.map(({ code, severity }) => [code, severity]), [["hba_router_address", "warning"]]);
+  await assertWording(t, findings.map(describeFinding));
 });
 
 Deno.test("a node without a current report is not described as starting", () => {

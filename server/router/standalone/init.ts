@@ -31,6 +31,7 @@ import { LEVELS } from "../../platform/state/level.ts";
 import { LocalNetworks } from "../data_path/local_networks.ts";
 import type { RouterUpdate, SentRoutes } from "../router_update.ts";
 import { CA_RESPONSE, type RouterPoll } from "../schemas.ts";
+import { formatAdmitCommand } from "../unadmitted.ts";
 import { describeFailure, NodeClient } from "./node_client.ts";
 import { caPinOf, parseRouterToken, type RouterToken } from "./token.ts";
 
@@ -188,9 +189,6 @@ function checkHbaRules({ hba, access, authority }: SentRoutes, address: string, 
   const rules = parseHba(newest?.[1] ?? access.hba).filter((rule) => mayAdmitApplication(rule, authority !== null));
   if (rules.some((rule) => matchHbaAddress(rule.address, origin) !== "no")) return null;
 
-  const network = `${address}/${8 * origin.address.length}`;
-  const rule = `${authority === null ? "host" : "hostssl"} all all ${network} scram-sha-256`;
-  const name = `router_${address.replaceAll(/\W/g, "_")}`;
   return `No pg_hba rule allows this host, so logins will fail. To add one, run on a node: ` +
-    `pgraft ctl config hba add ${name} '${rule}'`;
+    formatAdmitCommand(address, authority !== null);
 }

@@ -10,6 +10,8 @@ import { NEW_ROUTER_TOKEN_HINT } from "./token.ts";
 
 /** The statuses for a wrong token, and for a version that does not fit the cluster's feature level. */
 const REFUSAL_STATUSES = [401, 403, 412];
+/** With one of these, in either case, `fetch` may send a request through a proxy. */
+const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
 
 export interface NodeClientOptions {
   readonly clock: Clock;
@@ -49,6 +51,12 @@ export class NodeClient {
   /** Whether the node's last response has refused this router's token or version. */
   get isRefusing(): boolean {
     return this.#isRefusing;
+  }
+
+  /** The host to which requests go; undefined if the environment names a proxy, whose address the node may see. */
+  get directHost(): string | undefined {
+    const hasProxy = PROXY_VARIABLES.some((name) => Deno.env.get(name) || Deno.env.get(name.toLowerCase()));
+    return hasProxy ? undefined : new URL(this.url).hostname.replaceAll(/[[\]]/g, "");
   }
 
   /** Posts JSON, and returns the parsed response. Throws after a network error, a timeout or an error status. */

@@ -265,6 +265,7 @@ export class RemoteRoutes implements RouteSource {
     const poll: RouterPoll = {
       router: this.#id,
       levels: LEVELS,
+      apiHost: link.client.directHost,
       sequence: ++this.#sequence,
       version: "",
       confirm: false,

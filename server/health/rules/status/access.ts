@@ -9,9 +9,11 @@ import { DAY_MS, type Facts, type MemberFacts } from "../facts.ts";
 import type { Drafts, FindingDraft, Rule } from "../rule.ts";
 
 const EXPIRY_WARNING_DAYS = 14;
+const MAX_NAMED_ROUTERS = 5;
 
 export const ACCESS_RULES: readonly Rule[] = [
   { check: "hba", cluster: checkRouterAccess },
+  { check: "hba", cluster: checkRouterAddresses },
   { check: "nodes", cluster: checkClusterSecret },
   { check: "certificates", cluster: checkTokens, member: checkCertificates },
 ];
@@ -28,6 +30,33 @@ function* checkRouterAccess({ unroutable }: Facts): Drafts {
     text:
       "The rules must also allow connections from each router, with the same authentication method. Replace trust and ident with passwords; client certificates need passthrough. See docs/operate/router.md",
     command: rule.commands.join(" && ") || "pgraft ctl config hba list",
+  };
+}
+
+/** Reports the routers that no rule admits at all. Their self-tests do not use the rules, and so cannot notice. */
+function* checkRouterAddresses({ members }: Facts): Drafts {
+  const reported = members.flatMap(({ name, routers }) =>
+    (routers?.unadmitted ?? []).map((router) => ({ ...router, label: `${router.address} (${router.caller ?? name})` }))
+  );
+  // Every node reports a standalone router.
+  const routers = [...new Map(reported.map((router) => [router.label, router])).values()];
+  if (routers.length === 0) return;
+
+  const named = routers.slice(0, MAX_NAMED_ROUTERS);
+  const labels = named.map(({ label }) => label).join(", ");
+  const subject = routers.length === 1 ? "the router" : "the routers";
+  const commands = new Set(named.map(({ command }) => command).filter((command) => command !== null));
+  const hasStandalone = routers.some(({ caller }) => caller !== null);
+  yield {
+    severity: "warning",
+    code: "hba_router_address",
+    title: `no pg_hba rule allows ${subject} at ${labels}${routers.length > named.length ? " and others" : ""}`,
+    text:
+      "PostgreSQL sees a router's address instead of its client's, so no client can log in through such a router. " +
+      "Add a rule for that address. If you do not know a standalone router, revoke its token instead",
+    command: [...commands].join(" && ") || "pgraft ctl config hba list",
+    // The command of hba_routers is more precise, but covers only the nodes' routers.
+    causes: hasStandalone ? [] : [{ code: "hba_no_clients" }, { code: "hba_routers" }],
   };
 }
 
