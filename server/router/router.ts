@@ -227,16 +227,16 @@ export class Router {
     const settings = this.options.settings();
     if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
     this.#sentSettings = settings;
-    const { table, hba } = this.options.source.routes();
+    const { table, hba, security } = this.options.source.routes();
     const resolved = this.#resolver.resolveTable(table);
     this.#table = this.ports.read_only === null ? resolved : this.#avoided.apply(table, resolved);
     // The table names the pg_hba rules by their versions, so it changes whenever they do.
-    const text = JSON.stringify(this.#table);
+    const text = JSON.stringify([this.#table, security]);
     if (text === this.#sentTableJson) return;
     this.#sentTableJson = text;
     // A node that has come back, as a new container, may have another address.
     this.#resolver.expireAll();
-    this.#pool.send({ kind: "table", table: this.#table, hba });
+    this.#pool.send({ kind: "table", table: this.#table, hba, security });
     this.#tester?.onRoutes();
   }
 

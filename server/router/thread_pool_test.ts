@@ -1,6 +1,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { until } from "../../tests/kits/nodes/mod.ts";
 import type { LoopSettings, ThreadCommand } from "./data_path/ipc/messages.ts";
+import { EMPTY_ROUTING_TABLE } from "./data_path/route_table.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";
@@ -46,6 +47,7 @@ async function withPool(run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]
     heard.resolve();
   });
   const ports = await pool.start();
+  pool.send({ kind: "table", table: EMPTY_ROUTING_TABLE, hba: new Map() });
   const clients: Deno.TcpConn[] = [];
   try {
     for (let id = 1; (figures.threads[1] ?? 0) < 3; id++) {

@@ -7,6 +7,7 @@
 import type { Lsn } from "../../../base/mod.ts";
 import { DEFAULT_FAILOVER_TIMEOUT_MS, type Epoch, type MemberId } from "../../../pg/cluster/mod.ts";
 import type { PlannedStop, UnloggedReport } from "../../../pg/policy/mod.ts";
+import type { HbaCheckSettings } from "./hba_check.ts";
 
 /** The server that a session is routed to. */
 export interface RoutingTarget {
@@ -23,10 +24,19 @@ export function isPrimaryTarget(target: RoutingTarget | null): boolean {
   return target !== null && target.epoch > 0;
 }
 
+/** Why a standalone router cannot serve clients. Both texts are for a reader on an application's host. */
+export interface RouterOutage {
+  /** Continues a sentence, so it begins in lower case. */
+  readonly cause: string;
+  readonly hint: string;
+}
+
 /** Where new sessions may go, and which old ones may stay. */
 export interface RoutingTable {
-  /** Set if the cluster rejects this standalone router, which therefore has no lease either. */
-  readonly isRejected?: true;
+  /** What a standalone router tells its clients if it has no lease. Nodes do not set it. */
+  readonly withoutLease?: RouterOutage;
+  /** Set until a standalone router has learnt whether the servers use TLS. */
+  readonly isTlsUnknown?: true;
   /** The epoch whose sessions on the primary may continue. 0 ends all of them. */
   readonly epoch: Epoch;
   /** Where new read-write sessions go. */
@@ -75,6 +85,15 @@ export interface RoutingTable {
 export interface Routes {
   readonly table: RoutingTable;
   readonly hba: ReadonlyMap<number, string>;
+  /** A standalone router learns this with its routes. A node's router has it from its configuration. */
+  readonly security?: ServerSecurity | undefined;
+}
+
+/** How the servers authenticate clients, and are authenticated. */
+export interface ServerSecurity {
+  readonly access: HbaCheckSettings;
+  /** What the router's CA file now contains; null if the servers do not use TLS. */
+  readonly authority: string | null;
 }
 
 /** A planned stop, and what the routers do about it. */

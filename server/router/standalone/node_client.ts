@@ -34,7 +34,13 @@ interface Connection {
 /** Describes a failed request. Deno's message begins with a local port, which would make each failure look new. */
 export function describeFailure(error: unknown): string {
   const cause = error instanceof TypeError && error.cause ? error.cause : error;
-  return messageOf(cause).replace(/^error sending request.*?\): /, "");
+  return messageOf(cause)
+    .replace(/^error sending request.*?\): /, "")
+    // The signature is bad if the unknown CA has the name of the trusted one, as after a restore.
+    .replace(
+      /^.*invalid peer certificate: (UnknownIssuer|BadSignature)$/,
+      "The node's certificate is from an unknown CA ($1)",
+    );
 }
 
 /** Sends requests to a node until the signal aborts. */

@@ -14,8 +14,7 @@ import type { RouterReport } from "../../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
 import { LEVELS } from "../../platform/state/level.ts";
 import type { LoopQuestion, SessionAnswer, SessionQuery } from "../data_path/questions.ts";
-import { EMPTY_ROUTING_TABLE, type Routes } from "../data_path/route_table.ts";
-import type { RouteSource } from "../router.ts";
+import type { RouterOutage } from "../data_path/route_table.ts";
 import {
   type NumberedQuery,
   POLL_MS,
@@ -28,6 +27,7 @@ import type { SelfTestJson } from "../self_test/schemas.ts";
 import { stretchedIntervalMs } from "../self_test/tester.ts";
 import { describeFailure, NodeClient, type NodeClientOptions } from "./node_client.ts";
 import { type KnownNodes, NodeDirectory } from "./node_directory.ts";
+import { explainOutage } from "./outage.ts";
 
 interface RemoteRoutesOptions extends NodeClientOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
@@ -59,6 +59,8 @@ const CONFIRM_ALONE_TIMEOUTS = 1 / 3;
 const BEHIND_MS = 5000;
 /** How often a router without routes says why. */
 const WARNING_INTERVAL_MS = 30_000;
+/** How many different failures of a node are logged until it responds again. */
+const MAX_LOGGED_ERRORS = 8;
 
 const LOG = logger("router");
 
@@ -71,8 +73,8 @@ interface NodeLink {
   update: RouterUpdate | null;
   /** Why the last poll failed; null if it succeeded. */
   lastError: string | null;
-  /** The failure that was logged for this node alone, since its last successful poll. */
-  loggedError?: string | null;
+  /** The failures that were logged for this node alone, since its last successful poll. */
+  readonly loggedErrors: Set<string>;
   /** The incarnation of the first node that responded here. A removed node must not be able to claim another. */
   sender?: number;
 }
@@ -100,7 +102,7 @@ function hasPrimary({ table }: SentRoutes): boolean {
 }
 
 /** Polls the nodes from its construction until it is disposed of. */
-export class RemoteRoutes implements RouteSource {
+export class RemoteRoutes {
   /** Reported to the nodes, whose health checks warn of it. */
   certificateExpiresAtMs: number | undefined;
   readonly #id = crypto.randomUUID();
@@ -138,10 +140,14 @@ export class RemoteRoutes implements RouteSource {
     return stretchedIntervalMs(this.#followed?.update?.routerCount ?? 1);
   }
 
-  routes(): Routes {
-    if (this.#routes) return { table: this.#routes.table, hba: new Map(this.#routes.hba) };
-    const why = "The cluster rejected this router's token or version. The router's log says what to do";
-    return { table: { ...EMPTY_ROUTING_TABLE, isRejected: true, why }, hba: new Map() };
+  /** What it means at present if no node confirms the routes. */
+  get outage(): RouterOutage {
+    const nodes = [...this.#links.values()].map(({ url, update, lastError }) => ({
+      url,
+      isResponding: update !== null,
+      lastError,
+    }));
+    return explainOutage(nodes);
   }
 
   /**
@@ -208,7 +214,7 @@ export class RemoteRoutes implements RouteSource {
     if (this.#links.has(url) || this.#scope.signal.aborted) return;
     const scope = new Scope(this.#scope.signal);
     const client = new NodeClient(url, this.options, scope.signal);
-    const link: NodeLink = { url, scope, client, update: null, lastError: null };
+    const link: NodeLink = { url, scope, client, update: null, lastError: null, loggedErrors: new Set() };
     this.#links.set(url, link);
     this.#scope.spawn(() => this.#keepPolling(link));
   }
@@ -219,7 +225,7 @@ export class RemoteRoutes implements RouteSource {
       try {
         await this.#exchange(link, { version: link.update?.version ?? "" });
         link.lastError = null;
-        link.loggedError = null;
+        link.loggedErrors.clear();
       } catch (error) {
         link.update = null;
         if (signal.aborted) break;
@@ -235,8 +241,9 @@ export class RemoteRoutes implements RouteSource {
 
   #logFailure(link: NodeLink, error: unknown): void {
     const why = describeFailure(error);
-    if (this.#routes && link.loggedError !== why) {
-      link.loggedError = why;
+    const isNew = !link.loggedErrors.has(why) && link.loggedErrors.size < MAX_LOGGED_ERRORS;
+    if (this.#routes && isNew) {
+      link.loggedErrors.add(why);
       LOG.warning("router_routes_failed", "Could not fetch routes from a node", { url: link.url, reason: why });
     }
     link.lastError = why;

@@ -2,6 +2,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
 import { until } from "../../../tests/kits/nodes/until.ts";
+import { configureLogging } from "../../platform/observe/logging.ts";
 import type { ClusterDescription, RouterMembership } from "../router_update.ts";
 import type { RouterPoll } from "../schemas.ts";
 import { UNTESTED } from "../self_test/schemas.ts";
@@ -29,11 +30,17 @@ class FakeNode {
   confirmation: "succeeds" | "fails" | "hangs" = "succeeds";
   confirmationRequests = 0;
   answer: string | null = null;
+  /** The errors with which it responds to polls, in turn. */
+  errors: readonly string[] = [];
+  errorsSent = 0;
   readonly #stopped = Promise.withResolvers<void>();
   readonly #server = Deno.serve({ hostname: "127.0.0.1", port: this.port, onListen: () => {} }, async (request) => {
     this.tokens.push(request.headers.get("authorization"));
     if (request.url.endsWith("/ask")) return Response.json({ answer: this.answer });
     const poll: RouterPoll = await request.json();
+    if (this.errors.length > 0) {
+      return Response.json({ detail: this.errors[this.errorsSent++ % this.errors.length] }, { status: 503 });
+    }
     if (poll.confirm) {
       this.confirmationRequests += 1;
       if (this.confirmation === "hangs") await this.#stopped.promise;
@@ -145,6 +152,20 @@ for (const host of ["127.0.0.1", "localhost"]) {
     assertEquals(await source.answer(QUESTION), connected.answer);
   });
 }
+
+Deno.test("a router logs each error of a node once, even if two errors alternate", async () => {
+  await using working = new FakeNode(1);
+  await using failing = new FakeNode(2);
+  await using _source = await followFirstOf(working, failing);
+  const output = { write: (bytes: Uint8Array) => Promise.resolve(bytes.length), writeSync: () => 0 };
+  const logging = configureLogging({ level: "warning", format: "text", node: { id: 0, name: "router" }, output });
+
+  failing.errors = ["No route to host", "Timed out"];
+  await until(() => failing.errorsSent > 4 || null, { what: "both errors have been repeated" });
+  await logging.dispose();
+
+  assertEquals(logging.recent().length, 2);
+});
 
 const CAS = {
   missing: { authority: "", isAuthorityDoubtful: true },

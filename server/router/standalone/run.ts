@@ -1,20 +1,12 @@
 /**
  * `pgraft router`: a router in a process of its own, which is not a member of the cluster. It gets its routes and
- * PostgreSQL's CA from the nodes' API, and starts to listen once it has them.
+ * PostgreSQL's CA from the nodes' API. It listens from the start, and its clients wait until it has them.
  *
  * @module
  */
 import { once } from "node:events";
 import { join } from "node:path";
-import {
-  type Clock,
-  type HostPort,
-  pause,
-  present,
-  releaseFreedMemory,
-  systemClock,
-  Waker,
-} from "../../../base/mod.ts";
+import { type Clock, type HostPort, pause, present, releaseFreedMemory, systemClock } from "../../../base/mod.ts";
 import { readTls } from "../../../pg/instance/mod.ts";
 import { logAtDebug } from "../../platform/observe/logger.ts";
 import { firstExpiry } from "../../platform/tls/chain.ts";
@@ -22,13 +14,13 @@ import type { RouterCertificates } from "../data_path/io/openssl.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
 import { Router } from "../router.ts";
-import type { SentRoutes } from "../router_update.ts";
 import { UNTESTED } from "../self_test/schemas.ts";
 import { ApiCredentials } from "./api_credentials.ts";
 import { writeRouterCertificate } from "./certificate.ts";
 import { serveHealthChecks } from "./health.ts";
 import type { KnownNodes } from "./node_directory.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
+import { SecuredRoutes } from "./secured_routes.ts";
 import { RouterStateFile } from "./state_file.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
@@ -56,6 +48,8 @@ export interface StandaloneRouterOptions {
 const REREAD_MS = 5000;
 /** The last part of a drain, in which sessions are terminated between transactions. */
 const MAX_ENDING_MS = 30_000;
+/** Applies until a node has sent the cluster's. */
+const ASSUMED_ELECTION_TIMEOUT_MS = 1000;
 
 /**
  * Runs a router that is not a member of the cluster, until the signal aborts.
@@ -90,11 +84,8 @@ interface RouterFiles {
 /** Connects a router to the nodes' API. It polls the nodes from its construction until it is disposed of. */
 class StandaloneRouter {
   readonly #source: RemoteRoutes;
-  /** Ends the wait for the first routes. */
-  readonly #waker: Waker;
+  readonly #routes: SecuredRoutes;
   #router: Router | null = null;
-  /** The content of the file `certificates.ca`; null until it is written. */
-  #writtenCa: string | null = null;
 
   constructor(
     private readonly options: StandaloneRouterOptions,
@@ -103,7 +94,6 @@ class StandaloneRouter {
     known: KnownNodes | undefined,
   ) {
     const { credentials } = files;
-    this.#waker = new Waker(clock);
     this.#source = new RemoteRoutes({
       apis: options.apis,
       known,
@@ -115,21 +105,19 @@ class StandaloneRouter {
       selfTest: () => this.#router?.selfTest ?? UNTESTED,
       unreachableStandbys: () => this.#router?.unreachableStandbys,
       query: (query) => present(this.#router, "a router that reports").query(query),
-      onChange: () => this.#router ? this.#router.refreshRoutes() : this.#waker.wake(),
+      onChange: () => this.#router?.refreshRoutes(),
     });
+    this.#routes = new SecuredRoutes(this.#source, files.certificates.ca);
   }
 
-  /** Null until the first routes have arrived. */
+  /** Null until it listens. */
   get router(): Router | null {
     return this.#router;
   }
 
-  /** Waits for routes, serves clients until the signal aborts, and then drains them. */
+  /** Serves clients until the signal aborts, and then drains them. */
   async run(): Promise<void> {
-    const routes = await this.#waitForRoutes();
-    if (routes === null) return;
-
-    await using router = await this.#start(routes);
+    await using router = await this.#start();
     // The files are also reloaded during the drain, which can outlast a token.
     const drained = new AbortController();
     await Promise.all([
@@ -142,28 +130,16 @@ class StandaloneRouter {
     return this.#source[Symbol.asyncDispose]();
   }
 
-  /** Returns null if the signal aborts first. */
-  async #waitForRoutes(): Promise<SentRoutes | null> {
-    const { signal } = this.options;
-    signal.addEventListener("abort", this.#waker.wake);
-    while (!signal.aborted) {
-      await this.#reloadFiles();
-      if (this.#source.latest) return this.#source.latest;
-      await this.#waker.sleep(REREAD_MS);
-    }
-    return null;
-  }
-
-  async #start(routes: SentRoutes): Promise<Router> {
+  async #start(): Promise<Router> {
     const source = this.#source;
-    await this.#writeClusterCa(routes);
     this.#router = await Router.start({
       settings: () => this.options.settings,
-      certificates: this.#writtenCa === null ? null : this.files.certificates,
-      access: routes.access,
-      electionTimeoutMs: () => (source.latest ?? routes).electionTimeoutMs,
+      certificates: this.files.certificates,
+      // The first routes bring the real rules.
+      access: { hba: "", guarded: [] },
+      electionTimeoutMs: () => source.latest?.electionTimeoutMs ?? ASSUMED_ELECTION_TIMEOUT_MS,
       clock: this.clock,
-      source,
+      source: this.#routes,
       onReport: () => source.sendReport(),
       selfTest: { intervalMs: () => source.selfTestIntervalMs, onChange: () => source.sendReport() },
     });
@@ -181,7 +157,6 @@ class StandaloneRouter {
   async #keepReloadingFiles(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       await this.#reloadFiles();
-      await this.#writeClusterCa(this.#source.latest);
       await this.#rememberCluster();
       await pause(this.clock, REREAD_MS, signal);
     }
@@ -191,22 +166,16 @@ class StandaloneRouter {
   /** A router without a state file trusts only its CA file, because it would forget a new CA at its next start. */
   async #rememberCluster(): Promise<void> {
     const { credentials, stateFile } = this.files;
-    if (stateFile === null) return;
-    if (this.#writtenCa !== null) credentials.followClusterCa(this.#writtenCa);
+    // Without routes, it has learnt nothing.
+    if (stateFile === null || this.#source.latest === null) return;
+    const { authority } = this.#routes;
+    if (authority !== null) credentials.followClusterCa(authority);
     await stateFile.save({ nodes: this.#source.knownNodes, ca: credentials.ca });
   }
 
   async #reloadFiles(): Promise<void> {
     await this.files.credentials.reload();
     await updateCertificateExpiry(this.#source, this.files.certificates.cert);
-  }
-
-  /** OpenSSL reads the cluster's CA from a file, which must exist before the router starts. */
-  async #writeClusterCa(routes: SentRoutes | null): Promise<void> {
-    const clusterCa = routes?.authority ?? null;
-    if (clusterCa === null || clusterCa === this.#writtenCa) return;
-    await Deno.writeTextFile(this.files.certificates.ca, clusterCa);
-    this.#writtenCa = clusterCa;
   }
 }
 
@@ -215,16 +184,19 @@ function gracePeriodMs(drainTimeoutMs: number): number {
   return drainTimeoutMs - Math.min(MAX_ENDING_MS, drainTimeoutMs / 2);
 }
 
-/** Generates a certificate, or checks that the operator's is usable. The CA file comes with the first routes. */
+/**
+ * Generates a certificate, or checks that the operator's is usable. It also stands in for the cluster's CA, so that
+ * the router can send an error over TLS before it has routes.
+ */
 async function prepareCertificates(
   directory: string,
   tls: StandaloneRouterOptions["tls"],
 ): Promise<RouterCertificates> {
   const ca = join(directory, "ca.crt");
-  if (!tls) return { ...await writeRouterCertificate(directory), ca };
-  // Read only to fail early. The certificate stands in for the CA file, which does not exist yet.
-  await readTls({ ...tls, ca: tls.cert });
-  return { ...tls, ca };
+  const files = tls ?? await writeRouterCertificate(directory);
+  const { cert } = await readTls({ ...files, ca: files.cert });
+  await Deno.writeTextFile(ca, cert, { mode: 0o600 });
+  return { ...files, ca };
 }
 
 /** Lets the nodes warn before the certificate expires. That is only advice, so a failure must not stop the router. */

@@ -1,11 +1,12 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { pause, systemClock } from "../../../base/mod.ts";
+import { pause, systemClock, writeAll } from "../../../base/mod.ts";
 import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger } from "../../../pg/protocol/mod.ts";
 import { generateCa } from "../../../server/members/credentials/certificates.ts";
 import { writeRouterCertificate } from "../../../server/router/standalone/certificate.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { authorityFileOf, type PgCluster, startup } from "../../kits/postgres/mod.ts";
 import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import {
   openTestSession,
@@ -22,6 +23,8 @@ import {
 import { ROUTER } from "../../wording/patterns/router.ts";
 
 const TURN_MS = 20;
+/** Version 2, for a client at 10.9.9.9. */
+const PROXY_HEADER = "\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\x09\x09\x09\x7f\0\0\x01\x03\xe8\x1d\x08";
 const SLEEPERS = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
 
 async function startDrain(router: StandaloneRouter): Promise<void> {
@@ -169,10 +172,59 @@ async function followsItsFiles(cluster: PgCluster): Promise<void> {
   }
 }
 
+/** Starts a router that trusts the wrong CA, and so has no routes. The function gives it the right one. */
+async function spawnWithoutRoutes(
+  cluster: PgCluster,
+  name: string,
+  ...args: string[]
+): Promise<[StandaloneRouter, (waitingClients: number) => Promise<void>]> {
+  const caFile = join(cluster.root, `${name}.crt`);
+  await Deno.writeTextFile(caFile, generateCa().certificate.toString());
+  const router = await spawnStandaloneRouter(cluster, name, `--ca-file=${caFile}`, ...args);
+  await until(() => router.log().includes("code=router_listening") || null, { what: "it listens" });
+  const repairOnceWaiting = async (clients: number): Promise<void> => {
+    await until(async () => {
+      const metrics = await (await fetch(`http://127.0.0.1:${router.health}/metrics`)).text();
+      return new RegExp(`^pgraft_router_waiting\\w* ${clients}$`, "m").test(metrics) || null;
+    }, { what: "the clients wait" });
+    await Deno.copyFile(authorityFileOf(cluster.node(1).agent), caFile);
+  };
+  return [router, repairOnceWaiting];
+}
+
+async function encryptsEarlyClients(cluster: PgCluster): Promise<void> {
+  const [router, repairOnceWaiting] = await spawnWithoutRoutes(cluster, "early", "--encrypt-loopback");
+  await using _router = router;
+  const isEncrypted = async (options: typeof OVER_TLS): Promise<string> => {
+    await using session = await openTestSession(router.readWrite, options);
+    return await session.value("select ssl from pg_stat_ssl where pid = pg_backend_pid()");
+  };
+
+  const [withTls, withoutTls] = await Promise.all([isEncrypted(OVER_TLS), isEncrypted({}), repairOnceWaiting(2)]);
+
+  assertEquals([withTls, withoutTls], ["true", "true"]);
+}
+
+async function checksEarlyClients(cluster: PgCluster): Promise<void> {
+  await runCtl(cluster, "config set 'hba.anyone=host all all all scram-sha-256'");
+  const [router, repairOnceWaiting] = await spawnWithoutRoutes(cluster, "guarded", "--proxy-protocol=true");
+  await using _router = router;
+  const client = await Deno.connect({ hostname: "127.0.0.1", port: router.readWrite });
+
+  await writeAll(client, bytesOfRawText(PROXY_HEADER));
+  await writeAll(client, startup("postgres", "postgres"));
+  await repairOnceWaiting(1);
+
+  assertMatch(await new Response(client.readable).text(), ROUTER.superuserNeedsOwnRule);
+  await runCtl(cluster, "config set --unset hba.anyone");
+}
+
 testOnCluster("a router that runs alone", { flags: { "postgresql-on-stop": "stop" } }, [
   ["drains through a switchover, and gets the cancels that arrive at another", drainsUntilEmpty],
   ["ends sessions between transactions near its deadline", endsBetweenTransactions],
   ["says what it waits for, and takes new certificates", followsItsFiles],
+  ["lets clients wait for its first routes, and then encrypts their sessions", encryptsEarlyClients],
+  ["checks a client that has waited for its first routes against pg_hba.conf", checksEarlyClients],
   ["shows its clients no error while each node is restarted in turn", outlivesRollingRestart],
   [
     "keeps a session while a stopping primary's checkpoint is slow",

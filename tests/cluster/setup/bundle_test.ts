@@ -4,6 +4,7 @@ import { BUNDLE_FLAGS, type SIDE_MODULES } from "../../../base/mod.ts";
 import { readFrames, sendFrame, type WorkerReply } from "../../../server/backup/repository/worker_protocol.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { caPinOf, formatRouterToken } from "../../../server/router/standalone/token.ts";
+import { freePort } from "../../kits/base/ports.ts";
 import { type Authority, makeAuthority } from "../../kits/certificates/mod.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
@@ -159,7 +160,8 @@ Deno.test("every process of the bundle ignores SIGUSR1, and trusts only a CA tha
 
   await t.step("the router sends no token to a server with a public certificate if a CA is pinned", async () => {
     await using impostor = await serveFakeApi(publicCa, clusterCa);
-    const args = ["router", "--api", impostor.url, "--token-file", tokenFile, "--ca-file", clusterCa.ca];
+    const ports = [`--read-write=127.0.0.1:${freePort()}`, `--read-only=127.0.0.1:${freePort()}`];
+    const args = ["router", "--api", impostor.url, "--token-file", tokenFile, "--ca-file", clusterCa.ca, ...ports];
 
     const router = startScript(join(bundle, "pgraft.js"), args, { DENO_CERT: publicCa.ca });
     let log = "";

@@ -72,6 +72,12 @@ export class Openssl {
     this.#contexts = { server, client };
   }
 
+  /** Offers no TLS to later connections. */
+  unloadCertificates(): void {
+    this.#freeContexts();
+    this.#contexts = null;
+  }
+
   /** Creates a connection, which the caller must free. Requires `hasCertificates`. */
   open(role: "server" | "client"): TlsConnection {
     const ssl = present(this.#ssl, "OpenSSL");

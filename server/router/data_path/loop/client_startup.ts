@@ -7,7 +7,7 @@
 import { Buffer } from "node:buffer";
 import { budgetFileDescriptors, openFileLimit } from "../../../../base/mod.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
-import { CONNECTION_LOST, ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
+import { CONNECTION_LOST, POLL_EVENT } from "../io/sockets.ts";
 import type { HandedClient } from "../ipc/shared_state.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import { ProtocolState } from "../state/protocol_state.ts";
@@ -19,7 +19,7 @@ import { beginCancel } from "./cancels.ts";
 import { abandonConnect, connectClient } from "./connecting.ts";
 import { dropClient, refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
-import { forwardStartup } from "./server_startup.ts";
+import { answerEncryptionRequest, forwardStartup } from "./server_startup.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
 export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
@@ -190,23 +190,14 @@ function passToServer(session: Session): void {
 }
 
 function onEncryptionRequest(session: Session, encryption: "tls" | "gss"): void {
-  const { settings, poller } = session.loop;
+  const { settings, poller, table } = session.loop;
   // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
   if (encryption === "gss" && settings.tls === "terminate") return answerEncryptionRequest(session, "none");
-  if (encryption === "tls" && poller.openssl.hasCertificates) return answerEncryptionRequest(session, "tls");
-  // The router cannot provide this encryption, so the server answers the request.
+  const offersTls = poller.openssl.hasCertificates && !table.isTlsUnknown;
+  if (encryption === "tls" && offersTls) return answerEncryptionRequest(session, "tls");
+  // The router cannot provide this encryption, or not yet, so the request waits for a server.
   session.hasEncryptionRequest = true;
   passToServer(session);
-}
-
-/** The router answers for the server, so that it can refuse the client inside TLS if no server is available. */
-function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void {
-  // A server may have declined the other kind of encryption before.
-  session.disconnectServer();
-  session.quotas.releaseSession();
-  session.clearBuffered();
-  session.clientTls = answer === "tls" ? "agreed" : "none";
-  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_RESPONSE[answer]))) session.close();
 }
 
 /** Terminates a client's TLS, or passes it through to a server. */

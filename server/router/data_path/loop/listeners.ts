@@ -29,6 +29,8 @@ export class Listeners {
   readonly #sockets: Socket[] = [];
   /** The number of loops when another was last requested. */
   #loopsAtLastRequest = 0;
+  /** The epoll interest of the ports. It is empty until `startAccepting`. */
+  #interest = 0;
 
   constructor(private readonly loop: Loop) {}
 
@@ -39,7 +41,7 @@ export class Listeners {
       const address = settings.listen[portKind];
       if (address === null) continue;
       const fd = poller.tcp.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
-      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
+      this.#sockets.push(poller.add(fd, this.#interest, () => this.#accept(portKind, fd)));
       this.ports[portKind] = present(poller.tcp.localAddress(fd), "a listener's address").port;
     }
   }
@@ -48,6 +50,12 @@ export class Listeners {
   get testedAddress(): HostPort | null {
     const [first] = this.#sockets;
     return first ? this.loop.poller.tcp.localAddress(first.fd) : null;
+  }
+
+  /** Call it once the loop has its certificates and a routing table. Until then, clients wait in the backlog. */
+  startAccepting(): void {
+    this.#interest = POLL_EVENT.readable;
+    this.resumeIfDue();
   }
 
   close(): void {
@@ -79,7 +87,7 @@ export class Listeners {
   resumeIfDue(): void {
     if (this.loop.nowMs < this.pausedUntilMs) return;
     this.pausedUntilMs = 0;
-    for (const socket of this.#sockets) socket.watch(POLL_EVENT.readable);
+    for (const socket of this.#sockets) socket.watch(this.#interest);
   }
 
   #accept(portKind: PortKind, listener: number): void {

@@ -5,9 +5,10 @@
  * @module
  */
 import { budgetFileDescriptors, messageOf, openFileLimit } from "../../../../base/mod.ts";
+import { HbaCheck } from "../hba_check.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
 import type { RouterSettings } from "../ipc/messages.ts";
-import type { Routes } from "../route_table.ts";
+import type { Routes, ServerSecurity } from "../route_table.ts";
 import { differsIn } from "../state/loop_routes.ts";
 import type { Loop } from "../state/session.ts";
 import { tcpTimeoutMs } from "../timeouts.ts";
@@ -41,9 +42,10 @@ export function applySettings(loop: Loop, settings: Pick<RouterSettings, "maxCon
 }
 
 /** Installs a routing table, and brings the existing sessions in line with it. */
-export function applyRoutes(loop: Loop, { table, hba }: Routes): void {
+export function applyRoutes(loop: Loop, { table, hba, security }: Routes): void {
   const previous = loop.table;
   loop.routes.setTable(table);
+  if (security) applySecurity(loop, security);
   loop.access.setRules(hba);
   if (differsIn("failoverTimeoutMs", table, previous)) configureKeepAlive(loop);
   if (differsIn("tlsParameters", table, previous)) configureTls(loop);
@@ -63,6 +65,14 @@ export function applyCertificates(loop: Loop, files: RouterCertificates): void {
   configureTls(loop);
 }
 
+/** The rules and the CA change together with the table, so that no session is routed without them. */
+function applySecurity(loop: Loop, security: ServerSecurity): void {
+  if (JSON.stringify(security) === JSON.stringify(loop.security)) return;
+  loop.security = security;
+  loop.access = new HbaCheck(security.access);
+  configureTls(loop);
+}
+
 function configureKeepAlive({ poller, table, sessions }: Loop): void {
   poller.tcp.tcpTimeoutMs = tcpTimeoutMs(table.failoverTimeoutMs);
   for (const { client, server } of sessions) {
@@ -73,6 +83,7 @@ function configureKeepAlive({ poller, table, sessions }: Loop): void {
 
 /** Loads the certificates. If OpenSSL rejects them, the previous ones stay in use. */
 function configureTls(loop: Loop): void {
+  if (loop.security?.authority === null) return loop.poller.openssl.unloadCertificates();
   try {
     if (loop.certificates) loop.poller.openssl.configure(loop.certificates, loop.table.tlsParameters);
   } catch (error) {

@@ -6,6 +6,7 @@
  */
 import { ENCRYPTION_RESPONSE, POLL_EVENT } from "../io/sockets.ts";
 import type { PortKind } from "../ipc/shared_state.ts";
+import type { RouterOutage } from "../route_table.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import type { Loop, Session } from "../state/session.ts";
 import type { ClientRefusalReason } from "../stats.ts";
@@ -22,6 +23,12 @@ const PROTOCOL_VIOLATION = "08P01";
 /** The refusals for which a client is not to blame. A failed connect is reported as soon as it happens. */
 const FAULTS_OF_THE_PATH: readonly ClientRefusalReason[] = ["wait_timeout", "no_certificate", "too_many"];
 
+/** An idle router has no lease either, but gets one within this time. */
+const RENEWAL_MS = 1000;
+
+const RETRY_HINT = "Try again, or check the cluster with pgraft ctl status on a database node.";
+const NODE_WITHOUT_LEASE: RouterOutage = { cause: "this node cannot reach a quorum", hint: RETRY_HINT };
+
 /** Counts and logs a refusal, sends the error and closes the session. */
 export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
   const { loop, client, buffered } = session;
@@ -30,6 +37,7 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
   session.leaveWaitingRoom();
 
   if (session.hasEncryptionRequest && !session.server) {
+    if (session.canAgreeToTls) return session.run("negotiating", agreeToTlsAndRefuse(session, refusal));
     // The router has no certificate, so the client can display an error only after its request is declined.
     if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_RESPONSE.none))) refuseAfterStartup(session, refusal);
     else session.close();
@@ -84,6 +92,14 @@ function refuseAfterStartup(session: Session, refusal: ClientRefusal): void {
   session.client.watch(POLL_EVENT.readable);
 }
 
+/** A client that requires TLS would not display an error in plaintext. */
+function* agreeToTlsAndRefuse(session: Session, refusal: ClientRefusal): RouterScript<void> {
+  yield* session.client.sendAll(Uint8Array.of(ENCRYPTION_RESPONSE.tls));
+  session.hasEncryptionRequest = false;
+  session.buffered = (yield* session.client.receiveSome()).slice();
+  yield* refuseInsideTls(session, refusal);
+}
+
 /** Completes a handshake that was meant for a server, so that the router can send the error. */
 function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScript<void> {
   yield* session.client.acceptTls(session.buffered);
@@ -93,36 +109,31 @@ function* refuseInsideTls(session: Session, refusal: ClientRefusal): RouterScrip
 /** The error that a client gets for a refusal. */
 export function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, detail: string): ClientRefusal {
   const { settings, table } = loop;
-  const retryHint = "Try again, or check the cluster with pgraft ctl status.";
   switch (reason) {
     case "wait_timeout":
-      return { code: CANNOT_CONNECT_NOW, message: `pgraft: ${describeWait(loop, portKind)}`, hint: retryHint };
+      return waitRefusalOf(loop, portKind);
     case "waiting_full":
-      return {
-        code: TOO_MANY_CONNECTIONS,
-        message: `pgraft: too many waiting connections (limit ${settings.maxWaiting}, or half ` +
-          "of that per client address)",
-        hint: `${retryHint} The limit is max_waiting in [router].`,
-      };
+      return fullQueueRefusalOf(loop);
     case "logins_full":
       return {
         code: TOO_MANY_CONNECTIONS,
         message: `pgraft: too many concurrent logins (limit ${table.maxLogins}, or half of that per client address)`,
-        hint: `${retryHint} The limit is max_logins in [router].`,
+        hint: `${RETRY_HINT} The limit is max_logins in [router].`,
       };
     case "too_many":
       return {
         code: TOO_MANY_CONNECTIONS,
         message: `pgraft: too many connections (limit ${settings.maxConnections})`,
-        hint: "The limit is max_connections in [router].",
+        hint: "The limit is max_connections in [router], or a standalone router's PGRAFT_ROUTER_MAX_CONNECTIONS.",
       };
     case "unreachable":
-      return { code: CONNECTION_FAILURE, message: `pgraft: ${detail}`, hint: retryHint };
+      return { code: CONNECTION_FAILURE, message: `pgraft: ${detail}`, hint: RETRY_HINT };
     case "not_allowed":
       return {
         code: INVALID_AUTHORIZATION,
         message: detail,
-        hint: "The pg_hba rules must allow both the client's and the router's address. See pgraft ctl config hba list.",
+        hint: "The pg_hba rules must allow both the client's and the router's address. " +
+          "Run pgraft ctl config hba list on a database node.",
       };
     case "no_certificate":
       return {
@@ -138,13 +149,29 @@ export function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReas
 }
 
 /** Says what a client has waited for, and the cause if it is known. */
-function describeWait({ routes, table }: Loop, portKind: PortKind): string {
+function waitRefusalOf({ routes, table }: Loop, portKind: PortKind): ClientRefusal {
   const symptom = portKind === "read_write"
     ? "no primary is accepting connections"
     : "no node is accepting read-only connections";
   // The lease says how long the routing table may be trusted. Without one, its explanation may be outdated.
-  if (!routes.hasLease && !table.isRejected) {
-    return `${symptom}: this node cannot reach a quorum`;
-  }
-  return table.why === "" ? symptom : `${symptom}: ${table.why}`;
+  const { cause, hint } = routes.hasLease
+    ? { cause: table.why, hint: RETRY_HINT }
+    : table.withoutLease ?? NODE_WITHOUT_LEASE;
+  const text = cause === "" ? symptom : `${symptom}: ${cause}`;
+  return { code: CANNOT_CONNECT_NOW, message: `pgraft: ${text}`, hint };
+}
+
+/** The queue of a router that has lost its cluster soon fills up. The limit is then not the cause. */
+function fullQueueRefusalOf({ routes, table, settings, waiting, nowMs }: Loop): ClientRefusal {
+  const message = `pgraft: too many waiting connections (limit ${settings.maxWaiting}, or half ` +
+    "of that per client address)";
+  const [oldest] = waiting;
+  const isRenewalOverdue = !routes.hasLease && nowMs - (oldest?.waitingSinceMs ?? nowMs) >= RENEWAL_MS;
+  const outage = isRenewalOverdue ? table.withoutLease : undefined;
+  if (outage) return { code: TOO_MANY_CONNECTIONS, message: `${message}: ${outage.cause}`, hint: outage.hint };
+  return {
+    code: TOO_MANY_CONNECTIONS,
+    message,
+    hint: `${RETRY_HINT} The limit is max_waiting in [router], or a standalone router's PGRAFT_ROUTER_MAX_WAITING.`,
+  };
 }

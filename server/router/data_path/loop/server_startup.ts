@@ -91,8 +91,24 @@ export function forwardStartup(session: Session, server: Socket): void {
   else startRelay(session, server);
 }
 
+/** The router answers for the server, so that it can refuse the client inside TLS if no server is available. */
+export function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void {
+  // A server may have declined the other kind of encryption before.
+  session.disconnectServer();
+  session.quotas.releaseSession();
+  session.clearBuffered();
+  session.clientTls = answer === "tls" ? "agreed" : "none";
+  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_RESPONSE[answer]))) session.close();
+}
+
 /** Lets the server decide on encryption. The rules of pg_hba.conf depend on that, so they are checked afterwards. */
 function forwardEncryptionRequest(session: Session, server: Socket): void {
+  if (session.canAgreeToTls) {
+    // The client has waited since before the router could offer TLS.
+    session.enter("opening");
+    session.client.watch(POLL_EVENT.readable);
+    return answerEncryptionRequest(session, "tls");
+  }
   if (!trySendBuffered(session, server)) return session.close();
   session.enter("requesting_encryption");
   server.watch(POLL_EVENT.readable);

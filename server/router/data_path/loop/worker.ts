@@ -145,7 +145,8 @@ async function runLoop(loop: Loop, listeners: Listeners, inbox: CommandInbox): P
 function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand): void {
   switch (command.kind) {
     case "table":
-      return applyRoutes(loop, command);
+      applyRoutes(loop, command);
+      return listeners.startAccepting();
     case "lease":
       loop.routes.setLease(command);
       return retryWaitingSessions(loop);

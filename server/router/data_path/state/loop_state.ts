@@ -20,7 +20,7 @@ import { MainThread } from "../ipc/main_thread.ts";
 import type { LoopSettings, SelfTestFailure, ThreadEvent } from "../ipc/messages.ts";
 import type { SharedState } from "../ipc/shared_state.ts";
 import type { SessionAnswer } from "../questions.ts";
-import type { RoutingTable, RoutingTarget } from "../route_table.ts";
+import type { RoutingTable, RoutingTarget, ServerSecurity } from "../route_table.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
 import type { MoveBlocker } from "../scripts/move_blocker.ts";
 import { CLIENT_REFUSAL_REASONS, SESSION_END_REASONS } from "../stats.ts";
@@ -98,7 +98,6 @@ export class LoopState<S> {
   readonly poller = new Poller(this.libc);
   readonly main: MainThread;
   readonly routes: LoopRoutes;
-  readonly access: HbaCheck;
   readonly searches: SearchCache;
   /** The last verifier of each role that a client's SCRAM proof has matched. Written by loop/script_io.ts. */
   readonly verifiers = new Map<string, string>();
@@ -112,6 +111,9 @@ export class LoopState<S> {
   // Written by loop/reconfigure.ts.
   settings: LoopSettings;
   certificates: RouterCertificates | null = null;
+  access: HbaCheck;
+  /** What a standalone router has last learnt from the cluster. */
+  security: ServerSecurity | null = null;
 
   readonly sessions = new Set<S>();
   /** New sessions that have no server or no login slot yet, in order of arrival. */

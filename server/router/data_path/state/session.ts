@@ -26,6 +26,7 @@ import type { RoutingTarget } from "../route_table.ts";
 import { NoResponseError, type RouterScript, ServerError } from "../scripts/exchange.ts";
 import type { SessionEndReason } from "../stats.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/refusal.ts";
+import { parseFirstPacket } from "../wire/startup.ts";
 import { ConnectAttempts } from "./connect_attempts.ts";
 import { EncryptedLogin } from "./encrypted_login.ts";
 import type { LoopState, PendingCancel } from "./loop_state.ts";
@@ -180,6 +181,12 @@ export class Session {
   /** Whether the router terminates the session's TLS. */
   get hasTls(): boolean {
     return this.clientTls === "terminated";
+  }
+
+  /** Whether the client waits for the response to an SSLRequest, and the router has a certificate for it. */
+  get canAgreeToTls(): boolean {
+    const packet = parseFirstPacket(this.buffered);
+    return packet.kind === "encryption" && packet.isTls && this.loop.poller.openssl.hasCertificates;
   }
 
   /** Whether the router has a TLS connection of its own to the server. */
