@@ -48,3 +48,14 @@ Deno.test("ident never authenticates a routed client", () => {
     assertEquals(results, expected, `${client}: ${hba}`);
   }
 });
+
+Deno.test("new rules apply even if they have the version of the previous ones, as after a restore", () => {
+  const check = new HbaCheck({ hba: "", guarded: [] });
+  const login = { user: "app", database: "shop", isPhysical: false };
+  const connection = { client: "192.0.2.9", seen: "192.0.2.1", server: "192.0.2.2", hbaVersions: [3], login };
+  check.setRules(new Map([[3, "host all all all scram-sha-256"]]));
+
+  check.setRules(new Map([[3, "host all all 192.0.2.1/32 scram-sha-256"]]));
+
+  assertEquals(check.judge({ ...connection, encryption: "tls" }, 0).kind, "refused");
+});

@@ -57,6 +57,7 @@ const MAX_CACHED_RESULTS = 1000;
 export class HbaCheck {
   readonly #fileCheck: RuleCheck;
   #checks = new Map<number, RuleCheck>();
+  #texts: ReadonlyMap<number, string> = new Map();
   readonly #networks = new LocalNetworks();
 
   constructor(private readonly settings: HbaCheckSettings) {
@@ -67,8 +68,11 @@ export class HbaCheck {
   setRules(texts: ReadonlyMap<number, string>): void {
     const checks = new Map<number, RuleCheck>();
     for (const [version, text] of texts) {
-      checks.set(version, this.#checks.get(version) ?? createRuleCheck(this.settings, text));
+      // A restored cluster may use the same version for other rules.
+      const cached = this.#texts.get(version) === text ? this.#checks.get(version) : undefined;
+      checks.set(version, cached ?? createRuleCheck(this.settings, text));
     }
+    this.#texts = texts;
     this.#checks = checks;
   }
 
