@@ -111,6 +111,8 @@ export async function setUpForRestore(
       `Wrote the configuration of ${name}, a new cluster secret and a new certificate authority to ` +
       `${dirname(configFile)}. Clients that verify the server certificate need the new ` +
       `${INIT_FILES.caCertificates}`,
+      "Standalone routers do not trust the new certificate authority. For each, run pgraft ctl token router NAME " +
+      "with a new name once all nodes have joined. Run the printed pgraft router init on its host, and restart it",
       name === formerName
         ? `Backups will continue in a new archive in ${backup.repository}`
         : `Backups are disabled for this cluster, because ${backup.repository} belongs to the cluster ${formerName}`,
