@@ -41,14 +41,25 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
     // The first signal drains the sessions, and the second closes them at once.
     const drain = new AbortController();
     const force = new AbortController();
+    // The unit stops the router with SIGINT, and restarts it with SIGTERM.
+    let isStopping = false;
+    const releaseStop = io.onInterrupt(() => {
+      isStopping = true;
+    });
     const release = io.onInterrupt(() => {
       if (drain.signal.aborted) force.abort();
       else drain.abort();
     }, ["SIGTERM"]);
     try {
-      await runStandaloneRouter({ ...config, signal: drain.signal, force: force.signal });
+      await runStandaloneRouter({
+        ...config,
+        signal: drain.signal,
+        force: force.signal,
+        isRestarting: () => !isStopping,
+      });
     } finally {
       release();
+      releaseStop();
       await logging.dispose();
     }
   },
@@ -69,7 +80,8 @@ function formatStartLines(directory: string): string[] {
     return [
       "Start the router:",
       "  sudo systemctl enable --now pgraft-router",
-      "A running router reads the new token. Restart it only if it can reach none of its nodes.",
+      "A running router reads the new token and CA. If the nodes have new addresses, also restart it:",
+      "  sudo systemctl restart pgraft-router",
     ];
   }
   return [

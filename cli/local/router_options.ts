@@ -107,7 +107,9 @@ export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
  * Turns the options into the router's configuration, or throws a usage failure. `options` must hold the values of all
  * {@linkcode ROUTER_OPTIONS}; its type omits the generated ones, whose keys are known only at run time.
  */
-export function parseRouterOptions(options: Values<typeof OPTIONS>): Omit<StandaloneRouterOptions, "signal" | "force"> {
+export function parseRouterOptions(
+  options: Values<typeof OPTIONS>,
+): Omit<StandaloneRouterOptions, "signal" | "force" | "isRestarting"> {
   const { encryptLoopback, ...texts } = options;
   const { api, tokenFile, caFile, stateFile, tlsCert, tlsKey, health } = texts;
   const hasOnlyOneTlsFile = (tlsCert === null) !== (tlsKey === null);

@@ -1,6 +1,6 @@
 /**
- * Implements sd_notify(3), by which a node tells systemd that it is ready, what it is doing, and that it is still
- * responsive.
+ * Implements sd_notify(3), by which a node or a standalone router tells systemd that it is ready, what it is doing, and
+ * that it is still responsive.
  *
  * @module
  */
@@ -17,6 +17,10 @@ const AF_UNIX = 1;
 const SOCK_DGRAM = 2;
 const SOCK_NONBLOCK = 0o4000;
 const SOCK_CLOEXEC = 0o2000000;
+const SOL_SOCKET = 1;
+const SCM_RIGHTS = 1;
+/** A `cmsghdr` with one descriptor, without the padding that follows it. */
+const CONTROL_BYTES = 20;
 
 /** Keeps systemd informed, and pings its watchdog while the event loop is responsive. */
 export interface ServiceNotifier extends Disposable {
@@ -24,6 +28,10 @@ export interface ServiceNotifier extends Disposable {
   ready(describe: () => string): void;
   /** Shows a fixed status. */
   show(status: string): void;
+  /** Puts a descriptor into the file descriptor store, from which the service's next process inherits it. */
+  storeDescriptor(fd: number): void;
+  /** Asks systemd to wait at least this long for the process to exit, whatever the unit's `TimeoutStopSec`. */
+  extendTimeout(timeoutMs: number): void;
 }
 
 interface ServiceNotifierOptions {
@@ -52,9 +60,11 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
   let describe = (): string => "Starting";
   let isReadyPending = false;
   let sentStatus = "";
+  let undelivered: Parameters<NotifySocket["send"]>[] = [];
 
-  /** Sends what systemd has not received yet: a changed status, and the readiness notification. */
+  /** Sends what systemd has not received yet: requests, a changed status, and the readiness notification. */
   function report(): void {
+    undelivered = undelivered.filter((request) => !socket.send(...request));
     // A line feed would start another assignment.
     const status = describe().replace(/\p{Cc}+/gu, " ").slice(0, MAX_STATUS_LENGTH);
     // A message that is not delivered is sent again at the next interval.
@@ -74,6 +84,14 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
       describe = () => status;
       report();
     },
+    storeDescriptor(fd): void {
+      undelivered.push(["FDSTORE=1", fd]);
+      report();
+    },
+    extendTimeout(timeoutMs): void {
+      undelivered.push([`EXTEND_TIMEOUT_USEC=${Math.ceil(timeoutMs * 1000)}`]);
+      report();
+    },
     [Symbol.dispose](): void {
       for (const timer of timers) timer.cancel();
       socket[Symbol.dispose]();
@@ -84,14 +102,14 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
 /** Deno's own datagram sockets are unstable, so this uses the C library. */
 const SYMBOLS = {
   socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  sendto: { parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"], result: "isize" },
+  sendmsg: { parameters: ["i32", "buffer", "i32"], result: "isize" },
   close: { parameters: ["i32"], result: "i32" },
 } as const;
 
 /** The socket of sd_notify(3). */
 interface NotifySocket extends Disposable {
-  /** Sends one message without blocking. Returns whether it was delivered. */
-  send(message: string): boolean;
+  /** Sends one message without blocking, with a descriptor if one is given. Returns whether it was delivered. */
+  send(message: string, passedFd?: number): boolean;
 }
 
 /**
@@ -105,18 +123,37 @@ export function openNotifySocket(name: string): NotifySocket {
   // A `sockaddr_un`: the address family as 16 bits in little-endian order, then the path.
   const address = new Uint8Array([AF_UNIX, 0, ...path]);
   const library = Deno.dlopen("libc.so.6", SYMBOLS);
-  const { socket, sendto, close } = library.symbols;
+  const { socket, sendmsg, close } = library.symbols;
   // If this fails, `fd` is -1 and every send returns false. systemd then never sees READY=1, and times the start out.
   const fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   return {
-    send(message): boolean {
-      const data = encoder.encode(message);
-      const size = BigInt(data.length);
-      return sendto(fd, data, size, 0, address, address.length) >= 0;
+    send(message, passedFd): boolean {
+      return sendmsg(fd, encodeMessageHeader(address, encoder.encode(message), passedFd), 0) >= 0;
     },
     [Symbol.dispose](): void {
       close(fd);
       library.close();
     },
   };
+}
+
+/**
+ * Builds a `msghdr` of 64-bit Linux. What it points to follows it in the same buffer, so that the garbage collector
+ * cannot free any of it before the call.
+ */
+function encodeMessageHeader(address: Uint8Array, data: Uint8Array, passedFd?: number): Uint8Array<ArrayBuffer> {
+  const offsets = { iovec: 56, control: 72, address: 96, data: 96 + address.length };
+  const bytes = new Uint8Array(new ArrayBuffer(offsets.data + data.length));
+  const pointerTo = (offset: number): bigint => Deno.UnsafePointer.value(Deno.UnsafePointer.of(bytes)) + BigInt(offset);
+
+  const name = [pointerTo(offsets.address), BigInt(address.length)];
+  const vectors = [pointerTo(offsets.iovec), 1n];
+  const control = passedFd === undefined ? [0n, 0n] : [pointerTo(offsets.control), BigInt(CONTROL_BYTES)];
+  new BigUint64Array(bytes.buffer, 0, 6).set([...name, ...vectors, ...control]);
+  new BigUint64Array(bytes.buffer, offsets.iovec, 2).set([pointerTo(offsets.data), BigInt(data.length)]);
+  // The length has 64 bits.
+  new Int32Array(bytes.buffer, offsets.control, 5).set([CONTROL_BYTES, 0, SOL_SOCKET, SCM_RIGHTS, passedFd ?? 0]);
+  bytes.set(address, offsets.address);
+  bytes.set(data, offsets.data);
+  return bytes;
 }

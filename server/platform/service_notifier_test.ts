@@ -44,6 +44,18 @@ Deno.test("a message that systemd did not take is sent again", () => {
   assertEquals(systemd.received, ["STATUS=Standby", "READY=1"]);
 });
 
+Deno.test("a descriptor that systemd did not take is sent again, before the readiness notification", () => {
+  const { notifier, clock, systemd } = start();
+  systemd.isBusy = true;
+  notifier.storeDescriptor(3);
+  notifier.ready(() => "Listening");
+
+  systemd.isBusy = false;
+  clock.pass(2000);
+
+  assertEquals(systemd.received, ["FDSTORE=1", "STATUS=Listening", "READY=1"]);
+});
+
 Deno.test("a status cannot carry another assignment", () => {
   const { notifier, systemd } = start();
   notifier.show("A peer says\nMAINPID=1");

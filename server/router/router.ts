@@ -21,6 +21,7 @@ import type { HbaCheckSettings } from "./data_path/hba_check.ts";
 import type { RouterCertificates } from "./data_path/io/openssl.ts";
 import type {
   ListeningPorts,
+  ListeningSockets,
   LoopSettings,
   RouterSettings,
   SelfTestFailure,
@@ -86,6 +87,8 @@ export interface RouterOptions {
   readonly certificates: RouterCertificates | null;
   /** The servers' client authentication rules. */
   readonly access: HbaCheckSettings;
+  /** Sockets that already listen on the configured addresses. They stay open when the router drains or stops. */
+  readonly sockets?: ListeningSockets | undefined;
   /** The current value, which can change at run time. */
   electionTimeoutMs(): number;
   readonly clock: Clock;
@@ -170,6 +173,7 @@ export class Router {
     const router = new Router(options, {
       ...settings,
       access: options.access,
+      sockets: options.sockets,
       threads: settings.threads || Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
       listen: {
         read_write: await resolveListenAddress(settings.readWrite),
@@ -453,7 +457,8 @@ export class Router {
   }
 }
 
-async function resolveListenAddress(listen: HostPort | null): Promise<HostPort | null> {
+/** Replaces a host name by its address. */
+export async function resolveListenAddress(listen: HostPort | null): Promise<HostPort | null> {
   if (listen === null || isIP(listen.host) !== 0) return listen;
   return { ...listen, host: (await lookup(listen.host)).address };
 }

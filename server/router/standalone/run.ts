@@ -6,13 +6,25 @@
  */
 import { once } from "node:events";
 import { join } from "node:path";
-import { type Clock, type HostPort, pause, present, releaseFreedMemory, systemClock } from "../../../base/mod.ts";
+import {
+  type Clock,
+  type HostPort,
+  messageOf,
+  nullIf,
+  pause,
+  present,
+  releaseFreedMemory,
+  Scope,
+  systemClock,
+} from "../../../base/mod.ts";
 import { readTls } from "../../../pg/instance/mod.ts";
-import { logAtDebug } from "../../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../../platform/observe/logger.ts";
+import { openNotifySocket, type ServiceNotifier, startServiceNotifier } from "../../platform/service_notifier.ts";
 import { firstExpiry } from "../../platform/tls/chain.ts";
 import type { RouterCertificates } from "../data_path/io/openssl.ts";
 import { readSecretFile } from "../../platform/config/secret_file.ts";
 import type { RouterSettings } from "../data_path/ipc/messages.ts";
+import { RouterUnavailableError } from "../loop_requests.ts";
 import { Router } from "../router.ts";
 import { UNTESTED } from "../self_test/schemas.ts";
 import { ApiCredentials } from "./api_credentials.ts";
@@ -22,6 +34,7 @@ import type { KnownNodes } from "./node_directory.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 import { SecuredRoutes } from "./secured_routes.ts";
 import { RouterStateFile } from "./state_file.ts";
+import { openStoredPorts, type StoredPorts } from "./stored_ports.ts";
 
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {
@@ -40,6 +53,8 @@ export interface StandaloneRouterOptions {
   readonly drainTimeoutMs: number;
   /** Drains the router, and then stops it. */
   readonly signal: AbortSignal;
+  /** Whether the signal is part of a restart, so that systemd keeps the ports open for the next process. */
+  isRestarting(): boolean;
   /** Cuts the drain short. */
   readonly force: AbortSignal;
 }
@@ -48,8 +63,16 @@ export interface StandaloneRouterOptions {
 const REREAD_MS = 5000;
 /** The last part of a drain, in which sessions are terminated between transactions. */
 const MAX_ENDING_MS = 30_000;
+/** How long a restart may leave new clients in the backlog before this process exits. */
+const MAX_HANDOVER_MS = 5000;
+const CLIENTS_POLL_MS = 100;
+/** How long systemd waits for the process after the drain. */
+const EXIT_MARGIN_MS = 30_000;
+const HEALTH_RETRY_MS = 1000;
 /** Applies until a node has sent the cluster's. */
 const ASSUMED_ELECTION_TIMEOUT_MS = 1000;
+
+const LOG = logger("router");
 
 /**
  * Runs a router that is not a member of the cluster, until the signal aborts.
@@ -59,6 +82,9 @@ const ASSUMED_ELECTION_TIMEOUT_MS = 1000;
 export async function runStandaloneRouter(options: StandaloneRouterOptions): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
+  const env = Deno.env.toObject();
+  const service = stack.use(startServiceNotifier({ env, pid: Deno.pid, clock, open: openNotifySocket }));
+  const ports = service && stack.use(await openStoredPorts(options.settings, service, env));
   const stateFile = options.stateFile === null
     ? null
     : new RouterStateFile(options.stateFile, options.apis, await readSecretFile(options.tokenFile));
@@ -69,10 +95,43 @@ export async function runStandaloneRouter(options: StandaloneRouterOptions): Pro
   const certificates = await prepareCertificates(directory, options.tls);
 
   const standalone = stack.use(
-    new StandaloneRouter(options, clock, { credentials, certificates, stateFile }, remembered?.nodes),
+    new StandaloneRouter(options, clock, { credentials, certificates, stateFile }, remembered?.nodes, {
+      service,
+      ports,
+    }),
   );
-  if (options.health) stack.use(await serveHealthChecks(options.health, clock, () => standalone.router));
+  const { health } = options;
+  if (health) {
+    const serve = (): Promise<Disposable> => serveHealthChecks(health, clock, () => standalone.router);
+    if (ports) stack.use(new Scope()).spawn((signal) => serveOnceBound(serve, clock, signal));
+    else stack.use(await serve());
+  }
   await standalone.run();
+}
+
+/** At boot, the service starts before the host has the health port's address. That must not keep clients out. */
+async function serveOnceBound(serve: () => Promise<Disposable>, clock: Clock, signal: AbortSignal): Promise<void> {
+  let wasLogged = false;
+  while (!signal.aborted) {
+    try {
+      using _listener = await serve();
+      if (!signal.aborted) await once(signal, "abort");
+    } catch (error) {
+      if (!wasLogged) {
+        LOG.warning("router_health_listen_failed", "Could not listen for health checks, retrying", {
+          reason: messageOf(error),
+        });
+      }
+      wasLogged = true;
+      await pause(clock, HEALTH_RETRY_MS, signal);
+    }
+  }
+}
+
+/** Both are null unless the router is a systemd service. */
+interface Systemd {
+  readonly service: ServiceNotifier | null;
+  readonly ports: StoredPorts | null;
 }
 
 interface RouterFiles {
@@ -92,6 +151,7 @@ class StandaloneRouter {
     private readonly clock: Clock,
     private readonly files: RouterFiles,
     known: KnownNodes | undefined,
+    private readonly systemd: Systemd,
   ) {
     const { credentials } = files;
     this.#source = new RemoteRoutes({
@@ -118,6 +178,8 @@ class StandaloneRouter {
   /** Serves clients until the signal aborts, and then drains them. */
   async run(): Promise<void> {
     await using router = await this.#start();
+    // An unreachable cluster must block neither a boot nor a package manager.
+    this.systemd.service?.ready(() => this.#source.latest ? "Listening" : "Listening, and waiting for routes");
     // The files are also reloaded during the drain, which can outlast a token.
     const drained = new AbortController();
     await Promise.all([
@@ -135,6 +197,7 @@ class StandaloneRouter {
     this.#router = await Router.start({
       settings: () => this.options.settings,
       certificates: this.files.certificates,
+      sockets: this.systemd.ports?.sockets,
       // The first routes bring the real rules.
       access: { hba: "", guarded: [] },
       electionTimeoutMs: () => source.latest?.electionTimeoutMs ?? ASSUMED_ELECTION_TIMEOUT_MS,
@@ -151,7 +214,30 @@ class StandaloneRouter {
   async #drainOnSignal(router: Router): Promise<void> {
     const { signal, force, drainTimeoutMs } = this.options;
     if (!signal.aborted) await once(signal, "abort");
-    await router.drain(drainTimeoutMs, force, gracePeriodMs(drainTimeoutMs));
+    const { service, ports } = this.systemd;
+    service?.extendTimeout(drainTimeoutMs + EXIT_MARGIN_MS);
+    service?.show("Draining");
+
+    let timeoutMs = drainTimeoutMs;
+    if (ports && this.options.isRestarting()) {
+      // The next process starts only after this one has exited, so this one serves new clients for most of a long drain.
+      timeoutMs = Math.min(drainTimeoutMs, MAX_HANDOVER_MS);
+      await this.#waitUntilUnused(router, drainTimeoutMs - timeoutMs);
+    } else {
+      ports?.stopListening();
+    }
+    await router.drain(timeoutMs, force, gracePeriodMs(timeoutMs));
+  }
+
+  /** Resolves when the router has no client, at the timeout, or when the drain is cut short. */
+  async #waitUntilUnused(router: Router, timeoutMs: number): Promise<void> {
+    const { force } = this.options;
+    const deadlineMs = this.clock.nowMs() + timeoutMs;
+    while (!force.aborted && this.clock.nowMs() < deadlineMs) {
+      const stats = await router.stats().catch(nullIf(RouterUnavailableError));
+      if (stats === null || stats.threads.every((clients) => clients === 0)) return;
+      await pause(this.clock, CLIENTS_POLL_MS, force);
+    }
   }
 
   async #keepReloadingFiles(signal: AbortSignal): Promise<void> {

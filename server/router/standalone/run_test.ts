@@ -82,6 +82,7 @@ async function startRouter(stack: AsyncDisposableStack, node: NodeBehavior | nul
     drainTimeoutMs: 0,
     signal: stop.signal,
     force: stop.signal,
+    isRestarting: () => false,
   });
   stack.defer(() => {
     stop.abort();

@@ -79,8 +79,10 @@ Deno.test("every shell block about backups is in the walk that runs after init a
       SHELLS.includes(language) && !walk.includes(`docBlock("${page}#${name}"`)
     )
   );
-  // The first needs a second cluster. The other is compose's own way back, which its test adds.
-  assertEquals(left.map(({ name }) => name), ["read-only", "restore-compose"]);
+  // The first needs a second cluster, and the router's need systemd. The last is compose's own way back, which its test
+  // adds.
+  const routerBlocks = ["router-token", "router-restart", "router-revoke"];
+  assertEquals(left.map(({ name }) => name), ["read-only", ...routerBlocks, "restore-compose"]);
 });
 
 Deno.test("every pgraft command and flag that the documentation names exists", () => {

@@ -29,6 +29,7 @@ export const ROUTER = {
   serverConnectionLost: "the connection to the server was lost",
   sessionLimit: "too many connections (limit 1)",
   sessionSummary: /^(?:Router sessions|sessions ).*(?:\n .*)*/m,
+  setUpAgainAfterRestore: /Standalone routers .* pgraft ctl token router/,
   spoofedLocalAddress: "header from a remote host specifies a local address",
   stopping: /this router is stopping/,
   superuserNeedsOwnRule: /an explicit role name and address is required/,

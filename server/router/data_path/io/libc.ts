@@ -43,6 +43,7 @@ const LIBC_SYMBOLS = {
   send: cFunction("i32", "i32", "buffer", "u32", "i32"),
   shutdown: cFunction("i32", "i32", "i32"),
   close: cFunction("i32", "i32"),
+  fcntl: cFunction("i32", "i32", "i32", "i32"),
   epoll_create1: cFunction("i32", "i32"),
   epoll_ctl: cFunction("i32", "i32", "i32", "i32", "buffer"),
   epoll_wait: cFunction("i32", "i32", "buffer", "i32", "i32"),

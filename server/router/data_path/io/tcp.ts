@@ -16,6 +16,12 @@ const SOL_SOCKET = 1;
 const SO_REUSEADDR = 2;
 const SO_ERROR = 4;
 const SO_KEEPALIVE = 9;
+const SO_ACCEPTCONN = 30;
+const SHUT_RDWR = 2;
+const F_SETFL = 4;
+const F_DUPFD_CLOEXEC = 1030;
+const IPPROTO_IP = 0;
+const IP_FREEBIND = 15;
 const IPPROTO_TCP = 6;
 const TCP_NODELAY = 1;
 const TCP_KEEPIDLE = 4;
@@ -47,8 +53,11 @@ export class Tcp {
 
   constructor(private readonly libc: Libc) {}
 
-  /** Opens a listening socket, and returns its descriptor. Throws if the address can't be bound. */
-  listen(address: HostPort): number {
+  /**
+   * Opens a listening socket, and returns its descriptor. Throws if the address can't be bound. With `mayBeUnassigned`,
+   * the host need not have the address yet.
+   */
+  listen(address: HostPort, { mayBeUnassigned = false } = {}): number {
     const { call } = this.libc;
     const where = `${address.host} port ${address.port}`;
     const bytes = encodeAddress(address);
@@ -56,10 +65,33 @@ export class Tcp {
     const fd = this.#openSocket(bytes);
     if (fd < 0) throw listenError(where, this.libc.errno());
     this.#setOption(fd, SOL_SOCKET, SO_REUSEADDR, 1);
+    if (mayBeUnassigned) this.#setOption(fd, IPPROTO_IP, IP_FREEBIND, 1);
     if (call.bind(fd, bytes, bytes.length) === 0 && call.listen(fd, BACKLOG) === 0) return fd;
     const errno = this.libc.errno();
     call.close(fd);
     throw listenError(where, errno);
+  }
+
+  /** Returns another descriptor for a listening socket, which may come from another process. Throws if that fails. */
+  duplicateListener(listener: number): number {
+    const fd = this.libc.call.fcntl(listener, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0) throw new Error(`could not duplicate a listening socket (errno ${this.libc.errno()})`);
+    // Some versions of systemd clear this flag when they pass a socket on.
+    this.libc.call.fcntl(fd, F_SETFL, SOCK_NONBLOCK);
+    return fd;
+  }
+
+  /** Whether a descriptor is a socket that listens on exactly this address. */
+  isListeningOn(fd: number, address: HostPort): boolean {
+    this.#size[0] = this.#option.byteLength;
+    const isKnown = this.libc.call.getsockopt(fd, SOL_SOCKET, SO_ACCEPTCONN, this.#option, this.#size) === 0;
+    const bound = isKnown && this.#option[0] === 1 ? this.localAddress(fd) : null;
+    return bound !== null && encodeAddress(bound)?.join() === encodeAddress(address)?.join();
+  }
+
+  /** Closes a port for all processes that have its socket. That fails only if it does not listen anyway. */
+  stopListening(listener: number): void {
+    this.libc.call.shutdown(listener, SHUT_RDWR);
   }
 
   /** Accepts a pending client, if there is one. */

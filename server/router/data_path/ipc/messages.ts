@@ -30,8 +30,13 @@ export type RouterSettings =
 export interface LoopSettings extends Omit<RouterSettings, "readWrite" | "readOnly"> {
   /** The IP address of each port; null if it is disabled, or this loop does not listen. */
   readonly listen: Readonly<Record<PortKind, HostPort | null>>;
+  /** If set, the loop accepts from these instead of binding the addresses itself. */
+  readonly sockets?: ListeningSockets | undefined;
   readonly access: HbaCheckSettings;
 }
+
+/** The descriptor of each port's listening socket; null if the port is disabled. */
+export type ListeningSockets = Readonly<Record<PortKind, number | null>>;
 
 /** How long the routes may be trusted, by the machine's monotonic clock. */
 export interface RouteLease {

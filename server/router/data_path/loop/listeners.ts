@@ -40,7 +40,10 @@ export class Listeners {
     for (const portKind of PORT_KINDS) {
       const address = settings.listen[portKind];
       if (address === null) continue;
-      const fd = poller.tcp.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
+      const given = settings.sockets?.[portKind] ?? null;
+      const fd = given === null
+        ? poller.tcp.listen({ host: address.host, port: this.ports[portKind] ?? address.port })
+        : poller.tcp.duplicateListener(given);
       this.#sockets.push(poller.add(fd, this.#interest, () => this.#accept(portKind, fd)));
       this.ports[portKind] = present(poller.tcp.localAddress(fd), "a listener's address").port;
     }
