@@ -94,7 +94,7 @@ Deno.test("another tool's command suggests ours", async () => {
 Deno.test("no word, in any group, leads to the suggestion of a destructive command", () => {
   const root = buildCommandTree();
   const nodes = root.list();
-  const unasked = "stop,rejoin,recover,restore,ctl failover pause,ctl kv delete,ctl kv compact,ctl token revoke," +
+  const unasked = "stop,rejoin,recover,restore,ctl failover pause,ctl kv delete,ctl kv compact," +
     "ctl restart cancel,ctl switchover cancel," +
     "ctl backup cancel,ctl token secret rotate,ctl node router drain,ctl metrics reset,ctl config rollback";
   const destructive = new Set([

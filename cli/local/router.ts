@@ -12,6 +12,7 @@ import { valueOption } from "../framework/options.ts";
 import { promptForPassword } from "../framework/prompt.ts";
 import { escapeLine } from "../framework/text.ts";
 import { DIRECTORY_TYPE, textType } from "../framework/value_types.ts";
+import { VERSION } from "../framework/version.ts";
 import { parseRouterOptions, ROUTER_OPTIONS } from "./router_options.ts";
 
 /** Where `pgraft-router.service` expects its files. */
@@ -53,6 +54,7 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
     try {
       await runStandaloneRouter({
         ...config,
+        version: VERSION,
         signal: drain.signal,
         force: force.signal,
         isRestarting: () => !isStopping,

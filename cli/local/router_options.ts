@@ -109,7 +109,7 @@ export const ROUTER_OPTIONS = { ...OPTIONS, ...SETTING_OPTIONS };
  */
 export function parseRouterOptions(
   options: Values<typeof OPTIONS>,
-): Omit<StandaloneRouterOptions, "signal" | "force" | "isRestarting"> {
+): Omit<StandaloneRouterOptions, "version" | "signal" | "force" | "isRestarting"> {
   const { encryptLoopback, ...texts } = options;
   const { api, tokenFile, caFile, stateFile, tlsCert, tlsKey, health } = texts;
   const hasOnlyOneTlsFile = (tlsCert === null) !== (tlsKey === null);

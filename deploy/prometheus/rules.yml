@@ -336,6 +336,33 @@ groups:
           summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The router is repeatedly rejecting connections"
           description: "Run `pgraft ctl node router status` on that node, and look up the alert's `reason` in `docs/reference/messages.md`."
 
+      - alert: PgraftStandaloneRouterFailing
+        expr: max by (job) (pgraft_findings{code=~"standalone_router_failing|standalone_router_intermittent",cause=""})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A standalone router cannot reach the primary, or reaches it only intermittently"
+          description: "`pgraft ctl status` names the router, and quotes the error that its clients get."
+
+      - alert: PgraftStandaloneRouterUntested
+        expr: max by (job) (pgraft_findings{code=~"standalone_router_untested",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: A standalone router is too old to test whether it reaches the primary"
+          description: "Upgrade the routers that `pgraft ctl upgrade --check` lists."
+
+      - alert: PgraftStandaloneRouterCertificate
+        expr: max by (job) (pgraft_findings{code=~"standalone_router_certificate",severity!="expected"} and on (job, instance) pgraft_is_leader == 1)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.node $labels.instance $labels.job \"pgraft\" }}: The certificate of a standalone router expires within 14 days, or has expired"
+          description: "`pgraft ctl status` names the router. Replace its certificate and key; no restart is required."
+
       - alert: PgraftMixedVersions
         expr: count by (job) (count by (job, version) (pgraft_node_info)) > 1
         for: 1h
@@ -346,7 +373,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|router_failing|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_unknown_archive|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, node, code) (pgraft_findings{code!~"not_writable|no_quorum|router_failing|primary_connections|primary_intermittent|node_unreachable|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_wal_missing|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_repository|backup_key|backup_damaged|backup_history_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_unknown_archive|backup_untested|disk|connections|certificate|certificate_expiry|token_expiry|kv_quota|restart|config|role_hook|maintenance|standalone_router_failing|standalone_router_intermittent|standalone_router_untested|standalone_router_certificate",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

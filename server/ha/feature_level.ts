@@ -14,6 +14,8 @@ import { LEVEL } from "../platform/state/machine.ts";
 /** The highest level that a standalone router supports. `caller` names its token. */
 export interface RouterLevel {
   readonly caller: string;
+  /** Its address. An older release omits it. */
+  readonly host?: string;
   readonly maxLevel: number;
 }
 
@@ -43,8 +45,8 @@ export function defineLevelRaise(node: LocalNode, routers: () => readonly Router
     const outdated = new Set<string>();
     for (const { node: name, answer } of answers) {
       if (answer.newest.level < next.level) outdated.add(name);
-      for (const { caller, maxLevel } of answer.routers) {
-        if (maxLevel < next.level) outdated.add(`the router with ${caller}`);
+      for (const { caller, host = "an unknown address", maxLevel } of answer.routers) {
+        if (maxLevel < next.level) outdated.add(`the router at ${host} (${caller})`);
       }
     }
 

@@ -20,35 +20,46 @@ import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { UnreachableStandby } from "./avoided_standbys.ts";
+import { routerName } from "../status/router_schemas.ts";
 import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./data_path/questions.ts";
 import type { RoutedStop } from "./data_path/route_table.ts";
 import { isDelayingStop } from "./data_path/stop_progress.ts";
+import { type RosterExtract, RouterRoster } from "./roster.ts";
 import type { RouteSource } from "./router.ts";
 import {
   type ClusterDescription,
   encodeRoutes,
+  FORGOTTEN_MS,
   type NumberedQuery,
   POLL_MS,
   type RouterUpdate,
 } from "./router_update.ts";
 import type { RouterPoll } from "./schemas.ts";
 import { withAttributedChecks } from "./target_checks.ts";
+import { limitSurvey, safeAnswer } from "./untrusted.ts";
 
 /** A router that has sent no request for this long gets no queries. */
 const ABSENT_MS = 2 * POLL_MS;
-/**
- * A router that has been silent for this long is forgotten, so a planned stop no longer waits for it. The delay must
- * leave the other routers enough time to pause their sessions.
- */
-const FORGOTTEN_MS = 5 * POLL_MS;
 const QUERY_TIMEOUT_MS = 3500;
 const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 500;
 const MAX_ROUTERS = 256;
+/** For each token, so that routers which do not answer keep no others from being asked. */
 const MAX_QUERIES = 1000;
 const MAX_NAMED_ROUTERS = 5;
 
 /** What identifies a standalone router to an operator: its token and its address. */
 export type StandaloneRouterName = Pick<AttachedRouter, "caller" | "host">;
+
+/** The merged answers of some routers. */
+export interface RoutersAnswer extends SessionAnswer {
+  /** A sentence for each token with routers that did not answer. An older release omits it. */
+  readonly unanswered?: readonly string[];
+}
+
+/** Returns the name of the token by which the API has identified a caller. */
+function tokenNameOf(caller: string): string {
+  return caller.replace(/^token /, "");
+}
 
 /** What a node remembers of one standalone router. */
 interface AttachedRouter {
@@ -71,6 +82,9 @@ export class AttachedRouters {
     number,
     { readonly router: AttachedRouter; resolve(answer: SessionAnswer): void }
   >();
+  /** The number of pending queries, by caller. */
+  readonly #queryCounts = new Map<string, number>();
+  readonly #roster: RouterRoster;
   readonly #boot = crypto.randomUUID();
   /** Numbers both responses and queries. Each only needs increasing numbers, so gaps do no harm. */
   #nextId = 1;
@@ -79,12 +93,20 @@ export class AttachedRouters {
   /** `source` provides their routes, and answers their questions. */
   constructor(
     readonly source: RouteSource,
-    private readonly node: { describe(): ClusterDescription; readonly clock: Clock; onReport(): void },
-  ) {}
+    private readonly node: {
+      describe(): ClusterDescription;
+      readonly clock: Clock;
+      onReport(): void;
+      onRosterChange(): void;
+    },
+  ) {
+    this.#roster = new RouterRoster(node.clock, () => node.onRosterChange());
+  }
 
   /** Responds to a long poll as soon as there are new routes or queries. */
   async poll(poll: RouterPoll, caller: string, host: string): Promise<RouterUpdate> {
     const router = this.#record(poll, caller, host);
+    this.#roster.record(poll, tokenNameOf(caller), host);
     if (poll.confirm) await this.source.confirm();
     const isUpToDate = poll.version === this.#currentRoutes().version;
     if (isUpToDate && router.queries.length === 0) {
@@ -124,14 +146,16 @@ export class AttachedRouters {
 
   /** The highest feature level that each router supports. */
   levels(): RouterLevel[] {
-    return this.#seenWithin(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
+    return this.#seenWithin(FORGOTTEN_MS).map(({ caller, host, poll }) => ({
+      caller,
+      host,
+      maxLevel: poll.levels.max,
+    }));
   }
 
-  /** The first expiry among the certificates of the routers that follow this node; infinite without any. */
-  certificateExpiryMs(): number {
-    const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows);
-    const expiries = followers.map(({ poll }) => poll.certificateExpiresAtMs).filter((atMs) => atMs !== undefined);
-    return Math.min(...expiries);
+  /** What the status shows of the routers; nothing once the node stops, because they can no longer reach it. */
+  rosterExtract(): RosterExtract {
+    return this.#isStopped ? { listed: [], tokens: [] } : this.#roster.extract(Date.now());
   }
 
   /** A few of the routers that follow this node, and say that they cannot connect to a standby. */
@@ -145,11 +169,13 @@ export class AttachedRouters {
     return reports.slice(0, MAX_NAMED_ROUTERS + 1);
   }
 
-  /** Queries the sessions of the routers that follow this node. */
-  async query(query: SessionQuery): Promise<SessionAnswer> {
+  /** Queries the sessions of the routers that follow this node. One that does not answer costs only its own part. */
+  async query(query: SessionQuery): Promise<RoutersAnswer> {
     // A router without a report is not listening, so it has no sessions.
     const followers = this.#seenWithin(ABSENT_MS).filter(({ poll }) => poll.follows && poll.report);
-    return mergeSessionAnswers(await Promise.all(followers.map((router) => this.#ask(router, query))));
+    const byToken = Map.groupBy(followers, ({ caller }) => tokenNameOf(caller));
+    const parts = await Promise.all([...byToken].map(([token, routers]) => this.#queryToken(token, routers, query)));
+    return { ...mergeSessionAnswers(parts), unanswered: parts.flatMap(({ unanswered = [] }) => unanswered) };
   }
 
   /** Ends all long polls. The routers continue with the other nodes. */
@@ -169,11 +195,33 @@ export class AttachedRouters {
     if (router.openPoll === openPoll) router.openPoll = null;
   }
 
-  /** Delivers a query in the response to a poll. The router sends the answer with its next request. */
-  async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer> {
-    if (this.#pendingQueries.size >= MAX_QUERIES) {
-      throw new Problem("busy", "Too many requests to routers are in progress");
-    }
+  /** Queries the routers of one token, and limits what they can add to the result. */
+  async #queryToken(token: string, routers: readonly AttachedRouter[], query: SessionQuery): Promise<RoutersAnswer> {
+    const answers: SessionAnswer[] = [];
+    const silent = new Set<string>();
+    await Promise.all(routers.map(async (router) => {
+      const answer = await this.#ask(router, query);
+      if (answer) answers.push(safeAnswer(answer, query, routerName({ address: router.host, token })));
+      else silent.add(router.host);
+    }));
+
+    const merged = mergeSessionAnswers(answers);
+    const survey = limitSurvey(merged.survey, token);
+    if (silent.size === 0) return { ...merged, survey };
+
+    const addresses = [...silent].slice(0, MAX_NAMED_ROUTERS).join(", ");
+    const address = silent.size > MAX_NAMED_ROUTERS ? `${addresses} and more` : addresses;
+    const subject = silent.size === 1 ? "the router" : "the routers";
+    return { ...merged, survey, unanswered: [`${subject} at ${routerName({ address, token })} did not respond`] };
+  }
+
+  /**
+   * Delivers a query in the response to a poll. The router sends the answer with its next request. Returns null if it
+   * does not do so in time.
+   */
+  async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer | null> {
+    if ((this.#queryCounts.get(router.caller) ?? 0) >= MAX_QUERIES) return null;
+    this.#countQueries(router.caller, 1);
     const { promise, resolve } = Promise.withResolvers<SessionAnswer>();
     const id = this.#nextId++;
     this.#pendingQueries.set(id, { router, resolve });
@@ -182,8 +230,15 @@ export class AttachedRouters {
     const timeoutMs = query.kind === "survey" ? SURVEY_TIMEOUT_MS : QUERY_TIMEOUT_MS;
     const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs });
     this.#pendingQueries.delete(id);
-    if (answer) return withAttributedChecks(answer.value, query, router);
-    throw new Problem("conflict", "A standalone router did not respond");
+    this.#countQueries(router.caller, -1);
+    return answer ? withAttributedChecks(answer.value, query, router) : null;
+  }
+
+  /** Changes the number of a caller's pending queries. */
+  #countQueries(caller: string, change: number): void {
+    const count = (this.#queryCounts.get(caller) ?? 0) + change;
+    if (count === 0) this.#queryCounts.delete(caller);
+    else this.#queryCounts.set(caller, count);
   }
 
   /** Returns the routers that have polled within `withinMs`, and forgets those that stopped long ago. */

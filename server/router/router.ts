@@ -197,6 +197,11 @@ export class Router {
     return this.#avoided.unreachable;
   }
 
+  /** The number of client connections. Unlike {@linkcode stats}, it asks neither the loops nor the cluster. */
+  get clients(): number {
+    return this.#pool?.clients ?? 0;
+  }
+
   /** Whether the router is configured to terminate TLS, but has no usable certificate yet. */
   get lacksCertificate(): boolean {
     return this.#certificateExpiryMs === null && this.options.settings().tls === "terminate";

@@ -10,6 +10,11 @@ import type { Routes, RoutingTable } from "./data_path/route_table.ts";
 
 /** How long a long poll stays open if nothing changes. */
 export const POLL_MS = 1000;
+/**
+ * A router that has been silent for this long is forgotten, so a planned stop no longer waits for it. The delay must
+ * leave the other routers enough time to pause their sessions.
+ */
+export const FORGOTTEN_MS = 5 * POLL_MS;
 /** A word of a pg_hba rule. It may contain spaces within double quotes. */
 const HBA_WORD = /(?:"[^"\n]*"|\S)+/g;
 const SECRET_OPTION = /\b(?:ldapbindpasswd|radiussecrets)=/;

@@ -55,6 +55,12 @@ export const POLL_BODY = v.object({
   certificateExpiresAtMs: v.optional(v.pipe(UINT, v.maxValue(MAX_DATE_MS))),
   /** The result of its self-tests. An older release sends none. */
   selfTest: v.optional(SELF_TEST_SCHEMA),
+  /** Its version of pgraft. An older release sends none. */
+  release: v.optional(NAME),
+  /** The number of its client connections. An older release sends none. */
+  sessions: v.optional(UINT),
+  /** Set in its last request, when it stops cleanly. */
+  goodbye: v.optional(v.boolean()),
   /** Its progress in pausing sessions for a planned stop, such as a switchover. Null before it listens. */
   report: v.nullable(v.object({
     /** The ID of the stop; null if the router knows of none. */
@@ -201,7 +207,10 @@ export const ROUTER_API = {
         v.array(UNREACHABLE_TARGET),
         "The routers that cannot connect to a possible new primary. They never prevent a switchover",
       )),
-      missing: MISSING,
+      missing: described(
+        v.array(MISSING.item),
+        "The nodes that could not be queried, and the standalone routers that did not respond to a node",
+      ),
     }),
   },
   "GET /v1/router/risks": {

@@ -14,7 +14,7 @@ import { MemberCall, type MemberResponses } from "../platform/member_call.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
 import { postgresCertificatesOf, routerAccessOf } from "../postgres/options.ts";
 import { registerAgentQueries } from "./agent_queries.ts";
-import { AttachedRouters, type StandaloneRouterName } from "./attached_routers.ts";
+import { AttachedRouters, type RoutersAnswer, type StandaloneRouterName } from "./attached_routers.ts";
 import { ClusterDescriber, knowsLeader } from "./cluster_describer.ts";
 import { ClusterRoutes } from "./cluster_routes.ts";
 import { CONNECT_FAILURE_TEXTS } from "./data_path/connect_failure.ts";
@@ -28,6 +28,7 @@ import {
 } from "./data_path/questions.ts";
 import { isDelayingStop, mergeProgress } from "./data_path/stop_progress.ts";
 import { defineRouterMetrics } from "./metrics.ts";
+import type { RosterExtract } from "./roster.ts";
 import type { Router } from "./router.ts";
 import type { UnreachableTargetJson } from "./schemas.ts";
 import { DatabaseSearch } from "./search/database_search.ts";
@@ -74,6 +75,8 @@ export interface RouterFacts {
   readonly selfTest: SelfTestJson | null;
   /** Its own router and the standalone ones, if no pg_hba rule admits them. An older release omits it. */
   readonly unadmitted?: readonly UnadmittedRouter[];
+  /** The standalone routers that poll it. A witness has none. */
+  readonly standalone?: RosterExtract | undefined;
 }
 
 /** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
@@ -85,8 +88,8 @@ export class Routing {
   router: Router | null = null;
   /** Called when {@linkcode facts} has changed in a way that changes a finding. */
   onFactsChange: () => void = () => {};
-  readonly #sessionsCall: MemberCall<SessionQuery, SessionAnswer>;
-  readonly #surveyCall: MemberCall<SessionQuery, SessionAnswer>;
+  readonly #sessionsCall: MemberCall<SessionQuery, RoutersAnswer>;
+  readonly #surveyCall: MemberCall<SessionQuery, RoutersAnswer>;
   readonly #risksCall: MemberCall<string, MoveRisks>;
   readonly #describer: ClusterDescriber;
   readonly #source: ClusterRoutes;
@@ -96,7 +99,7 @@ export class Routing {
   constructor(readonly ha: Ha) {
     const { node, reports } = ha;
     const { id, raft, clock, signal } = node;
-    const queryRouters = (query: SessionQuery): Promise<SessionAnswer> => this.#queryOwnRouters(query);
+    const queryRouters = (query: SessionQuery): Promise<RoutersAnswer> => this.#queryOwnRouters(query);
     this.#sessionsCall = new MemberCall(node, "routers", queryRouters);
     this.#surveyCall = new MemberCall(node, "survey", queryRouters, { timeoutMs: SURVEY_TIMEOUT_MS });
     const search = new DatabaseSearch(() => ha.requireQueryable(), clock);
@@ -125,6 +128,7 @@ export class Routing {
         describe: () => this.#describer.describe(),
         clock,
         onReport: () => ha.agent.report(),
+        onRosterChange: () => this.onFactsChange(),
       });
     node.scope.onAbort(() => this.attached?.stop());
     // The node's own router polls too, so it needs only significant changes.
@@ -165,6 +169,7 @@ export class Routing {
   facts(): RouterFacts {
     return {
       selfTest: this.router?.selfTest ?? null,
+      standalone: this.attached?.rosterExtract(),
       unreachableStandbys: this.#unreachableStandbys(),
       unadmitted: findUnadmittedRouters(this.ha, this.standaloneAddresses.list()),
     };
@@ -200,7 +205,10 @@ export class Routing {
     const members = node.members().filter(({ kind }) => kind === "database");
     const question = query.kind === "survey" ? this.#surveyCall : this.#sessionsCall;
     const { answers, missing } = await question.callEach(members, query, (id) => reports.isLost(id));
-    return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), answers, missing };
+    const silent = answers.flatMap(({ answer: { unanswered = [] }, ...member }) =>
+      unanswered.map((reason) => ({ ...member, reason }))
+    );
+    return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), answers, missing: [...missing, ...silent] };
   }
 
   /** A switchover's dry run: which sessions could move, and which routers cannot connect to a possible target. */
@@ -228,9 +236,11 @@ export class Routing {
   }
 
   /** Queries this node's router, and the standalone ones that follow this node. */
-  async #queryOwnRouters(query: SessionQuery): Promise<SessionAnswer> {
-    const answers = [this.router, this.attached].map((router) => router?.query(query) ?? NO_SESSIONS);
-    return mergeSessionAnswers(await Promise.all(answers));
+  async #queryOwnRouters(query: SessionQuery): Promise<RoutersAnswer> {
+    const [standalone, own] = await Promise.all([this.attached?.query(query), this.router?.query(query)]);
+    // The node's own router comes last, so that no standalone one can replace the addresses of its clients.
+    const merged = mergeSessionAnswers([standalone ?? NO_SESSIONS, own ?? NO_SESSIONS]);
+    return { ...merged, unanswered: standalone?.unanswered ?? [] };
   }
 
   /** Resolves as soon as one router has taken a cancel request, and else when all have answered. */

@@ -113,6 +113,12 @@ type StatusCode =
   | "router_intermittent" // They fail on and off.
   | "locks"
   | "router_standby_unreachable" // A router's read-only port avoids a standby.
+  // Standalone routers
+  | "standalone_router_failing"
+  | "standalone_router_intermittent"
+  | "standalone_router_untested" // Its version sends no result of a self-test.
+  | "standalone_router_certificate"
+  | "standalone_router_lost" // It has disappeared from all nodes without a goodbye.
   // Operations
   | "router_delay"
   | "backup_job"

@@ -44,6 +44,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       paused: false,
       service: null,
       primary: null,
+      routers: { nodes: [], standalone: [], tokens: [] },
       sync: null,
     });
     assert(Number(term) > 0);

@@ -9,6 +9,7 @@ import { MEMBER_CONFIG_SCHEMA } from "../ha/schemas.ts";
 import type { Contracts, JsonOf } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT, WARMING } from "../platform/http/schemas.ts";
 import { FINDING_SCHEMA } from "./finding_schemas.ts";
+import { ROUTERS_SCHEMA } from "./router_schemas.ts";
 
 /** The operations that an operator can request of one member's agent. */
 export const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
@@ -225,6 +226,7 @@ export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it
   layout: described(v.optional(LAYOUT), "Zone and site status; absent with one site and no zones"),
   backup: v.optional(BACKUP_HEALTH_SCHEMA),
   members: v.array(MEMBER),
+  routers: described(v.optional(ROUTERS_SCHEMA), "The routers and their self-tests. An older release omits it"),
   findings: described(v.array(FINDING_SCHEMA), "Health findings, most severe first"),
 });
 /** The cluster as one node sees it. */

@@ -25,6 +25,7 @@ import navigation from "./browser/navigation.js" with { type: "text" };
 import node from "./browser/node.js" with { type: "text" };
 import overview from "./browser/overview.js" with { type: "text" };
 import replay from "./browser/replay.js" with { type: "text" };
+import routers from "./browser/routers.js" with { type: "text" };
 import scene from "./browser/scene.js" with { type: "text" };
 import session from "./browser/session.js" with { type: "text" };
 import settings from "./browser/settings.js" with { type: "text" };
@@ -53,6 +54,7 @@ const MODULES = [
   impact,
   actions,
   join,
+  routers,
   scene,
   node,
   charts,

@@ -149,7 +149,7 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<unknown>>> = {
   "the router restarts after every node of its first list has been replaced": outlivesFirstNodes,
   "every acknowledged write is present": keepsWrites,
   "the router's log says how to replace a revoked token": async (site) => {
-    await sh(anyNode(site), "pgraft ctl token revoke web");
+    await sh(anyNode(site), "pgraft ctl token revoke web --yes");
     await retry(site.app, "journalctl -u pgraft-router | grep 'revoked.*pgraft ctl token router'");
   },
 };

@@ -111,7 +111,7 @@ async function setsUpRouter({ nodes: [node], app }: Site): Promise<void> {
   const init = (token: string): Promise<string> => app.run(`echo ${token} | pgraft router init --dir /etc/router`);
 
   const revoked = await createToken("old");
-  await node.run("pgraft ctl token revoke old");
+  await node.run("pgraft ctl token revoke old --yes");
   await assertRejects(() => init(revoked), Error, "was revoked or is unknown. To get a new one");
   const token = await createToken("web");
   await assertRejects(() => init(token.replace(/\.[\w-]{43}@/, `.${"A".repeat(43)}@`)), Error, "was not sent");

@@ -8,11 +8,14 @@ import { PERMISSIONS } from "../../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../../server/platform/http/schemas.ts";
 import { caPinOf, formatRouterToken } from "../../../server/router/standalone/token.ts";
 import type { CliCommand, Outcome } from "../../framework/command.ts";
+import { commandFailure } from "../../framework/failure.ts";
 import { requiredArgument, requiredOption, valueOption } from "../../framework/options.ts";
-import { escapeLine } from "../../framework/text.ts";
+import { createPaint, escapeLine } from "../../framework/text.ts";
 import { choiceType, DAY_MS, secondsType, textType } from "../../framework/value_types.ts";
 import { ctlCommand } from "../command.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags } from "../options.ts";
 import type { DraftBody } from "../request.ts";
+import { countOf, routerTableLines } from "../router_format.ts";
 import type { CtlSession } from "../session.ts";
 import type { TableCell } from "../table.ts";
 
@@ -68,6 +71,36 @@ async function createRouterToken(session: CtlSession, name: string, lifetimeMs: 
   await session.print({ ...response, token }, escapeLine(token));
   await session.note("The token will not be shown again. Paste it at the prompt of this command");
   await session.note(`On the application's host, run: ${SET_UP_ROUTER}`);
+}
+
+/** Names the routers whose sessions a revocation would terminate; empty if the token has none. */
+async function routerImpactLines({ client }: CtlSession, name: string): Promise<string[]> {
+  const { routers } = await client.cluster();
+  const totals = routers?.tokens.find((token) => token.name === name);
+  if (!routers || !totals) return [];
+
+  const listed = routers.standalone.filter(({ token, lost_ms }) => token === name && lost_ms === null);
+  const lines = [
+    `Token ${name} is in use by ${countOf(totals.routers, "router")}. ` +
+    "Revoking it terminates their sessions, and they reject new clients until they have another token.",
+    ...routerTableLines(listed, createPaint(false)).map((line) => `  ${line}`),
+  ];
+  if (totals.unlisted > 0) lines.push(`  and ${totals.unlisted} more`);
+  return lines;
+}
+
+async function revokeToken(session: CtlSession, name: string, flags: ConfirmFlags): Outcome {
+  // With --yes, the revocation of a leaked token depends on no other request.
+  const impact = flags.yes && !flags.dryRun ? [] : await routerImpactLines(session, name);
+  if (flags.dryRun) {
+    const { tokens } = await session.client.call("GET /v1/tokens");
+    if (!tokens.some((token) => token.name === name)) throw commandFailure(`Token "${name}" does not exist`);
+    return await session.printDryRun(impact.length > 0 ? impact : [`No router is known to use token ${name}.`]);
+  }
+  if (impact.length > 0) await session.confirm(flags, impact);
+
+  const body = await session.client.call("DELETE /v1/tokens/:name", { name });
+  await session.printSuccess(body, `Token ${name} was revoked`);
 }
 
 export const TOKEN_COMMANDS: readonly CliCommand[] = [
@@ -140,12 +173,13 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     path: "ctl token revoke",
     aliases: ["ctl token rm"],
     summary: "Revoke a token on all nodes",
-    examples: { "pgraft ctl token revoke deploy": "Revoke the token named deploy" },
-    args: { name: TOKEN_NAME },
-    run: async ({ args }, session) => {
-      const { name } = args;
-      const body = await session.client.call("DELETE /v1/tokens/:name", { name });
-      await session.printSuccess(body, `Token ${name} was revoked`);
+    about: ["If standalone routers use the token, this command lists them and asks for confirmation."],
+    examples: {
+      "pgraft ctl token revoke deploy": "Revoke the token named deploy",
+      "pgraft ctl token revoke web --dry-run": "List the routers that still use the token named web",
     },
+    options: CONFIRM_OPTIONS,
+    args: { name: TOKEN_NAME },
+    run: ({ options, args }, session) => revokeToken(session, args.name, options),
   }),
 ];

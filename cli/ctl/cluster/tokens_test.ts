@@ -1,6 +1,8 @@
 import { assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
+import { CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { docBlock } from "../../../tests/kits/docs/mod.ts";
+import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
@@ -34,7 +36,10 @@ Deno.test("token list shows ends, and which are over", async (t) => {
 });
 
 Deno.test("token revoke names the token, and fails where there is none", async (t) => {
-  const answer = fakeRoutes({ "DELETE /v1/tokens/ci": { name: "ci", revoked: true } });
+  const answer = fakeRoutes({
+    "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, {}),
+    "DELETE /v1/tokens/ci": { name: "ci", revoked: true },
+  });
   const { code, out } = await ctl(["token", "revoke", "ci"], answer);
   assertEquals(code, 0);
   await assertWording(t, out);

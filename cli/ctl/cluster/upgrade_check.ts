@@ -7,10 +7,12 @@
  *
  * @module
  */
+import type { RoutersJson, StandaloneRouterJson } from "../../../server/status/router_schemas.ts";
 import type { Outcome } from "../../framework/command.ts";
 import { commandFailure, EXIT } from "../../framework/failure.ts";
 import { escapeLine } from "../../framework/text.ts";
 import { ApiFailure } from "../api_failure.ts";
+import { countOf, routerTableLines } from "../router_format.ts";
 import type { CtlSession } from "../session.ts";
 import { fetchNodeVersions, type NodeVersions, versionLines } from "./versions.ts";
 
@@ -43,6 +45,25 @@ function findBehind(nodes: readonly NodeVersions[]): NodeVersions[] {
   return nodes.filter((node) => nodes.some((other) => isOlder(node.postgresql, other.postgresql)));
 }
 
+/** Lists the standalone routers that are older than any node. One that reports no version is older than all. */
+function findOutdatedRouters(routers: RoutersJson | undefined, nodes: readonly NodeVersions[]): StandaloneRouterJson[] {
+  const inContact = routers?.standalone.filter(({ lost_ms }) => lost_ms === null) ?? [];
+  return inContact.filter(({ version }) => version === null || nodes.some(({ pgraft }) => isOlder(version, pgraft)));
+}
+
+function outdatedRouterLines(
+  routers: RoutersJson | undefined,
+  outdated: readonly StandaloneRouterJson[],
+  { paint }: CtlSession,
+): string[] {
+  const lines = outdated.length === 0
+    ? []
+    : ["", "Standalone routers left to upgrade:", ...routerTableLines(outdated, paint)];
+  const unlisted = routers?.tokens.reduce((sum, token) => sum + token.unlisted, 0) ?? 0;
+  if (unlisted > 0) lines.push(`Not checked, because there are too many to list: ${countOf(unlisted, "router")}`);
+  return lines;
+}
+
 /**
  * Returns why no node may be restarted now, or null. The check covers all nodes instead of the next one, which may be
  * down because its new version does not start, and still be listed with the old version.
@@ -68,7 +89,14 @@ export async function checkUpgrade(session: CtlSession): Outcome {
 
   const { feature_level: level } = await session.client.call("GET /v1/nodes");
   const canRaiseLevel = nodes.every((node) => supportedLevel(node) > level);
-  const lines = [...versionLines(nodes, session), "", `The cluster is at feature level ${level}`];
+  const { routers } = await session.client.cluster();
+  const outdated = findOutdatedRouters(routers, nodes);
+  const lines = [
+    ...versionLines(nodes, session),
+    ...outdatedRouterLines(routers, outdated, session),
+    "",
+    `The cluster is at feature level ${level}`,
+  ];
   if (canRaiseLevel) lines.push("After verifying this version, run pgraft ctl upgrade level");
   if (behind.length === 0) {
     lines.push(`All nodes run the same versions. Start an upgrade with ${session.nameOf(next)}`);
@@ -78,6 +106,7 @@ export async function checkUpgrade(session: CtlSession): Outcome {
 
   const allowed = blocker === null;
   lines.push(allowed ? "The upgrade can proceed" : `Do not restart a node yet: ${escapeLine(blocker)}`);
-  await session.printSuccess({ nodes, level, behind, next, allowed, reason: blocker }, lines);
+  const body = { nodes, level, behind, next, allowed, reason: blocker, outdated_routers: outdated };
+  await session.printSuccess(body, lines);
   return allowed ? EXIT.ok : EXIT.failure;
 }

@@ -19,6 +19,7 @@ import { flagOption } from "../../framework/options.ts";
 import { compact, escapeLine, type Paint } from "../../framework/text.ts";
 import { ctlCommand } from "../command.ts";
 import { formatMemberNotes, formatWarming, postgresCells, stateCell } from "../member_format.ts";
+import { standaloneRouterLines } from "../router_format.ts";
 import type { CtlSession } from "../session.ts";
 import { formatCell, formatElapsed, type TableCell, tableLinesWithout } from "../table.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
@@ -36,6 +37,7 @@ const COLUMNS = [
   "LAG",
   "SYNC",
   "WARM",
+  "ROUTER TEST",
   "RAFT",
   "LAST CONTACT",
 ];
@@ -67,6 +69,7 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
     stateCell(member),
     ...postgresCells(cluster, member),
     formatWarming(member),
+    formatCell(cluster.routers?.nodes.find(({ id }) => id === member.id)?.self_test.state),
     isNodeUnreachable(member) ? "-" : member.raft,
     formatElapsed(member.last_contact_ms),
   ];
@@ -171,14 +174,19 @@ export async function fetchClusterStatus(session: CtlSession, { wide } = { wide:
   if (siteCount <= 1) hidden.push("SITE");
   if (!cluster.members.some(({ zone }) => zone)) hidden.push("ZONE");
   if (!cluster.members.some(({ warming }) => warming)) hidden.push("WARM");
+  const tests = cluster.routers?.nodes.filter(({ self_test }) => wide || self_test.state !== "passing") ?? [];
+  if (tests.length === 0) hidden.push("ROUTER TEST");
 
   const rows = cluster.members.map((member) => memberRow(cluster, member));
+  const routers = cluster.routers ? standaloneRouterLines(cluster.routers, wide, paint) : [];
+  if (routers.length > 0) routers.push("");
   const text = [
     verdictLine(cluster, paint),
     ...findingLines(cluster.findings, session),
     "",
     ...tableLinesWithout(hidden, COLUMNS, rows, paint),
     "",
+    ...routers,
     ...detailLines(cluster, node),
   ];
   if (wide) text.push(...protocolLines(cluster, node));
@@ -192,6 +200,8 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
   about: [
     "Shows the overall health, each finding with a suggested command, and a table of nodes. SYNC marks the " +
     "synchronous standbys, and WARM is the share of the primary's hot pages that a standby has in memory. " +
+    "ROUTER TEST appears while the self-test of a node's router does not pass. A second table lists the standalone " +
+    "routers, those with trouble first. " +
     "Exits with code 3 if there is no Raft leader or no quorum, even if there is a primary; use " +
     "pgraft ctl health for a full check in scripts. --json prints the responses of /v1/cluster and /v1/status " +
     "in the fields cluster and node.",
@@ -201,6 +211,9 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Query the first node that responds",
     "pgraft ctl status --watch": "Refresh until Ctrl-C",
   },
-  options: { watch: WATCH_OPTION, wide: flagOption("Also show timelines, last contact and Raft election state") },
+  options: {
+    watch: WATCH_OPTION,
+    wide: flagOption("Also show timelines, last contact, Raft election state and all routers"),
+  },
   run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options)),
 });

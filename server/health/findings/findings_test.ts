@@ -11,6 +11,7 @@ import {
   SAMPLE_SLOT,
   senderWith,
 } from "../../../tests/kits/server/facts_kit.ts";
+import { routerIn, routersWith } from "../../../tests/kits/server/router_poll_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { HEALTH } from "../../../tests/wording/patterns/health.ts";
@@ -387,6 +388,43 @@ const CASES: readonly OverviewCase[] = [
     "warning",
     "oversized_defaults",
     /alter database "shop" reset all/,
+  ],
+  [
+    "standalone routers whose tests fail",
+    { cluster: { routers: routersWith(routerIn("failing"), routerIn("failing", { address: "10.0.0.10" })) } },
+    "warning",
+    "standalone_router_failing",
+    /connection timed out.*10\.0\.0\.10/,
+  ],
+  [
+    "a standalone router whose tests fail on and off",
+    { cluster: { routers: routersWith(routerIn("intermittent")) } },
+    "warning",
+    "standalone_router_intermittent",
+  ],
+  [
+    "a standalone router that sends no result",
+    { cluster: { routers: routersWith(routerIn("unknown")) } },
+    "warning",
+    "standalone_router_untested",
+  ],
+  [
+    "a standalone router whose certificate has expired",
+    { cluster: { routers: routersWith(routerIn("passing", { certificate_expires_at_ms: 1 })) } },
+    "warning",
+    "standalone_router_certificate",
+  ],
+  [
+    "a standalone router that was lost while its tests failed",
+    { cluster: { routers: routersWith(routerIn("failing", { lost_ms: 6000 })) } },
+    "ok",
+    "standalone_router_lost",
+  ],
+  [
+    "standalone routers that pass, start or are drained",
+    { cluster: { routers: routersWith(routerIn("passing"), routerIn("pending"), routerIn("drained")) } },
+    "ok",
+    null,
   ],
   [
     "a node's router that delays a switchover",
@@ -841,6 +879,28 @@ Deno.test("a dead member gives one finding, whatever was last measured of it", (
   const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
   const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
   assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["node_unreachable"]);
+});
+
+Deno.test("standalone routers raise one warning for each token and trouble, and never a problem", () => {
+  const hostile = Array.from({ length: 100 }, () => routerIn("failing", { certificate_expires_at_ms: 1 }));
+  const routers = routersWith(...hostile, routerIn("failing", { token: "shop" }));
+
+  const { findings } = clusterWith({ cluster: { routers } });
+
+  assertEquals(findings.map(({ code, severity }) => [code, severity]), [
+    ["standalone_router_failing", "warning"],
+    ["standalone_router_failing", "warning"],
+    ["standalone_router_certificate", "warning"],
+  ]);
+});
+
+Deno.test("a standalone router's failing tests are a consequence of a primary that is down", () => {
+  const routers = routersWith(routerIn("failing"));
+
+  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_unresponsive", { routers }) });
+
+  assertEquals(findings.map(({ code }) => code), ["node_unreachable"]);
+  assert(findings[0]?.consequences.some(({ code }) => code === "standalone_router_failing"));
 });
 
 Deno.test("a hundred abandoned slots make five findings, and do not hide a lost one", () => {

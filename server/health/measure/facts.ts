@@ -68,7 +68,7 @@ export interface Examination extends Measured {
 }
 
 export interface CertificateFacts {
-  /** `router` stands for the standalone routers that follow the node. */
+  /** Only an older release sends `router`, for unnamed standalone routers. It is ignored. */
   readonly server: "api" | "peers" | "postgresql" | "router";
   /** The file to renew, or a placeholder if the node's configuration does not name it. */
   readonly path: string;

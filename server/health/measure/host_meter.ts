@@ -81,10 +81,6 @@ export class HostMeter {
       const path = expiry.file === "ca" ? files.tlsCa : files.tlsCert;
       facts.push({ server, path: path ?? "", expiresAtMs: expiry.expiresAtMs });
     }
-
-    // A standalone router's file is on another machine, so its path is a placeholder. Infinity means no certificate.
-    const expiresAtMs = this.routing.attached?.certificateExpiryMs() ?? Infinity;
-    if (expiresAtMs < Infinity) facts.push({ server: "router", path: "ROUTER_TLS_CERT", expiresAtMs });
     return facts;
   }
 

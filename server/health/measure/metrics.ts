@@ -10,7 +10,7 @@ import type { SlotFacts } from "./server_facts.ts";
 
 export const CERTIFICATE_GAUGE = gaugeOf<readonly CertificateFacts[]>(
   "pgraft_certificate_expiry_timestamp_seconds",
-  "When the certificate in use or one of its issuers expires, as a Unix time, by server: api, peers, postgresql or router (standalone)",
+  "When the certificate in use or one of its issuers expires, as a Unix time, by server: api, peers or postgresql",
   (certificates) => certificates.map(({ server, expiresAtMs }) => ({ labels: { server }, value: expiresAtMs / 1000 })),
 );
 

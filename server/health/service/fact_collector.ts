@@ -18,9 +18,11 @@ import { SCHEDULE } from "../../operations/schedule.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { MEMBER_TABLE } from "../../platform/state/member_table.ts";
 import { listExpiringTokens, TOKENS } from "../../platform/tokens.ts";
+import { lastTestOf, mergeRosters } from "../../router/roster.ts";
 import { routersToJson } from "../../router/routes.ts";
 import type { Routing } from "../../router/service.ts";
 import { countFailoverCandidates, evidenceOf, secondSiteOf } from "../../status/fault_tolerance.ts";
+import type { RoutersJson } from "../../status/router_schemas.ts";
 import type { MemberJson } from "../../status/schemas.ts";
 import { withMeasurements } from "../findings/findings.ts";
 import type { Examination } from "../measure/facts.ts";
@@ -54,12 +56,14 @@ export class FactCollector {
     const { ha, node } = this;
     const { archive } = node.state(ARCHIVE);
     const backupJob = archive && activeBackupJob(archive);
+    const members = view.members.map((member) => {
+      const facts = withMeasurements(this.#memberFacts(member), measured.get(member.id));
+      return member.id === node.id ? { ...facts, routers: this.routing.facts() } : facts;
+    });
     return {
       ...view,
-      members: view.members.map((member) => {
-        const facts = withMeasurements(this.#memberFacts(member), measured.get(member.id));
-        return member.id === node.id ? { ...facts, routers: this.routing.facts() } : facts;
-      }),
+      members,
+      routers: mergeRouters(members),
       nowMs: Date.now(),
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
@@ -117,6 +121,16 @@ export class FactCollector {
     }
     return this.#unroutable.rules;
   }
+}
+
+/** Combines what the nodes know first-hand of routers. */
+function mergeRouters(members: readonly MemberFacts[]): RoutersJson {
+  return {
+    nodes: members.flatMap(({ id, routers }) =>
+      routers?.selfTest ? [{ id, self_test: lastTestOf(routers.selfTest) }] : []
+    ),
+    ...mergeRosters(members.flatMap(({ routers }) => routers?.standalone ?? []), Date.now()),
+  };
 }
 
 /** Returns one IP address for each router. To avoid I/O, a host name that has not been resolved yet is left out. */

@@ -98,7 +98,8 @@ export class Health {
   /** Returns the cluster and its findings, from the current state and the last vitals. It does no I/O. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
-    return withFindings(view, this.#findings.of(this.#facts.collect(view, this.monitor.vitals)));
+    const facts = this.#facts.collect(view, this.monitor.vitals);
+    return withFindings({ ...view, routers: facts.routers }, this.#findings.of(facts));
   }
 
   /**

@@ -104,7 +104,7 @@ Deno.test("a finding continues on another node only if it has the same subject",
       new Findings().of(factsWith({ cluster: { primary }, each: { [id]: measuredWith(change) } })),
     );
   };
-  const certificate = (server: "router" | "api", hours: number): FactsChange => ({
+  const certificate = (server: "api", hours: number): FactsChange => ({
     measured: { certificates: [{ server, path: "", expiresAtMs: FACTS_MS + hours * 3_600_000 }] },
   });
   const subscription = (name: string): FactsChange => ({
@@ -114,9 +114,6 @@ Deno.test("a finding continues on another node only if it has the same subject",
   const primaryFaults = { server: { oldestXidAge: 2e9, isArchiveFailing: true } };
 
   const cases: [before: FactsChange, after: FactsChange, ended: string[]][] = [
-    [certificate("router", 100), certificate("router", 100), []],
-    [certificate("router", 100), certificate("router", 1), []],
-    [certificate("router", 100), certificate("api", 100), ["ended certificate n1"]],
     [certificate("api", 100), certificate("api", 100), ["ended certificate n1"]],
     [subscription("a"), subscription("a"), []],
     [subscription("a"), subscription("b"), ["ended subscription n1"]],

@@ -39,6 +39,8 @@ interface RemoteRoutesOptions extends NodeClientOptions {
   selfTest(): SelfTestJson;
   /** The standbys that the router cannot connect to, sent with each poll. */
   unreachableStandbys?(): RouterPoll["unreachableStandbys"];
+  /** What the cluster's status shows of the router, sent with each poll. */
+  describe(): Pick<RouterPoll, "release" | "sessions">;
   /** Answers a node's query about the router's sessions. */
   query(query: SessionQuery): Promise<SessionAnswer>;
   /** Called after each response or failed poll, since the routes may have changed. */
@@ -48,6 +50,8 @@ interface RemoteRoutesOptions extends NodeClientOptions {
 const RETRY_MS = 200;
 /** A node answers within {@linkcode POLL_MS}. One that takes this long counts as frozen. */
 const POLL_TIMEOUT_MS = 2 * POLL_MS;
+/** A node that is slower misses the goodbye, so that it does not delay a restart. */
+const GOODBYE_TIMEOUT_MS = 1000;
 /** A question may wait for a standby's replay, for the node's `wait_timeout`. */
 const QUESTION_TIMEOUT_MS = 15_000;
 /**
@@ -180,8 +184,30 @@ export class RemoteRoutes {
     for (const link of this.#reachableLinks()) this.#send(link, {});
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.#scope.close();
+  /** Stops polling, and then says goodbye, so that the nodes do not report the router as lost. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const urls = this.#reachableLinks().map(({ url }) => url);
+    await this.#scope.close();
+    await Promise.all(urls.map((url) => this.#sayGoodbye(url)));
+  }
+
+  /** A node of an older release takes this for the poll of a router that does not listen. */
+  async #sayGoodbye(url: string): Promise<void> {
+    const poll: RouterPoll = {
+      router: this.#id,
+      levels: LEVELS,
+      sequence: ++this.#sequence,
+      version: "",
+      confirm: false,
+      follows: false,
+      report: null,
+      answers: [],
+      goodbye: true,
+    };
+    // The link's own client has ended with its scope.
+    const client = new NodeClient(url, this.options, new AbortController().signal);
+    await client.post("poll", poll, GOODBYE_TIMEOUT_MS).catch(logAtDebug("Could not say goodbye to a node"));
+    client.disconnect();
   }
 
   #reachableLinks(): NodeLink[] {
@@ -282,6 +308,7 @@ export class RemoteRoutes {
       certificateExpiresAtMs: this.certificateExpiresAtMs,
       unreachableStandbys: this.options.unreachableStandbys?.(),
       answers: [],
+      ...this.options.describe(),
       ...part,
     };
     const update = await link.client.post<RouterUpdate>("poll", poll, POLL_TIMEOUT_MS);

@@ -79,6 +79,7 @@ function follow(api: string, token: () => string): RemoteRoutes {
     rereadToken: () => Promise.resolve(token()),
     report: () => null,
     selfTest: () => UNTESTED,
+    describe: () => ({}),
     query: () => Promise.reject(new Error("Unexpected query")),
     onChange: () => {},
   });

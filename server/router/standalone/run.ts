@@ -39,6 +39,8 @@ import { openStoredPorts, type StoredPorts } from "./stored_ports.ts";
 /** Options of {@linkcode runStandaloneRouter}. Files are given by their paths. */
 export interface StandaloneRouterOptions {
   readonly settings: RouterSettings;
+  /** The version of pgraft. */
+  readonly version: string;
   /** The URLs of some nodes' APIs. */
   readonly apis: readonly string[];
   readonly tokenFile: string;
@@ -164,6 +166,7 @@ class StandaloneRouter {
       report: () => this.#router?.report() ?? null,
       selfTest: () => this.#router?.selfTest ?? UNTESTED,
       unreachableStandbys: () => this.#router?.unreachableStandbys,
+      describe: () => ({ release: options.version, sessions: this.#router?.clients ?? 0 }),
       query: (query) => present(this.#router, "a router that reports").query(query),
       onChange: () => this.#router?.refreshRoutes(),
     });

@@ -65,6 +65,7 @@ async function startRouter(stack: AsyncDisposableStack, node: NodeBehavior | nul
 
   const stop = new AbortController();
   const running = runStandaloneRouter({
+    version: "0.0.0",
     settings: {
       ...TEST_ROUTER_SETTINGS,
       ...NO_TIMEOUTS,

@@ -16,7 +16,7 @@
  *
  * @module
  */
-/** @import { SceneNode } from "./core/types.ts" */
+/** @import { SceneFlow, SceneNode } from "./core/types.ts" */
 import { h, tag } from "./core/dom.js";
 import { byId } from "./core/format.js";
 
@@ -34,6 +34,10 @@ const ARROW_GAP = 0.15;
 const FLOW_BEND = 0.4;
 /** Reads enter a card this far from its centre, so that they do not hide the writes. */
 const READS_OFFSET = 1.5;
+/** The distance between the diagram and the standalone routers above it. style.css has it too. */
+const STANDALONE_GAP = 1;
+/** How far the line from the standalone routers stays from what it passes. */
+const CLEARANCE = 0.7;
 
 /**
  * @typedef {object} Grid Lengths are measured along the line of nodes; starts and ends are positions across it.
@@ -46,6 +50,8 @@ const READS_OFFSET = 1.5;
  * @property {number} cardEnd
  * @property {number} labelWidth The width of a stream's label.
  * @property {number} bus The position of the first bus.
+ * @property {(centre: number) => [along: number, across: number][]} fromAbove The corners of a line from above the
+ * diagram to the card with this centre.
  */
 
 /**
@@ -58,16 +64,22 @@ function rowGrid(pitch) {
   const cardLength = Math.min(14, pitch - 1);
   // The role and the note may each wrap once.
   const cardEnd = 14.6;
+  const cardStart = 5.6;
+  const routerLength = 7.6;
   return {
     point: (along, across) => [along, across],
     pitch,
     cardLength,
-    routerLength: 6.5,
+    routerLength,
     routerEnd: 2.6,
-    cardStart: 5.6,
+    cardStart,
     cardEnd,
     bus: cardEnd + 3,
     labelWidth: LABEL_WIDTH,
+    fromAbove: (centre) => {
+      const along = centre - routerLength / 2 - CLEARANCE;
+      return [[along, -STANDALONE_GAP], [along, cardStart]];
+    },
   };
 }
 
@@ -81,16 +93,22 @@ function rowGrid(pitch) {
 function columnGrid(width, buses) {
   const bus = width - 0.2 - BUS_PITCH * (buses - 1);
   const margin = Math.max(4.4, width / 4.5);
+  const cardStart = margin + 1;
+  const routerLength = 3.6;
   return {
     point: (along, across) => [across, along],
     pitch: 9.8,
     cardLength: 9,
-    routerLength: 2.6,
+    routerLength,
     routerEnd: 4,
-    cardStart: margin + 1,
+    cardStart,
     cardEnd: bus - margin,
     bus,
     labelWidth: Math.min(LABEL_WIDTH, margin - 1.1),
+    fromAbove: (centre) => {
+      const along = centre - routerLength / 2 - CLEARANCE;
+      return [[-STANDALONE_GAP, cardStart - CLEARANCE], [along, cardStart - CLEARANCE], [along, cardStart]];
+    },
   };
 }
 
@@ -198,9 +216,9 @@ function nodeParts(grid, scene, node) {
     ),
     router &&
       h(
-        `div.router.${router.isWaiting ? "warning" : "ok"}`,
+        `div.router.${router.isWaiting || router.test?.isBad ? "warning" : "ok"}`,
         { style: boxStyle(grid, [centre - routerLength / 2, 0], [routerLength, routerEnd]) },
-        tag("small", "router"),
+        tag("small", router.test ? `router · ${router.test.label}` : "router"),
         router.label,
       ),
     stream &&
@@ -244,6 +262,18 @@ function nodeLines(grid, scene, { id, stream, router }, upstreams) {
 }
 
 /**
+ * Renders the line from the standalone routers.
+ *
+ * @param {Grid} grid
+ * @param {readonly SceneNode[]} scene
+ * @param {SceneFlow} flow
+ */
+function standaloneLine(grid, scene, { to, kind }) {
+  const corners = grid.fromAbove(centreOf(grid, scene, to));
+  return h(`path.${kind}`, { key: `standalone ${to}`, d: pathOf(grid, [["M", ...corners]]) });
+}
+
+/**
  * Renders a frame around the nodes of each failure domain, which must be adjacent in the scene.
  *
  * @param {Grid} grid
@@ -265,8 +295,9 @@ function areaFrames(grid, scene, depth) {
  *
  * @param {readonly SceneNode[]} scene
  * @param {number} width In rem.
+ * @param {SceneFlow | null} standalone The traffic of the standalone routers, which the caller shows above.
  */
-export function clusterDiagram(scene, width) {
+export function clusterDiagram(scene, width, standalone = null) {
   const sources = scene.map(({ stream }) => stream?.from).filter((id) => id !== undefined);
   const upstreams = [...new Set(sources)];
   const buses = Math.max(1, upstreams.length);
@@ -276,6 +307,7 @@ export function clusterDiagram(scene, width) {
   const [, height] = grid.point(scene.length * grid.pitch, depth);
 
   const lines = scene.flatMap((node) => nodeLines(grid, scene, node, upstreams));
+  if (standalone) lines.push(standaloneLine(grid, scene, standalone));
   return h(
     "div.picture",
     { style: { height: `${height}rem` } },

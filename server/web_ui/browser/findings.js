@@ -29,7 +29,7 @@ const URGENCIES = { problem: "Problem", warning: "Warning", notice: "Notice" };
  * @param {OverviewJson} overview
  * @param {FindingJson} finding
  */
-function whereToRun(overview, { command, member_id: id }) {
+function whereToRun(overview, { code, command, member_id: id }) {
   const member = byId(overview.cluster.members, id);
   const [program, subcommand] = command.split(" ");
   if (program === "docker" || program === "kubectl") return "where you manage the containers";
@@ -37,6 +37,7 @@ function whereToRun(overview, { command, member_id: id }) {
     return isInContainers(overview) ? "in any node's container" : "on any node";
   }
   // Any other program acts on the machine that it runs on.
+  if (code.startsWith("standalone_router_")) return "on the router's host";
   return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each unreachable node";
 }
 

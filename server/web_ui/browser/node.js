@@ -21,6 +21,7 @@ import { byId, countText, nodeName, sizeText, timeText } from "./core/format.js"
 import { state } from "./core/state.js";
 import { maintenanceAction, reloadAction, restartAction, switchoverAction } from "./actions.js";
 import { replaceAction } from "./join.js";
+import { lastTestText } from "./routers.js";
 import { cloneProgressText, roleText, stateText } from "./scene.js";
 
 const LOG_LINES = 100;
@@ -59,6 +60,7 @@ function nodeFacts(overview, member, vitals) {
   const task = member.task;
   const enabledTags = Object.entries(tags).filter(([, value]) => value === true).map(([name]) => name);
   const sessions = vitals?.sessions ?? null;
+  const routerTest = byId(cluster.routers?.nodes, member.id)?.self_test;
   const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${sizeText(member.replay_lag_bytes ?? 0)} to replay`;
   return factList([
     [
@@ -70,6 +72,7 @@ function nodeFacts(overview, member, vitals) {
     ["Upstream", upstream ? `${nodeName(upstream)}; ${lag}` : null],
     ["Hot pages in memory", warmingText(member)],
     ["Sessions", sessions === null ? null : `${countText(sessions)} of ${vitals?.connection_limit}`],
+    ["Router test", routerTest ? lastTestText(routerTest) : null],
     ["Pending restart", member.config?.pending_restart.join(", ") ?? null],
     ["PostgreSQL", host ? `${member.postgresql_version} at ${host}:${port}` : null],
     ["WAL", member.lsn ? `${member.lsn} on timeline ${member.timeline}` : null],

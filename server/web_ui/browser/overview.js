@@ -15,7 +15,8 @@ import { chartsPanel } from "./charts.js";
 import { clusterDiagram } from "./diagram.js";
 import { findingsPanel, isInContainers } from "./findings.js";
 import { addNodeAction } from "./join.js";
-import { liveScene } from "./scene.js";
+import { standaloneRouterCards, standaloneRoutersPanel } from "./routers.js";
+import { liveScene, standaloneFlow } from "./scene.js";
 import { changeTimeline } from "./timeline.js";
 
 /**
@@ -63,7 +64,11 @@ function clusterPanel(overview) {
       actionButton(cluster.paused ? "Resume…" : "Pause…", pauseAction(cluster.paused ? "resume" : "pause")),
       !isInContainers(overview) && actionButton("Add a node…", addNodeAction(cluster)),
     ],
-    clusterDiagram(liveScene(overview), state.diagramRem),
+    tag(
+      "div",
+      standaloneRouterCards(cluster.routers),
+      clusterDiagram(liveScene(overview), state.diagramRem, standaloneFlow(cluster)),
+    ),
     tag("small.legend", tag("span.writes", "writes, WAL"), tag("span.reads", "reads")),
     change?.from ? changeTimeline(change) : null,
   );
@@ -72,7 +77,7 @@ function clusterPanel(overview) {
 /** @type {[string, string][]} */
 const GLOSSARY = [
   ["Primary", "The node that accepts writes. Standbys replicate from it, and one is promoted if it fails."],
-  ["Router", "The proxy on each node that routes clients to the current primary."],
+  ["Router", "The proxy that routes clients to the current primary. It runs on each node, or standalone."],
   ["WAL, lag", "PostgreSQL's write-ahead log, and how much of it a standby has yet to apply."],
   ["Raft leader", "The node that coordinates the cluster's decisions. It need not be the primary."],
   ["Witness", "A node that counts toward the quorum but has no database."],
@@ -139,6 +144,7 @@ export const OVERVIEW_VIEW = {
       findingsPanel(overview),
     ),
     chartsPanel(overview),
+    standaloneRoutersPanel(overview.cluster.routers),
     databasePanels(overview),
   ],
 };

@@ -5,6 +5,7 @@
  */
 /** @import { ClusterJson, MemberJson, OverviewJson, SceneFlow, SceneNode } from "./core/types.ts" */
 import { ageText, byId, countText, sizeText } from "./core/format.js";
+import { isBadTest } from "./routers.js";
 
 /**
  * Returns a member's state, with a percentage while it copies data from another node.
@@ -67,7 +68,25 @@ function routerOf({ cluster, members }, { id }) {
   for (const { node } of readers) {
     if (byId(members, node)?.is_reachable) flows.push({ to: node, kind: "reads" });
   }
-  return { label: countText(count, "client"), isWaiting: primary === null || waiting > 0, flows };
+  const lastTest = byId(cluster.routers?.nodes, id)?.self_test;
+  // "intermittent" does not fit the box.
+  const label = lastTest?.state === "intermittent" ? "flaky" : lastTest?.state ?? "";
+  const test = lastTest && { label, isBad: isBadTest(lastTest) };
+  return { label: countText(count, "client"), isWaiting: primary === null || waiting > 0, test, flows };
+}
+
+/**
+ * Returns where the clients of the standalone routers go; null if none of these can reach a primary.
+ *
+ * @param {ClusterJson} cluster
+ * @returns {SceneFlow | null}
+ */
+export function standaloneFlow({ service, primary, routers }) {
+  const isReaching = routers?.standalone.some(({ lost_ms, self_test }) =>
+    lost_ms === null && self_test.state !== "failing"
+  );
+  if (!routers || !isReaching || !primary || !service?.writable) return null;
+  return { to: primary.id, kind: routers.tokens.some(({ sessions }) => sessions > 0) ? "writes" : "idle" };
 }
 
 /**

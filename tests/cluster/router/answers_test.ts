@@ -25,7 +25,7 @@ async function survivesNewToken(cluster: PgCluster): Promise<void> {
       `${cluster.root}/former.token`,
       await runCtl(cluster, `token create ${next} --permission route`),
     );
-    await runCtl(cluster, `token revoke ${former}`);
+    await runCtl(cluster, `token revoke ${former} --yes`);
     await session.value("select pg_sleep(2)");
   }
 }
@@ -35,7 +35,7 @@ async function obeysRevocationBesideGoneNodes(cluster: PgCluster): Promise<void>
   const apis = [cluster.node(1).agent.api, ...allocatePorts(3).map((port) => `127.0.0.1:${port}`)];
   await using router = await startStandaloneRouter(cluster, "old", `--api=${apis.map((one) => `https://${one}`)}`);
   await using session = await openTestSession(router.readWrite);
-  await runCtl(cluster, "token revoke old");
+  await runCtl(cluster, "token revoke old --yes");
   assertMatch(await session.ended(), ROUTER.tokenRefused);
 }
 

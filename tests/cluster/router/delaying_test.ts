@@ -49,7 +49,7 @@ Deno.test("the status names a standalone router that delays a switchover, until 
     assertEquals(findings.length, 1);
     assertStringIncludes(JSON.stringify(findings), "127.0.0.1 (token stuck)");
 
-    await runCtl(cluster, "token revoke stuck");
+    await runCtl(cluster, "token revoke stuck --yes");
     await switchover;
     assertEquals((await cluster.settled()).epoch, epoch + 1);
     await until(async () => (await delays()).length === 0 || null, { what: "the finding is gone" });

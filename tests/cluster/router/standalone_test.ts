@@ -49,7 +49,7 @@ async function learnsNoSecret(cluster: PgCluster): Promise<void> {
     assertEquals((await call(path))[0], 403);
   }
   await using session = await openTestSession(router.readWrite, OVER_TLS);
-  await runCtl(cluster, "token revoke doubted");
+  await runCtl(cluster, "token revoke doubted --yes");
   await session.ended();
   await until(async () => await router.isReady() ? null : true, { what: "it is not ready" });
 }

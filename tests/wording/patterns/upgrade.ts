@@ -35,7 +35,7 @@ export const UPGRADE = {
   processStillRunning: /a process did not exit: postgres: .* 127.0.0.1/,
   rehearsing: /running a trial upgrade/,
   rollbackDiscardsCommits: /WILL BE DISCARDED: \d+ so far/,
-  routerOutdated: /Upgrade the router with token edge/,
+  routerOutdated: /Upgrade the router at \S+ \(token edge\)/,
   runningVersion: /runs PostgreSQL/,
   slotUnconfirmed: /consumer of the slot lazy has not confirmed/,
   subscriptionWouldSkipRows: /After a rollback, the subscription s0 would skip rows/,

@@ -6,7 +6,7 @@
  */
 import { quoteShellWord } from "../../../../base/mod.ts";
 import { DAY_MS, type Facts, type MemberFacts } from "../facts.ts";
-import type { Drafts, FindingDraft, Rule } from "../rule.ts";
+import type { Drafts, Rule } from "../rule.ts";
 
 const EXPIRY_WARNING_DAYS = 14;
 const MAX_NAMED_ROUTERS = 5;
@@ -99,24 +99,22 @@ function* checkCertificates({ name, nowMs, certificates }: MemberFacts): Drafts 
     certificates.map((certificate) => [`${certificate.path} ${certificate.expiresAtMs}`, certificate]),
   );
   for (const { server, path, expiresAtMs } of distinct.values()) {
-    const owner = server === "router" ? "a standalone router" : name;
+    if (server === "router") continue;
     const days = (expiresAtMs - nowMs) / DAY_MS;
     if (days > EXPIRY_WARNING_DAYS) continue;
 
     const isValid = days > 0;
     const isUrgent = days < 1;
     const expires = isValid ? "expires" : "expired";
-    const draft: FindingDraft = {
+    yield {
       severity: isValid ? "warning" : "problem",
       code: isUrgent ? "certificate_expiry" : "certificate",
-      title: `a certificate of ${owner} ${describeExpiry(days)}`,
+      title: `a certificate of ${name} ${describeExpiry(days)}`,
       text:
         "New connections fail once the certificate has expired, which can stop routers and failover. Replace the certificate and its key; no restart is required. " +
         `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
       command: `cp NEW_CERTIFICATE ${quoteShellWord(path)}`,
     };
-    // A standalone router's certificate is reported by whichever node the router currently follows.
-    yield server === "router" ? { ...draft, subject: "standalone router" } : draft;
   }
 }
 

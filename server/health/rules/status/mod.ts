@@ -25,6 +25,7 @@ import { READER_RULES } from "./readers.ts";
 import { ROUTER_RULES } from "./router.ts";
 import { SETTING_RULES } from "./setting.ts";
 import { SLOT_RULES } from "./slot.ts";
+import { STANDALONE_ROUTER_RULES } from "./standalone_router.ts";
 import { UPGRADE_RULES } from "./upgrade.ts";
 
 /** The order matters: findings of equal severity are listed in the order of their rules. */
@@ -40,6 +41,7 @@ export const STATUS_RULES: readonly Rule[] = [
   ...ROUTER_RULES,
   ...CLIENT_RULES,
   ...READER_RULES,
+  ...STANDALONE_ROUTER_RULES,
   ...BACKUP_RULES,
   ...FAILOVER_RULES,
   ...JOB_RULES,

@@ -12,6 +12,7 @@ export type { BackupsJson } from "../../../backup/schemas.ts";
 export type * from "../../../cluster_config/schemas.ts";
 export type * from "../../../operations/schemas.ts";
 export type * from "../../../status/finding_schemas.ts";
+export type * from "../../../status/router_schemas.ts";
 export type * from "../../../status/schemas.ts";
 export type * from "../../../health/schemas.ts";
 
@@ -167,6 +168,8 @@ export interface SceneNode {
   readonly router: {
     readonly label: string;
     readonly isWaiting: boolean;
+    /** The state of its self-tests, if it has reported one. */
+    readonly test?: { readonly label: string; readonly isBad: boolean } | undefined;
     readonly flows: readonly SceneFlow[];
   } | null;
 }

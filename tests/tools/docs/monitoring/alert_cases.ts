@@ -110,6 +110,10 @@ export const ALERT_CASES: readonly AlertCase[] = [
     }],
   },
   { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="node_unreachable"}': 1 }, quiet: [] },
+  causeCase("PgraftStandaloneRouterFailing", "standalone_router_failing"),
+  causeCase("PgraftStandaloneRouterFailing", "standalone_router_intermittent"),
+  clusterCase("PgraftStandaloneRouterUntested", "standalone_router_untested"),
+  clusterCase("PgraftStandaloneRouterCertificate", "standalone_router_certificate"),
   { alert: "PgraftRouterDrained", fires: { pgraft_router_drained: 1 }, quiet: [{ pgraft_router_drained: 0 }] },
   {
     alert: "PgraftRouterSelfTestFailing",
