@@ -7,7 +7,7 @@
 import { parseArgs } from "@std/cli";
 import { setTimeout as delay } from "node:timers/promises";
 import { print, printText } from "../../kits/base/print.ts";
-import { type ClusterNode, type ClusterOptions, startCluster } from "../../kits/nodes/mod.ts";
+import { type ClusterOptions, startCluster } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { commandOrBundle } from "../measure/bundle.ts";
@@ -38,11 +38,17 @@ const COLUMNS: readonly FigureColumn[] = [
 
 interface IdleUsage {
   readonly cpuShare: number;
-  /** The same for pgraft and all processes below it, including those that have exited. */
+  /** The same for pgraft, the postmaster and all processes below them, including those that have exited. */
   readonly totalCpuShare: number;
   readonly residentMb: number;
   /** The rest of the resident memory is mostly Deno's code, which the kernel shares and may drop. */
   readonly anonymousMb: number;
+}
+
+/** The processes of one node. The postmaster outlives pgraft, so it is not among its descendants. */
+interface NodeProcesses {
+  readonly pgraft: number;
+  readonly postmaster: number | null;
 }
 
 /** Starts a cluster whose servers all hold a hot set. */
@@ -64,29 +70,33 @@ async function startNodes(
   stack: AsyncDisposableStack,
   options: Pick<ClusterOptions, "command" | "directory">,
   postgres: PgCluster | null,
-): Promise<ClusterNode[]> {
+): Promise<NodeProcesses[]> {
   const cluster = postgres?.cluster ?? stack.use(await startCluster(options));
   // The primary's node also leads, so it shows the most that a node uses.
   await postgres?.lead((await postgres.opened()).primary.agent);
   const leader = await cluster.leader();
-  return [leader, ...cluster.nodes.filter((node) => node !== leader)];
+  return [leader, ...cluster.nodes.filter((node) => node !== leader)].map((node) => ({
+    pgraft: node.process().pid,
+    postmaster: postgres?.nodes.find(({ agent }) => agent === node)?.postmaster() ?? null,
+  }));
 }
 
-async function measureOnce(pid: number, seconds: number): Promise<IdleUsage> {
+async function measureOnce({ pgraft: pid, postmaster }: NodeProcesses, seconds: number): Promise<IdleUsage> {
+  const readTotal = (): number => readTreeCpuSeconds(pid) + (postmaster === null ? 0 : readTreeCpuSeconds(postmaster));
   const before = sumCpuSeconds(await readUsage([pid]));
-  const totalBefore = readTreeCpuSeconds(pid);
+  const totalBefore = readTotal();
   await delay(seconds * 1000);
   const cpuShare = (sumCpuSeconds(await readUsage([pid])) - before) / seconds;
-  const totalCpuShare = (readTreeCpuSeconds(pid) - totalBefore) / seconds;
+  const totalCpuShare = (readTotal() - totalBefore) / seconds;
   const text = await Deno.readTextFile(`/proc/${pid}/smaps_rollup`);
   const megabytes = (name: string): number =>
     Number(new RegExp(`^${name}: +(\\d+) kB$`, "m").exec(text)?.[1]) * 1024 / 1_000_000;
   return { cpuShare, totalCpuShare, residentMb: megabytes("Rss"), anonymousMb: megabytes("Anonymous") };
 }
 
-async function measureMedian(node: ClusterNode, rounds: number, seconds: number): Promise<IdleUsage> {
+async function measureMedian(node: NodeProcesses, rounds: number, seconds: number): Promise<IdleUsage> {
   const samples: IdleUsage[] = [];
-  while (samples.length < rounds) samples.push(await measureOnce(node.process().pid, seconds));
+  while (samples.length < rounds) samples.push(await measureOnce(node, seconds));
   const medianOf = (key: keyof IdleUsage): number => median(samples.map((sample) => sample[key]));
   return {
     cpuShare: medianOf("cpuShare"),
@@ -120,7 +130,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const location = given.dir === undefined ? {} : { directory: given.dir };
   const scale = Number(given["hot-scale"] ?? 0);
-  const start = async (command: string[], isWarmed: boolean): Promise<ClusterNode[]> => {
+  const start = async (command: string[], isWarmed: boolean): Promise<NodeProcesses[]> => {
     const options = { command, ...location };
     if (given["raft-only"]) return await startNodes(stack, options, null);
     const postgres = scale > 0
@@ -132,7 +142,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const nodes = await start(await commandOrBundle(given.command, stack), true);
   await Promise.race([interrupted, delay(Number(given.settle) * 1000)]);
 
-  const measure = (group: readonly ClusterNode[]): Promise<IdleUsage[]> =>
+  const measure = (group: readonly NodeProcesses[]): Promise<IdleUsage[]> =>
     Promise.all(group.map((node) => measureMedian(node, Number(given.rounds), Number(given.seconds))));
   const [usages, baseline] = await Promise.race([interrupted, Promise.all([measure(nodes), measure(baselineNodes)])]);
   printText(tableHead(COLUMNS));
