@@ -17,6 +17,11 @@ const INTERVAL_MS = 2500;
 const TIMEOUT_MS = MAX_CONNECTION_AGE_MS - INTERVAL_MS;
 /** The interval on a primary with several standbys, which already check each other. */
 const PRIMARY_INTERVAL_MS = 5000;
+/**
+ * For how long a successful ping of the primary is not repeated, which is every second round. Each ping costs the
+ * primary a process, and the routers' self-tests already take that path.
+ */
+const PRIMARY_REST_MS = 1.5 * INTERVAL_MS;
 /** How long pings must fail before a node is reported. A shorter failure may be a restart. */
 const MIN_FAILING_MS = 4000;
 
@@ -110,7 +115,7 @@ export class Reachability {
   }
 
   async #checkPrimary(): Promise<void> {
-    const { state } = this.ctx;
+    const { state, nowMs } = this.ctx;
     const primary = this.#neighbors().find(({ id }) => id === primaryId(state));
     if (state.phase.kind !== "open" || !primary) {
       this.#primary = null;
@@ -119,6 +124,7 @@ export class Reachability {
 
     const { epoch } = state.phase;
     const before = this.#primary?.epoch === epoch ? this.#primary.link : undefined;
+    if (before?.state === "connected" && nowMs - before.sinceMs < PRIMARY_REST_MS) return;
     this.#primary = { id: primary.id, epoch, link: await this.#ping(primary, before) };
   }
 
