@@ -5,6 +5,7 @@
  * @module
  */
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { quoteShellWord } from "../../base/mod.ts";
 import { print } from "../kits/base/print.ts";
 import { containerTest, createEngineObject, podman, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
@@ -70,6 +71,12 @@ function restartDuringTransaction(seconds: number): string {
     wait $!`;
 }
 
+/** Creates a token with a guide's block, and sets the router up with it. */
+async function initRouter({ node, app }: Site, tokenBlock: string): Promise<void> {
+  const token = await sh(node, `exec 2> /dev/null\n${tokenBlock}`);
+  await sh(app, `echo ${quoteShellWord(token)} | ${docBlock("docs/operate/connect.md#router-init")}`);
+}
+
 async function setsUp({ node, app }: Site): Promise<void> {
   await sh(node, docBlock("README.md#first", { "10.0.0.1": await node.address() }));
   await retry(node, "pgraft ctl sql query -d app 'select 1'");
@@ -79,7 +86,7 @@ async function setsUp({ node, app }: Site): Promise<void> {
     `echo '${url}' > /etc/app.url; cat > /etc/systemd/system/logins.service <<'UNIT'\n${LOGINS_UNIT}\nUNIT`,
   );
 
-  await sh(app, await sh(node, docBlock("docs/operate/connect.md#router-token")));
+  await initRouter({ node, app }, docBlock("docs/operate/connect.md#router-token"));
 
   assertEquals(await sh(app, `${PSQL} -c 'select ssl from pg_stat_ssl where pid = pg_backend_pid()'`), "t");
   assertEquals(await sh(app, "systemd-analyze verify pgraft-router.service 2>&1"), "");
@@ -171,7 +178,7 @@ async function followsRestore({ node, app }: Site): Promise<void> {
   assertMatch(output, ROUTER.setUpAgainAfterRestore);
   assertMatch(await refusal(app), ROUTER.unknownCa);
 
-  await sh(app, await sh(node, docBlock("docs/runbooks/point-in-time-recovery.md#router-token")));
+  await initRouter({ node, app }, docBlock("docs/runbooks/point-in-time-recovery.md#router-token"));
   await sh(app, docBlock("docs/runbooks/point-in-time-recovery.md#router-restart"));
   await sh(node, docBlock("docs/runbooks/point-in-time-recovery.md#router-revoke"));
 
