@@ -12,7 +12,7 @@ import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { describeEpochEnd, describeLoss } from "../../ha/history_messages.ts";
 import type { FindingCode, FindingJson, SymptomJson } from "../../status/finding_schemas.ts";
 import { isWriteOutage, worstFirst } from "../findings/symptoms.ts";
-import { type AnnouncedFinding, findingKey, type WebhookNotification } from "./state.ts";
+import { type AnnouncedFinding, findingKey, findingOwner, type WebhookNotification } from "./state.ts";
 
 /** The `from` of a history record that has no previous primary. */
 const NO_PRIMARY = 0;
@@ -99,9 +99,9 @@ function ended(finding: AnnouncedFinding): WebhookNotification {
 
 /** Whether a present symptom is the same condition as an announced finding. */
 function continues(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolean {
-  const isSameNode = symptom.member === announced.member;
+  const isSameOwner = findingOwner(symptom) === findingOwner(announced);
   const isSameSubject = symptom.subject !== undefined && symptom.subject === announced.subject;
-  if (!isSameNode && !isSameSubject) return false;
+  if (!isSameOwner && !isSameSubject) return false;
 
   const replacements = REPLACED_BY[announced.code] ?? [];
   return symptom.code === announced.code || replacements.includes(symptom.code);

@@ -8,7 +8,7 @@
  * @module
  */
 import { valuePart } from "../../platform/state/machine.ts";
-import type { SymptomJson } from "../../status/finding_schemas.ts";
+import type { FindingCode, SymptomJson } from "../../status/finding_schemas.ts";
 
 /** Beyond this, the oldest messages are dropped. */
 export const MAX_WAITING_MESSAGES = 100;
@@ -140,7 +140,22 @@ function withoutFinding(findings: readonly AnnouncedFinding[], removed: Announce
   return findings.filter((finding) => findingKey(finding) !== findingKey(removed));
 }
 
+/** Findings about routers that belong to no node. Each subject is announced by itself, so none can hide another. */
+const KEYED_BY_SUBJECT: readonly FindingCode[] = [
+  "router_standby_unreachable",
+  "standalone_router_failing",
+  "standalone_router_intermittent",
+  "standalone_router_untested",
+  "standalone_router_certificate",
+  "standalone_router_lost",
+];
+
+/** What a finding is about: its node, or else its subject where that tells findings apart. */
+export function findingOwner({ code, member, subject }: AnnouncedFinding): string | null {
+  return KEYED_BY_SUBJECT.includes(code) ? subject ?? null : member;
+}
+
 /** The identity of a finding over time. Its wording and its severity may change. */
-export function findingKey({ code, member }: AnnouncedFinding): string {
-  return `${code} ${member}`;
+export function findingKey(finding: AnnouncedFinding): string {
+  return `${finding.code} ${findingOwner(finding)}`;
 }

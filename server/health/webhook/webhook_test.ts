@@ -128,6 +128,21 @@ Deno.test("a finding continues on another node only if it has the same subject",
   }
 });
 
+Deno.test("the routers of each token are announced and resolved separately", () => {
+  const failing = (token: string): AnnouncedFinding => ({
+    ...finding("standalone_router_failing", "warning"),
+    member: null,
+    subject: token,
+  });
+  const [staging, shop] = [failing("staging"), failing("shop")];
+
+  const afterSecondFails = findingNotifications([staging], [staging, shop], []);
+  const afterFirstRecovers = findingNotifications([staging, shop], [shop], []);
+
+  assertEquals([...afterSecondFails.keys()], ["began standalone_router_failing shop"]);
+  assertEquals([...afterFirstRecovers.keys()], ["ended standalone_router_failing staging"]);
+});
+
 Deno.test("a finding that is shown for a day only is not called over", async (t) => {
   const [notification] = findingNotifications([finding("no_redundancy")], [], []).values();
   await assertWording(t, notification?.text);

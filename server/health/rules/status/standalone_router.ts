@@ -64,6 +64,7 @@ function* checkSelfTests(facts: Facts): Drafts {
     yield {
       severity: "warning",
       code: "standalone_router_failing",
+      subject: router.token,
       title: `${name} cannot reach the primary`,
       text: `Its self-tests fail, and it reports that a client would get ${quoteError(router)}${others}`,
       command: logCommand(router),
@@ -74,6 +75,7 @@ function* checkSelfTests(facts: Facts): Drafts {
     yield {
       severity: "warning",
       code: "standalone_router_intermittent",
+      subject: router.token,
       title: `${name} reaches the primary only intermittently`,
       text: `Its self-tests have failed on and off in the last minute, most recently with ${quoteError(router)}. ` +
         `Check the network between that host and the primary${others}`,
@@ -81,10 +83,11 @@ function* checkSelfTests(facts: Facts): Drafts {
       causes,
     };
   }
-  for (const { name, others } of routersWith("unknown", facts)) {
+  for (const { router, name, others } of routersWith("unknown", facts)) {
     yield {
       severity: "warning",
       code: "standalone_router_untested",
+      subject: router.token,
       title: `${name} does not test itself`,
       text: "Its version reports no self-tests, so it is unknown whether its clients can reach the primary. " +
         `Upgrade pgraft on that host${others}`,
@@ -100,6 +103,7 @@ function* checkCertificates(facts: Facts): Drafts {
     yield {
       severity: "warning",
       code: "standalone_router_certificate",
+      subject: router.token,
       title: `the certificate of ${name} ${hasExpired ? "has expired" : "expires soon"}`,
       text: `The router reports that it is valid until ${new Date(expiresAtMs).toISOString()}. ` +
         "Clients that verify it cannot connect after that. " +
@@ -114,6 +118,7 @@ function* checkContact(facts: Facts): Drafts {
     yield {
       severity: "notice",
       code: "standalone_router_lost",
+      subject: router.token,
       title: `${name} has lost contact with the cluster`,
       text: "It did not stop cleanly. Its host may be down or cut off, or its token may no longer be valid. " +
         `The cluster's health says nothing about its clients${others}`,
