@@ -106,7 +106,7 @@ export class AttachedRouters {
   /** Responds to a long poll as soon as there are new routes or queries. */
   async poll(poll: RouterPoll, caller: string, host: string): Promise<RouterUpdate> {
     const router = this.#record(poll, caller, host);
-    this.#roster.record(poll, tokenNameOf(caller), host);
+    this.#roster.record(router.poll, tokenNameOf(caller), host);
     if (poll.confirm) await this.source.confirm();
     const isUpToDate = poll.version === this.#currentRoutes().version;
     if (isUpToDate && router.queries.length === 0) {
@@ -117,7 +117,7 @@ export class AttachedRouters {
       boot: this.#boot,
       sequence: this.#nextId++,
       queries: router.queries.splice(0),
-      routerCount: this.#seenWithin(FORGOTTEN_MS).length,
+      routerCount: this.#roster.countInContact(),
     };
   }
 

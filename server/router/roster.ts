@@ -103,6 +103,13 @@ export class RouterRoster {
     if (!isUnchanged) this.onChange();
   }
 
+  /** The number that stretches the self-tests' interval. A router that the status does not show must not add to it. */
+  countInContact(): number {
+    const nowMs = this.clock.nowMs();
+    const entries = [...this.#tokens.values()].flatMap((ofToken) => [...ofToken.values()]);
+    return entries.filter((entry) => contactOf(entry, nowMs) === "inContact").length;
+  }
+
   /** Returns as much of the roster as the other nodes are sent. `wallMs` is the time of day. */
   extract(wallMs: number): RosterExtract {
     const nowMs = this.clock.nowMs();

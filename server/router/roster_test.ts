@@ -116,6 +116,17 @@ for (const [name, event, expected] of DEPARTURES) {
   });
 }
 
+Deno.test("only the routers that the status shows in contact stretch the interval of self-tests", () => {
+  const nodes = new Nodes();
+  nodes.poll({ router: "lost" }, { address: "10.0.0.8" });
+  nodes.nowMs += SILENCE_MS;
+
+  nodes.poll({ router: "shown" });
+  nodes.poll({ router: "hidden", ...GOODBYE }, { token: "mallory" });
+
+  assertEquals(nodes.a.countInContact(), 1);
+});
+
 Deno.test("a lost router is forgotten when another starts with its token and address", () => {
   const nodes = new Nodes();
   nodes.poll({});
