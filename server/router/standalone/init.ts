@@ -121,7 +121,7 @@ async function fetchPinnedCa(api: string, pin: string): Promise<string> {
   }
 }
 
-/** Polls once, as a router that does not listen yet. No switchover waits for such a router. */
+/** Polls once, as a router that does not listen yet. No switchover waits for it, and the status does not list it. */
 async function fetchRoutes(api: string, { apiToken }: RouterToken, ca: string | null): Promise<SentRoutes> {
   const client = new NodeClient(api, {
     clock: systemClock(),
@@ -137,6 +137,7 @@ async function fetchRoutes(api: string, { apiToken }: RouterToken, ca: string | 
     confirm: false,
     follows: false,
     report: null,
+    goodbye: true,
     answers: [],
   };
   try {

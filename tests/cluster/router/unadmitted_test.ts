@@ -44,6 +44,7 @@ Deno.test(
         const token = await first.run("pgraft ctl token router web 2> /dev/null");
         const app = await add("10.0.0.50");
         const output = await app.run(`echo ${token} | pgraft router init --dir /etc/router`);
+        assertNotMatch(await first.run("pgraft ctl status"), /10\.0\.0\.50 +web/, "init counts as a router");
 
         await app.run(`${/\(cd [^]*\)/.exec(output)?.[0]} >> /run/pgraft.log 2>&1 &`);
 
