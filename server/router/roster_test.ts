@@ -180,12 +180,12 @@ Deno.test("one token's routers neither fill a note nor hide another token's rout
 
 Deno.test("a router's texts are escaped, and its numbers limited", () => {
   const nodes = new Nodes();
-  const error = "\x1b[2J\n<!channel> [a](b) \u202e\0" + "x".repeat(270);
+  const error = "\x1b[2J\n<!channel> [a](b) \u202e\u200b\0" + "x".repeat(260);
 
   nodes.poll({ release: "1.0\x1b[31m", sessions: 1e300, selfTest: { ...selfTestIn("failing"), error } });
 
   const [router] = nodes.picture().standalone;
-  const escaped = String.raw`\u001b[2J\u000a\u003c!channel\u003e [a]\u0028b) \u202e\u0000`;
+  const escaped = String.raw`\u001b[2J\u000a\u003c!channel\u003e [a]\u0028b) \u202e\u200b\u0000`;
   assertEquals([router?.version, router?.sessions], [null, 1_000_000]);
   assertEquals(router?.self_test.error, escaped.padEnd(300, "x"));
 });

@@ -10,8 +10,8 @@ import { escapeCodeUnit } from "../../base/mod.ts";
 import type { SessionAnswer, SessionQuery } from "./data_path/questions.ts";
 import { MAX_ERROR_LENGTH } from "./self_test/schemas.ts";
 
-/** Control characters, line separators, bidirectional overrides, and what begins a mention, a link or code in a chat. */
-const UNSAFE = /[\p{Cc}\u2028\u2029\u202a-\u202e\u2066-\u2069<>`@]|(?<=\])\(/gu;
+/** Control and invisible characters, line separators, and what begins a mention, a link or code in a chat. */
+const UNSAFE = /[\p{Cc}\p{Cf}\u2028\u2029<>`@]|(?<=\])\(/gu;
 const VERSION = /^[\w.+-]{1,64}$/;
 /** An IP address, perhaps with a zone or a port. */
 const CLIENT_ADDRESS = /^[\w.:%[\]-]{1,80}$/;
