@@ -18,7 +18,7 @@ const SOME = routersWith(
   routerIn("passing"),
 );
 
-function clusterWith(routers: RoutersJson): FakeResponder {
+function clusterWith(routers: RoutersJson | undefined): FakeResponder {
   const members = [{ id: 1, name: "node1", kind: "database", role: "primary", state: "running" }];
   return fakeRoutes({
     "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, { name: "c1", has_quorum: true, members, routers }),
@@ -71,6 +71,12 @@ Deno.test("a dry run of token revoke lists the routers and revokes nothing", asy
 
   assertEquals([result.code, hasRevoked(result)], [0, false]);
   assertStringIncludes(result.out, "10.0.0.8");
+});
+
+Deno.test("a dry run of token revoke does not call a token unused if the node is too old to know", async (t) => {
+  const { out } = await ctl(["token", "revoke", "web", "--dry-run"], clusterWith(undefined));
+
+  await assertWording(t, out);
 });
 
 Deno.test("upgrade --check lists the routers that are older than a node, and does not wait for them", async (t) => {

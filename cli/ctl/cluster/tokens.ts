@@ -73,11 +73,15 @@ async function createRouterToken(session: CtlSession, name: string, lifetimeMs: 
   await session.note(`On the application's host, run: ${SET_UP_ROUTER}`);
 }
 
-/** Names the routers whose sessions a revocation would terminate; empty if the token has none. */
-async function routerImpactLines({ client }: CtlSession, name: string): Promise<string[]> {
+/**
+ * Names the routers whose sessions a revocation would terminate; empty if the token has none. Null if the node is too
+ * old to know.
+ */
+async function routerImpactLines({ client }: CtlSession, name: string): Promise<string[] | null> {
   const { routers } = await client.cluster();
-  const totals = routers?.tokens.find((token) => token.name === name);
-  if (!routers || !totals) return [];
+  if (!routers) return null;
+  const totals = routers.tokens.find((token) => token.name === name);
+  if (!totals) return [];
 
   const listed = routers.standalone.filter(({ token, lost_ms }) => token === name && lost_ms === null);
   const lines = [
@@ -95,9 +99,12 @@ async function revokeToken(session: CtlSession, name: string, flags: ConfirmFlag
   if (flags.dryRun) {
     const { tokens } = await session.client.call("GET /v1/tokens");
     if (!tokens.some((token) => token.name === name)) throw commandFailure(`Token "${name}" does not exist`);
+    if (impact === null) {
+      return await session.printDryRun(["The node's version cannot tell which routers use a token."]);
+    }
     return await session.printDryRun(impact.length > 0 ? impact : [`No router is known to use token ${name}.`]);
   }
-  if (impact.length > 0) await session.confirm(flags, impact);
+  if (impact !== null && impact.length > 0) await session.confirm(flags, impact);
 
   const body = await session.client.call("DELETE /v1/tokens/:name", { name });
   await session.printSuccess(body, `Token ${name} was revoked`);
