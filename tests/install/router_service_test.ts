@@ -113,6 +113,19 @@ async function restartsSlowly({ app }: Site): Promise<void> {
   await assertRefusesNoLogin(app, restartDuringTransaction(18));
 }
 
+/** Each transaction takes 6 s, and the next begins soon after, so the pool is never idle as a whole. */
+async function restartsBesideBusyPool({ app }: Site): Promise<void> {
+  const transaction = "begin;\n\\echo begun\nselect pg_sleep(6);\ncommit;\n\\echo committed\n\\! sleep 0.5";
+  const session = `yes ${quoteShellWord(transaction)} | ${PSQL} -q -v ON_ERROR_STOP=1`;
+  const pool = `for delay in 0 2 4; do (sleep $delay; ${session}) 2> /dev/null & done`;
+
+  const output = await sh(app, `${pool}; sleep 5; systemctl restart pgraft-router; wait`);
+
+  const count = (word: string): number => output.split("\n").filter((line) => line === word).length;
+  assertNotEquals(count("begun"), 0);
+  assertEquals(count("committed"), count("begun"));
+}
+
 async function movesPorts({ app }: Site): Promise<void> {
   // The host never gets the address of the read-only port and the health port, as if its network were still down.
   await configure(app, "READ_WRITE=0.0.0.0:7432", "READ_ONLY=192.0.2.1:7500", "HEALTH=192.0.2.1:7434");
@@ -199,6 +212,7 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     assertRefusesNoLogin(app, restartDuringTransaction(2)),
   "an upgrade of the package refuses no login": ({ app }) => assertRefusesNoLogin(app, "dpkg -i pgraft_*.deb"),
   "a restart refuses no login while a transaction outlasts connect_timeout": restartsSlowly,
+  "a restart terminates a busy pool's sessions between their transactions": restartsBesideBusyPool,
   "configured addresses replace the default ones, and stay open too": movesPorts,
   "a stop closes the ports, and lets an open transaction commit": stops,
   "the router follows a restore that keeps the nodes' configuration": followsRestoreWithSameCa,

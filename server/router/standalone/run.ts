@@ -66,7 +66,9 @@ const REREAD_MS = 5000;
 /** The last part of a drain, in which sessions are terminated between transactions. */
 const MAX_ENDING_MS = 30_000;
 /** How long a restart may leave new clients in the backlog before this process exits. */
-const MAX_HANDOVER_MS = 5000;
+const MAX_HANDOVER_MS = 10_000;
+/** How long a restart lets sessions end voluntarily. A client that has just logged in can still send its query. */
+const HANDOVER_GRACE_MS = 1000;
 const CLIENTS_POLL_MS = 100;
 /** How long systemd waits for the process after the drain. */
 const EXIT_MARGIN_MS = 30_000;
@@ -221,15 +223,15 @@ class StandaloneRouter {
     service?.extendTimeout(drainTimeoutMs + EXIT_MARGIN_MS);
     service?.show("Draining");
 
-    let timeoutMs = drainTimeoutMs;
-    if (ports && this.options.isRestarting()) {
-      // The next process starts only after this one has exited, so this one serves new clients for most of a long drain.
-      timeoutMs = Math.min(drainTimeoutMs, MAX_HANDOVER_MS);
-      await this.#waitUntilUnused(router, drainTimeoutMs - timeoutMs);
-    } else {
+    if (!ports || !this.options.isRestarting()) {
       ports?.stopListening();
+      return await router.drain(drainTimeoutMs, force, gracePeriodMs(drainTimeoutMs));
     }
-    await router.drain(timeoutMs, force, gracePeriodMs(timeoutMs));
+
+    // The next process starts only after this one has exited, so this one serves new clients for most of a long drain.
+    const handoverMs = Math.min(drainTimeoutMs, MAX_HANDOVER_MS);
+    await this.#waitUntilUnused(router, drainTimeoutMs - handoverMs);
+    await router.drain(handoverMs, force, Math.min(HANDOVER_GRACE_MS, handoverMs / 2));
   }
 
   /** Resolves when the router has no client, at the timeout, or when the drain is cut short. */
