@@ -138,6 +138,15 @@ async function movesPorts({ app }: Site): Promise<void> {
   await boots({ app });
 }
 
+async function failsToStart({ app }: Site): Promise<void> {
+  await configure(app, "TLS_CERT=/nonexistent.crt", "TLS_KEY=/nonexistent.key");
+
+  await sh(app, "! systemctl restart pgraft-router");
+
+  // A client that hung would be killed by the timeout, with another exit code.
+  assertEquals(await sh(app, `timeout 60 ${PSQL} -c 'select 1' 2> /dev/null || echo $?`), "2");
+}
+
 async function stops({ app }: Site): Promise<void> {
   await configure(app, "DRAIN_TIMEOUT=1min", "WAIT_TIMEOUT=3s");
   await sh(app, "systemctl restart pgraft-router");
@@ -214,6 +223,7 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<void>>> = {
   "a restart refuses no login while a transaction outlasts connect_timeout": restartsSlowly,
   "a restart terminates a busy pool's sessions between their transactions": restartsBesideBusyPool,
   "configured addresses replace the default ones, and stay open too": movesPorts,
+  "a router that cannot start leaves no client hanging": failsToStart,
   "a stop closes the ports, and lets an open transaction commit": stops,
   "the router follows a restore that keeps the nodes' configuration": followsRestoreWithSameCa,
   "a host boots while its cluster is down, and clients are told so": bootsWithoutCluster,

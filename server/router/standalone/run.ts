@@ -89,6 +89,17 @@ export async function runStandaloneRouter(options: StandaloneRouterOptions): Pro
   const env = Deno.env.toObject();
   const service = stack.use(startServiceNotifier({ env, pid: Deno.pid, clock, open: openNotifySocket }));
   const ports = service && stack.use(await openStoredPorts(options.settings, service, env));
+  try {
+    await serveClients(options, clock, { service, ports });
+  } catch (error) {
+    // The next start may fail in the same way. Clients would then hang in the backlog, and try no other host.
+    ports?.stopListening();
+    throw error;
+  }
+}
+
+async function serveClients(options: StandaloneRouterOptions, clock: Clock, systemd: Systemd): Promise<void> {
+  await using stack = new AsyncDisposableStack();
   const stateFile = options.stateFile === null
     ? null
     : new RouterStateFile(options.stateFile, options.apis, await readSecretFile(options.tokenFile));
@@ -99,15 +110,12 @@ export async function runStandaloneRouter(options: StandaloneRouterOptions): Pro
   const certificates = await prepareCertificates(directory, options.tls);
 
   const standalone = stack.use(
-    new StandaloneRouter(options, clock, { credentials, certificates, stateFile }, remembered?.nodes, {
-      service,
-      ports,
-    }),
+    new StandaloneRouter(options, clock, { credentials, certificates, stateFile }, remembered?.nodes, systemd),
   );
   const { health } = options;
   if (health) {
     const serve = (): Promise<Disposable> => serveHealthChecks(health, clock, () => standalone.router);
-    if (ports) stack.use(new Scope()).spawn((signal) => serveOnceBound(serve, clock, signal));
+    if (systemd.ports) stack.use(new Scope()).spawn((signal) => serveOnceBound(serve, clock, signal));
     else stack.use(await serve());
   }
   await standalone.run();
