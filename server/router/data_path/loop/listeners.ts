@@ -9,7 +9,7 @@ import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
 import { type HandedClient, PORT_KINDS, type PortKind } from "../ipc/shared_state.ts";
 import type { Loop } from "../state/session.ts";
-import { admitSelfTest } from "./self_test.ts";
+import { admitSelfTest } from "./self_test_client.ts";
 
 /** The maximum number of accepts in a row, so that other sockets are served too. */
 const MAX_ACCEPTS = 64;

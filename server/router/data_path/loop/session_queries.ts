@@ -14,7 +14,7 @@ import { adoptCancel } from "./cancels.ts";
 import { beginConnectionCheck } from "./connection_checks.ts";
 import { beginRound } from "./holding.ts";
 import type { Listeners } from "./listeners.ts";
-import { beginSelfTest } from "./self_test.ts";
+import { beginSelfTest } from "./self_test_client.ts";
 
 /** Sends exactly one reply to a request, at once or when its work is done. */
 export function handleRequest(loop: Loop, listeners: Listeners, id: number, request: LoopRequest): void {

@@ -11,7 +11,7 @@ import { failConnect, retryWaitingSessions } from "./connecting.ts";
 import { terminateUnmovedSession } from "./parking.ts";
 import { balanceReaders } from "./readers.ts";
 import { refuseClient, whyWaitEnds } from "./refusals.ts";
-import { enforceSelfTestDeadline } from "./self_test.ts";
+import { enforceSelfTestDeadline } from "./self_test_client.ts";
 
 /** A client's half-close is forwarded after this long without traffic, because the client may have disconnected. */
 const HALF_CLOSE_DELAY_MS = 1000;

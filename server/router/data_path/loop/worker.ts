@@ -22,7 +22,7 @@ import { watchIntervalMs, watchSessions } from "./planned_stop.ts";
 import { applyCertificates, applyRoutes, applySettings } from "./reconfigure.ts";
 import { terminateForShutdown, terminateIfIdle } from "./relay.ts";
 import { restoreParkedSessions } from "./restoring.ts";
-import { endSelfTest } from "./self_test.ts";
+import { endSelfTest } from "./self_test_client.ts";
 import { handleRequest } from "./session_queries.ts";
 import { sweep } from "./sweep.ts";
 

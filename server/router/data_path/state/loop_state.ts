@@ -140,7 +140,7 @@ export class LoopState<S> {
    */
   onTraffic: ((session: S) => boolean) | null = null;
 
-  /** Written by loop/self_test.ts. Only the listening loop runs tests. */
+  /** Written by loop/self_test_client.ts. Only the listening loop runs tests. */
   selfTest: RunningSelfTest<S> | null = null;
 
   readonly counters = {

@@ -134,7 +134,7 @@ export class Session {
     readonly loop: Loop,
     { fd, portKind, from }: HandedClient,
     slot: number,
-    /** Whether its client is the router's own test; see ../loop/self_test.ts. */
+    /** Whether its client is the router's own test; see ../loop/self_test_client.ts. */
     readonly isSelfTest: boolean,
     onEvents: (events: number) => void,
   ) {
