@@ -468,6 +468,12 @@ const CASES: readonly OverviewCase[] = [
     "router_intermittent",
   ],
   [
+    "the only tested standby's router failing on and off",
+    { each: { 2: routerWith(INTERMITTENT), 3: routerWith({ state: "drained" }) } },
+    "warning",
+    "router_intermittent",
+  ],
+  [
     "the routers of all standbys after a single outage",
     { each: { 2: routerWith({ ...INTERMITTENT, outages: 1 }), 3: routerWith({ ...INTERMITTENT, outages: 1 }) } },
     "warning",

@@ -15,6 +15,8 @@ import { fullDiskOf, linkFaultsOf } from "./causes.ts";
 
 /** A single outage, such as a pause of a virtual machine, is over when it ends. */
 const MIN_OUTAGES = 2;
+/** One router's outages may be due to its own link, and a failover would then move the primary behind that link. */
+const MIN_TESTED_ROUTERS = 2;
 
 export const ROUTER_RULES: readonly Rule[] = [
   { check: "reachability", member: checkIntermittentPrimary },
@@ -100,7 +102,8 @@ function* checkIntermittentPrimary(primary: MemberFacts, facts: Facts): Drafts {
     const isStandby = id !== primary.id && site === primary.site && !isReplica;
     return isStandby && test && test.state !== "drained" ? [{ name, outages: test.is_full ? 0 : test.outages }] : [];
   });
-  // One router's outages may be due to its own link. The counts differ, because the tests are not simultaneous.
+  if (tested.length < MIN_TESTED_ROUTERS) return;
+  // The counts differ, because the tests are not simultaneous.
   const counts = tested.map(({ outages }) => outages);
   const count = Math.max(...counts);
   if (count < MIN_OUTAGES || counts.includes(0)) return;

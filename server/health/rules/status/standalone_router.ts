@@ -65,7 +65,7 @@ function* checkSelfTests(facts: Facts): Drafts {
       severity: "warning",
       code: "standalone_router_failing",
       subject: router.token,
-      title: `${name} cannot reach the primary`,
+      title: `clients cannot log in through ${name}`,
       text: `Its self-tests fail, and it reports that a client would get ${quoteError(router)}${others}`,
       command: logCommand(router),
       causes,
