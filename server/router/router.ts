@@ -118,6 +118,8 @@ export class Router {
   #pool: ThreadPool | null = null;
   /** The routes, with resolved addresses. */
   #table = EMPTY_ROUTING_TABLE;
+  /** The routes as the cluster has sent them. Unlike `#table`, they have a primary even if its name does not resolve. */
+  #offeredTable = EMPTY_ROUTING_TABLE;
   #isDrained = false;
   /** What the loops last received, so that only changes are sent. */
   #sentSettings: RouterSettings | null = null;
@@ -143,7 +145,7 @@ export class Router {
       ...options.selfTest,
       clock,
       test: () => this.#runSelfTest(),
-      table: () => this.#table,
+      table: () => this.#offeredTable,
       waitTimeoutMs: () => options.settings().waitTimeoutMs ?? defaultWaitTimeoutMs(this.#table.failoverTimeoutMs),
     });
     this.#resolver = new HostResolver(clock, () => this.refreshRoutes());
@@ -237,6 +239,7 @@ export class Router {
     if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
     this.#sentSettings = settings;
     const { table, hba, security } = this.options.source.routes();
+    this.#offeredTable = table;
     const resolved = this.#resolver.resolveTable(table);
     this.#table = this.ports.read_only === null ? resolved : this.#avoided.apply(table, resolved);
     // The table names the pg_hba rules by their versions, so it changes whenever they do.

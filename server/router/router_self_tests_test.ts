@@ -1,0 +1,33 @@
+import { assertStringIncludes } from "@std/assert";
+import { systemClock } from "../../base/mod.ts";
+import { until } from "../../tests/kits/nodes/until.ts";
+import { NEVER_MS, NO_TIMEOUTS, TEST_ROUTER_SETTINGS } from "../../tests/kits/server/router/router_kit.ts";
+import { EMPTY_ROUTING_TABLE } from "./data_path/route_table.ts";
+import { Router } from "./router.ts";
+
+/** Too long for DNS, so its lookup fails without a query. */
+const UNRESOLVABLE = "x".repeat(300);
+
+Deno.test("a primary whose name does not resolve fails the self-tests, and is not taken for a failover", async () => {
+  const primary = { member: 1, epoch: 1, host: UNRESOLVABLE, name: UNRESOLVABLE, port: 5432 };
+  const table = { ...EMPTY_ROUTING_TABLE, epoch: 1, primary, why: "", maxLogins: 10 };
+  const settings = { ...TEST_ROUTER_SETTINGS, ...NO_TIMEOUTS };
+
+  await using router = await Router.start({
+    settings: () => settings,
+    certificates: null,
+    access: { hba: "", guarded: [] },
+    electionTimeoutMs: () => NEVER_MS,
+    clock: systemClock(),
+    source: {
+      routes: () => ({ table, hba: new Map() }),
+      confirm: () => Promise.resolve(),
+      answer: () => Promise.resolve(null),
+    },
+    onReport: () => {},
+    selfTest: { intervalMs: () => NEVER_MS, onChange: () => {} },
+  });
+
+  const error = await until(() => Promise.resolve(router.selfTest?.error ?? null), { what: "its tests fail" });
+  assertStringIncludes(error, UNRESOLVABLE.slice(0, 20));
+});
