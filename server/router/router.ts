@@ -10,7 +10,17 @@
  */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import { type Clock, every, type HostPort, messageOf, nullIf, pause, Scope } from "../../base/mod.ts";
+import {
+  type Clock,
+  every,
+  type HostPort,
+  isLoopback,
+  isUnspecified,
+  messageOf,
+  nullIf,
+  pause,
+  Scope,
+} from "../../base/mod.ts";
 import type { MemberId } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
@@ -18,6 +28,7 @@ import { AvoidedStandbys, type UnreachableStandby } from "./avoided_standbys.ts"
 import { expiryMsOf, readUsableCertificates, watchCertificates } from "./certificate_watch.ts";
 import type { ConnectResult } from "./data_path/connect_failure.ts";
 import type { HbaCheckSettings } from "./data_path/hba_check.ts";
+import { LocalNetworks } from "./data_path/local_networks.ts";
 import type { RouterCertificates } from "./data_path/io/openssl.ts";
 import type {
   ListeningPorts,
@@ -108,6 +119,7 @@ export class Router {
   /** Lists the primary's backends that wait for synchronous standbys, as comma-separated process IDs. */
   readonly #findWaiters: () => Promise<string | null>;
   readonly #scope = new Scope();
+  readonly #networks = new LocalNetworks();
   readonly #requests: LoopRequests;
   readonly #lease: LeaseKeeper;
   readonly #tester: SelfTester | null;
@@ -144,6 +156,7 @@ export class Router {
     this.#tester = options.selfTest && new SelfTester({
       ...options.selfTest,
       clock,
+      hasAddress: () => this.#hasTestedAddress(),
       test: () => this.#runSelfTest(),
       table: () => this.#offeredTable,
       waitTimeoutMs: () => options.settings().waitTimeoutMs ?? defaultWaitTimeoutMs(this.#table.failoverTimeoutMs),
@@ -429,6 +442,14 @@ export class Router {
     if (answer === null) return { isTaken: false, members: local.members };
     const remote: CancelLookupResult = JSON.parse(answer);
     return { isTaken: remote.isTaken, members: [...local.members, ...remote.members] };
+  }
+
+  #hasTestedAddress(): boolean {
+    const { listen } = this.startSettings;
+    const host = (listen.read_write ?? listen.read_only)?.host;
+    if (host === undefined || isUnspecified(host) || isLoopback(host)) return true;
+    this.#networks.refresh(this.options.clock.nowMs());
+    return this.#networks.isLocal(host);
   }
 
   async #runSelfTest(): Promise<SelfTestFailure | null> {
