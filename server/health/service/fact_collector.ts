@@ -22,8 +22,8 @@ import { lastTestOf, mergeRosters } from "../../router/roster.ts";
 import { routersToJson } from "../../router/routes.ts";
 import type { Routing } from "../../router/service.ts";
 import { countFailoverCandidates, evidenceOf, secondSiteOf } from "../../status/fault_tolerance.ts";
-import type { RoutersJson } from "../../status/router_schemas.ts";
-import type { MemberJson } from "../../status/schemas.ts";
+import type { LastTestJson, RoutersJson } from "../../status/router_schemas.ts";
+import { isNodeUnreachable, type MemberJson } from "../../status/schemas.ts";
 import { withMeasurements } from "../findings/findings.ts";
 import type { Examination } from "../measure/facts.ts";
 import { availabilityHint } from "../rules/availability_hint.ts";
@@ -33,6 +33,7 @@ import type { ClusterView } from "../status.ts";
 import type { Webhook } from "../webhook/webhook.ts";
 
 const AWAITS_PRIMARY: readonly NodeCondition["kind"][] = ["awaits_last_wal", "awaits_promotion", "awaits_opening"];
+const UNKNOWN_TEST: LastTestJson = { state: "unknown", error: null, age_ms: null };
 
 /** Reads the components that the health rules depend on. */
 export class FactCollector {
@@ -63,7 +64,7 @@ export class FactCollector {
     return {
       ...view,
       members,
-      routers: mergeRouters(members),
+      routers: mergeRouters(members, (id) => node.state(MEMBER_TABLE).get(id)?.router !== undefined),
       nowMs: Date.now(),
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
@@ -124,11 +125,13 @@ export class FactCollector {
 }
 
 /** Combines what the nodes know first-hand of routers. */
-function mergeRouters(members: readonly MemberFacts[]): RoutersJson {
+function mergeRouters(members: readonly MemberFacts[], hasRouter: (id: number) => boolean): RoutersJson {
   return {
-    nodes: members.flatMap(({ id, routers }) =>
-      routers?.selfTest ? [{ id, self_test: lastTestOf(routers.selfTest) }] : []
-    ),
+    nodes: members.filter((member) => !isNodeUnreachable(member)).flatMap(({ id, routers }) => {
+      if (routers?.selfTest) return [{ id, self_test: lastTestOf(routers.selfTest) }];
+      // A node of an older release reports nothing about its router.
+      return routers === undefined && hasRouter(id) ? [{ id, self_test: UNKNOWN_TEST }] : [];
+    }),
     ...mergeRosters(members.flatMap(({ routers }) => routers?.standalone ?? []), Date.now()),
   };
 }
