@@ -21,7 +21,7 @@ Deno.test("the status reports a router at max_connections, even before a client 
     await until(async () => !await isReported() || null, { what: "the finding is cleared" });
   }));
 
-Deno.test("the status reports a router that rejects an address with too many silent connections", () =>
+Deno.test("the status reports a router whose own host's address has too many silent connections", () =>
   withSessionCluster(
     { flags: { "router-max-connections": `${MAX_CONNECTIONS}`, "router-startup-timeout": "1h" } },
     async (cluster) => {
