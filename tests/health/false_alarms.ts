@@ -16,7 +16,7 @@ import { print } from "../kits/base/print.ts";
 import { startLedger } from "../kits/postgres/mod.ts";
 import { enterPrivateNetwork, hasPrivateNetwork } from "../stand/system.ts";
 import { Deployment } from "./deployment.ts";
-import { type Absence, findFailedProbes, findRouterAlarms } from "./figures.ts";
+import { type Absence, findFailedProbes, findRouterAlarms, findWithdrawals } from "./figures.ts";
 import { Monitor } from "./monitor.ts";
 
 /** Long enough for two self-tests to fail, and short enough that failures in two operations fall into one minute. */
@@ -154,17 +154,19 @@ async function run(minutes: number): Promise<boolean> {
 
   const alarms = findRouterAlarms(monitor.statuses);
   const failedProbes = findFailedProbes(monitor.probes, routine.absences);
+  const withdrawals = findWithdrawals(monitor.probes, routine.absences);
   for (const alarm of alarms) print(`Failed: ${describeFinding(alarm)}`);
-  for (const [router, probes] of Map.groupBy(failedProbes, ({ router }) => router)) {
+  for (const [router, probes] of Map.groupBy(withdrawals, ({ router }) => router)) {
     const times = probes.map(({ atMs }) => new Date(performance.timeOrigin + atMs).toISOString().slice(11, 21));
-    print(`Failed: the probe of ${router}, at ${times.join(", ")}`);
+    print(`Failed: a load balancer would have withdrawn ${router}, at ${times.join(", ")}`);
   }
   const work = [...routine.counts, ["failed logins", await failedLogins]].map(([name, count]) => `${name}: ${count}`);
   print(`In ${((performance.now() - startMs) / 60_000).toFixed(1)} min, ${work.join("; ")}`);
   print(`Router findings: ${alarms.length} in ${monitor.statuses.length} statuses (bar: 0)`);
-  print(`Failed probes of running routers: ${failedProbes.length} of ${monitor.probes.length} (bar: 0)`);
+  print(`Failed probes of running routers: ${failedProbes.length} of ${monitor.probes.length}`);
+  print(`Withdrawals by a load balancer: ${withdrawals.length} (bar: 0)`);
 
-  const hasPassed = isComplete && alarms.length === 0 && failedProbes.length === 0;
+  const hasPassed = isComplete && alarms.length === 0 && withdrawals.length === 0;
   if (!hasPassed) print(`The logs are in ${await deployment.saveLogs("false-alarms")}`);
   assertNoRowLost(ledger.rows(), await (await testbed.primary()).sql(SELECT_ROWS));
   return hasPassed;

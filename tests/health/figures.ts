@@ -9,6 +9,9 @@ import type { NodeSample, ProbeSample } from "./monitor.ts";
 /** A finding that no node has shown for this long counts again when it returns. */
 const SAME_FINDING_MS = 3000;
 
+/** The `fall` of the guide's keepalived recipe, which is quicker to give up a router than its HAProxy recipe. */
+const FAILURES_TO_WITHDRAW = 3;
+
 /** A time in which a router was stopped on purpose, or had not started yet. */
 export interface Absence {
   readonly router: string;
@@ -40,6 +43,20 @@ export function findFailedProbes(probes: readonly ProbeSample[], absences: reado
   const isExcused = ({ router, atMs }: ProbeSample): boolean =>
     absences.some((absence) => absence.router === router && atMs >= absence.fromMs && atMs <= absence.untilMs);
   return probes.filter((probe) => !probe.isReady && !isExcused(probe));
+}
+
+/**
+ * Returns the probes after which a load balancer would have withdrawn a router that should have been running. A single
+ * probe may fail by design, because the router cannot confirm the primary while the Raft leader changes.
+ */
+export function findWithdrawals(probes: readonly ProbeSample[], absences: readonly Absence[]): ProbeSample[] {
+  const failed = new Set(findFailedProbes(probes, absences));
+  const streaks = new Map<string, number>();
+  return probes.toSorted((a, b) => a.atMs - b.atMs).filter((probe) => {
+    const streak = failed.has(probe) ? (streaks.get(probe.router) ?? 0) + 1 : 0;
+    streaks.set(probe.router, streak);
+    return streak === FAILURES_TO_WITHDRAW;
+  });
 }
 
 /** The time from `sinceMs` to the first sample after which no node said "Healthy" again; null if there is none. */

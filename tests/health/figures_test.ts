@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { SymptomJson } from "../../server/status/finding_schemas.ts";
-import { findFailedProbes, findRouterAlarms, timeUntilNotHealthyMs } from "./figures.ts";
+import { findFailedProbes, findRouterAlarms, findWithdrawals, timeUntilNotHealthyMs } from "./figures.ts";
 import type { NodeSample } from "./monitor.ts";
 
 function sample(second: number, rest: Partial<NodeSample>): NodeSample {
@@ -45,6 +45,15 @@ Deno.test("a failed probe is excused only while its own router is absent", () =>
   const failed = findFailedProbes(probes, [{ router: "node1", fromMs: 0, untilMs: 10 }]);
 
   assertEquals(failed, probes.slice(1, 3));
+});
+
+Deno.test("a router is withdrawn at its third failed probe in a row", () => {
+  const marks = { node1: "--R--R", node2: "R----R" };
+  const probes = Object.entries(marks).flatMap(([router, ofRouter]) =>
+    Array.from(ofRouter, (mark, atMs) => ({ router, atMs, isReady: mark === "R" }))
+  );
+
+  assertEquals(findWithdrawals(probes, []), [{ router: "node2", atMs: 3, isReady: false }]);
 });
 
 Deno.test("the detection time ends when the last node has stopped saying Healthy permanently", () => {
