@@ -119,7 +119,6 @@ export class Router {
   /** Lists the primary's backends that wait for synchronous standbys, as comma-separated process IDs. */
   readonly #findWaiters: () => Promise<string | null>;
   readonly #scope = new Scope();
-  readonly #networks = new LocalNetworks();
   readonly #requests: LoopRequests;
   readonly #lease: LeaseKeeper;
   readonly #tester: SelfTester | null;
@@ -156,7 +155,6 @@ export class Router {
     this.#tester = options.selfTest && new SelfTester({
       ...options.selfTest,
       clock,
-      hasAddress: () => this.#hasTestedAddress(),
       test: () => this.#runSelfTest(),
       table: () => this.#offeredTable,
       waitTimeoutMs: () => options.settings().waitTimeoutMs ?? defaultWaitTimeoutMs(this.#table.failoverTimeoutMs),
@@ -444,12 +442,14 @@ export class Router {
     return { isTaken: remote.isTaken, members: [...local.members, ...remote.members] };
   }
 
+  /** Whether this host has the address that the router listens on. A virtual one may be on another host, or on none. */
   #hasTestedAddress(): boolean {
     const { listen } = this.startSettings;
     const host = (listen.read_write ?? listen.read_only)?.host;
     if (host === undefined || isUnspecified(host) || isLoopback(host)) return true;
-    this.#networks.refresh(this.options.clock.nowMs());
-    return this.#networks.isLocal(host);
+    const networks = new LocalNetworks();
+    networks.refresh(this.options.clock.nowMs());
+    return networks.isLocal(host);
   }
 
   async #runSelfTest(): Promise<SelfTestFailure | null> {
@@ -458,7 +458,7 @@ export class Router {
     try {
       const request = { kind: "self_test" } as const;
       const [failure = null] = await this.#requests.send<SelfTestFailure | null>(this.#pool, request, LISTENING_LOOP);
-      return failure;
+      return failure && { ...failure, lacksAddress: !this.#hasTestedAddress() };
     } catch (error) {
       if (!(error instanceof RouterUnavailableError)) throw error;
       return { error: error.message, isFull: false };

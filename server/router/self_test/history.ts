@@ -125,8 +125,9 @@ export class SelfTestHistory {
       epoch: this.#epoch,
       endMs,
       failures: (current?.failures ?? 0) + 1,
-      // Withdrawing a router that is full would also cut off the sessions that it has.
-      failingMs: failure.isFull ? 0 : failingMs,
+      // Withdrawing a router that is full would also cut off the sessions that it has. And keepalived assigns a virtual
+      // address only to a router whose probe passes.
+      failingMs: failure.isFull || failure.lacksAddress ? 0 : failingMs,
       last: failure,
     };
     this.#successes = 0;

@@ -19,7 +19,10 @@ const UPGRADING = { ...CHANGING, upgradeWaitMs: 120_000 };
 const HOLDING = { ...OPEN, stop: STOP };
 const PREPARING = { ...OPEN, stop: { ...STOP, mayHold: false } };
 
-/** A new routing table, or tests at intervals of 5 s: `.` passes, `x` times out, and `F` meets a connection limit. */
+/**
+ * A new routing table, or tests at intervals of 5 s: `.` passes, `x` times out, `F` meets a connection limit,
+ * and `A` fails because the host lacks the router's address.
+ */
 type Step = WaitingFacts | string;
 
 function resultAfter(steps: readonly Step[]): SelfTestJson {
@@ -36,7 +39,8 @@ function resultAfter(steps: readonly Step[]): SelfTestJson {
       const endMs = startMs + (outcome === "x" ? TIMEOUT_MS : 1);
       history.observe(table, WAIT_TIMEOUT_MS, startMs);
       history.observe(table, WAIT_TIMEOUT_MS, endMs);
-      history.record({ startMs, endMs, failure: outcome === "." ? null : { error: outcome, isFull: outcome === "F" } });
+      const failure = { error: outcome, isFull: outcome === "F", lacksAddress: outcome === "A" };
+      history.record({ startMs, endMs, failure: outcome === "." ? null : failure });
       nowMs += INTERVAL_MS;
     }
   }
@@ -56,6 +60,7 @@ const CASES:
     ["forgets a failure after a minute", [".x.x..........."], "passing", "passes"],
     ["never fails its probe while some tests pass", [".xx.xx.xx.xx"], "failing", "passes"],
     ["never fails its probe while it is full", [".FFFFFFF"], "failing", "passes"],
+    ["never fails its probe while its host lacks its address", [".xxxAAAAAAA"], "failing", "passes"],
     ["does not count the time at a limit towards the probe", [".FFFFFFFx"], "failing", "passes"],
     ["does not count failures during a change of primary", [".", CHANGING, "xxxxx"], "passing", "passes"],
     ["counts failures once a change has outlasted wait_timeout", [".", CHANGING, "xxxxxxxxxx"], "failing", "fails"],

@@ -34,8 +34,6 @@ export interface SelfTestOptions {
 
 interface SelfTesterOptions extends SelfTestOptions {
   readonly clock: Clock;
-  /** Whether the host has the address that the router listens on. A virtual address may be on another host, or on none. */
-  hasAddress(): boolean;
   /** Runs one test. It never rejects. */
   test(): Promise<SelfTestFailure | null>;
   table(): WaitingFacts;
@@ -98,8 +96,7 @@ export class SelfTester {
       if (history === null) await this.#waker.sleep();
       // The interval may shrink meanwhile.
       else if (delayMs > 0) await this.#waker.sleep(Math.min(delayMs, SELF_TEST_INTERVAL_MS));
-      else if (this.options.hasAddress()) await this.#testOnce(history, signal);
-      else this.#skipTest();
+      else await this.#testOnce(history, signal);
     }
   }
 
@@ -119,14 +116,6 @@ export class SelfTester {
     const intervalMs = this.options.intervalMs();
     const offsetMs = intervalMs > SELF_TEST_INTERVAL_MS ? this.#phase * intervalMs : 0;
     return lastMs + delayToNextTick(lastMs + offsetMs, intervalMs);
-  }
-
-  /** No client can arrive, so there is no result. A failing probe would keep keepalived from assigning the address. */
-  #skipTest(): void {
-    this.#lastStartMs = this.options.clock.nowMs();
-    this.#isRequested = false;
-    this.#history = new SelfTestHistory();
-    this.#reportChange();
   }
 
   async #testOnce(history: SelfTestHistory, signal: AbortSignal): Promise<void> {

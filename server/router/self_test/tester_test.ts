@@ -3,7 +3,6 @@ import { pause } from "../../../base/mod.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { EMPTY_ROUTING_TABLE } from "../data_path/route_table.ts";
 import type { WaitingFacts } from "./history.ts";
-import { UNTESTED } from "./schemas.ts";
 import { SelfTester, stretchedIntervalMs } from "./tester.ts";
 
 const STEP_MS = 250;
@@ -18,7 +17,6 @@ class Fixture implements AsyncDisposable {
   readonly startsMs: number[] = [];
   readonly tester: SelfTester;
   isBroken = false;
-  hasAddress = true;
   table = openIn(1);
   readonly #clock = manualClock();
   readonly #stop = new AbortController();
@@ -30,7 +28,6 @@ class Fixture implements AsyncDisposable {
       clock,
       intervalMs: () => intervalMs,
       onChange: () => {},
-      hasAddress: () => this.hasAddress,
       table: () => this.table,
       waitTimeoutMs: () => 30_000,
       test: async () => {
@@ -108,21 +105,6 @@ Deno.test("a drained router runs no tests until it resumes", async () => {
   fixture.tester.setDrained(false);
   await fixture.passUntil(12_000);
   assertEquals(fixture.startsMs, [0, 12_000]);
-});
-
-Deno.test("a router has no result while its host lacks its virtual address, and is tested once it has it", async () => {
-  await using fixture = new Fixture();
-  fixture.isBroken = true;
-  await fixture.passUntil(20_000);
-
-  fixture.hasAddress = false;
-  await fixture.passUntil(40_000);
-  assertEquals(fixture.tester.result(), UNTESTED);
-
-  fixture.hasAddress = true;
-  fixture.isBroken = false;
-  await fixture.passUntil(50_000);
-  assertEquals(fixture.tester.result().state, "passing");
 });
 
 Deno.test("many standalone routers share two tests a second, up to an interval of a minute", () => {

@@ -72,6 +72,8 @@ export interface SelfTestFailure {
   readonly error: string;
   /** Whether a connection limit of the router or of PostgreSQL was reached. */
   readonly isFull: boolean;
+  /** Whether the host does not have the address that the router listens on. */
+  readonly lacksAddress?: boolean;
 }
 
 /** A command from the main thread to a router thread. */
