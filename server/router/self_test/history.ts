@@ -7,7 +7,7 @@
  */
 import type { Epoch } from "../../../pg/cluster/mod.ts";
 import type { SelfTestFailure } from "../data_path/ipc/messages.ts";
-import type { RoutingTable } from "../data_path/route_table.ts";
+import { EMPTY_ROUTING_TABLE, type RoutingTable } from "../data_path/route_table.ts";
 import { MAX_ERROR_LENGTH, type SelfTestJson } from "./schemas.ts";
 
 /** For how long tests must fail without a break before the router's probe does. */
@@ -20,7 +20,10 @@ const OUTAGE_WINDOW_MS = 60_000;
 const SUCCESSES_TO_RECOVER = 3;
 
 /** The parts of a routing table that say whether clients are meant to wait. */
-export type WaitingFacts = Pick<RoutingTable, "epoch" | "primary" | "stop" | "upgradeWaitMs" | "isPrimarySilent">;
+export type WaitingFacts = Pick<
+  RoutingTable,
+  "epoch" | "primary" | "stop" | "upgradeWaitMs" | "isPrimarySilent" | "isTlsUnknown"
+>;
 
 /** A test that has ended. */
 export interface SelfTestRun {
@@ -46,7 +49,9 @@ export function failsProbe(result: SelfTestJson): boolean {
 }
 
 /** Whether new sessions wait by design: during a change of primary, and while a planned stop holds its sessions. */
-function isChanging({ primary, stop }: WaitingFacts): boolean {
+function isChanging({ epoch, primary, stop, isTlsUnknown }: WaitingFacts): boolean {
+  // The cluster has a primary. It is this router that withholds it, for want of a usable CA.
+  if (isTlsUnknown && epoch !== EMPTY_ROUTING_TABLE.epoch) return false;
   return primary === null || (stop !== null && stop.mayHold && stop.members.includes(primary.member));
 }
 

@@ -14,6 +14,7 @@ function openIn(epoch: number): WaitingFacts {
 const STOP = { id: "stop", members: [1], isPrepared: true, mayHold: true } as unknown as RoutedStop;
 const OPEN = openIn(1);
 const SILENT = { ...OPEN, isPrimarySilent: true };
+const WITHOUT_CA: WaitingFacts = { ...OPEN, primary: null, isTlsUnknown: true };
 const CHANGING = EMPTY_ROUTING_TABLE;
 const UPGRADING = { ...CHANGING, upgradeWaitMs: 120_000 };
 const HOLDING = { ...OPEN, stop: STOP };
@@ -63,6 +64,7 @@ const CASES:
     ["never fails its probe while its host lacks its address", [".xxxAAAAAAA"], "failing", "passes"],
     ["does not count the time at a limit towards the probe", [".FFFFFFFx"], "failing", "passes"],
     ["does not count failures during a change of primary", [".", CHANGING, "xxxxx"], "passing", "passes"],
+    ["does not take the lack of a usable CA for a change of primary", [WITHOUT_CA, "xx"], "failing", "passes"],
     ["counts failures once a change has outlasted wait_timeout", [".", CHANGING, "xxxxxxxxxx"], "failing", "fails"],
     ["does not count failures while sessions are held", [".", HOLDING, "xxxxx"], "passing", "passes"],
     ["counts failures while a stop is only being prepared", [".", PREPARING, "xx"], "failing", "passes"],
