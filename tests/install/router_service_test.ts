@@ -138,8 +138,8 @@ async function movesPorts({ app }: Site): Promise<void> {
   await boots({ app });
 }
 
-async function failsToStart({ app }: Site): Promise<void> {
-  await configure(app, "TLS_CERT=/nonexistent.crt", "TLS_KEY=/nonexistent.key");
+async function failsToStart({ app }: Site, ...variables: readonly string[]): Promise<void> {
+  await configure(app, ...variables);
 
   await sh(app, "! systemctl restart pgraft-router");
 
@@ -223,7 +223,11 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<void>>> = {
   "a restart refuses no login while a transaction outlasts connect_timeout": restartsSlowly,
   "a restart terminates a busy pool's sessions between their transactions": restartsBesideBusyPool,
   "configured addresses replace the default ones, and stay open too": movesPorts,
-  "a router that cannot start leaves no client hanging": failsToStart,
+  "a router that cannot read its certificate leaves no client hanging": (site) =>
+    failsToStart(site, "TLS_CERT=/nonexistent.crt", "TLS_KEY=/nonexistent.key"),
+  // The service may not use a privileged port.
+  "a router that cannot open its second port leaves no client hanging": (site) =>
+    failsToStart(site, "READ_ONLY=127.0.0.1:1"),
   "a stop closes the ports, and lets an open transaction commit": stops,
   "the router follows a restore that keeps the nodes' configuration": followsRestoreWithSameCa,
   "a host boots while its cluster is down, and clients are told so": bootsWithoutCluster,

@@ -35,34 +35,43 @@ export async function openStoredPorts(
   env: Environment,
 ): Promise<StoredPorts | null> {
   if (!(Number(env.FDSTORE) > 0)) return null;
-  const addresses = await Promise.all([settings.readWrite, settings.readOnly].map(resolveListenAddress));
   using stack = new DisposableStack();
   const libc = stack.adopt(new Libc(), (opened) => opened.close());
   const tcp = new Tcp(libc);
-  const closeLater = (fd: number): number => stack.adopt(fd, () => void libc.call.close(fd));
-
-  const inherited = inheritedDescriptors(env).map(closeLater);
-  const kept = addresses.map((address) => address && inherited.find((fd) => tcp.isListeningOn(fd, address)));
-  // These are from before a change of the settings, and might be in the way. systemd drops them once they hang up.
-  for (const fd of inherited.filter((fd) => !kept.includes(fd))) tcp.stopListening(fd);
-
-  const [readWrite = null, readOnly = null] = addresses.map((address, index) => {
-    if (address === null) return null;
-    // At boot, the service starts before the host has its addresses.
-    const fd = kept[index] ?? closeLater(tcp.listen(address, { mayBeUnassigned: true }));
-    // systemd ignores a socket that it has already.
-    service.storeDescriptor(fd);
-    return fd;
-  });
-
-  const resources = stack.move();
-  return {
-    sockets: { read_write: readWrite, read_only: readOnly },
-    stopListening(): void {
-      for (const fd of [readWrite, readOnly]) if (fd !== null) tcp.stopListening(fd);
-    },
-    [Symbol.dispose]: () => resources.dispose(),
+  const descriptors: number[] = [];
+  const adopt = (fd: number): number => {
+    descriptors.push(fd);
+    return stack.adopt(fd, () => void libc.call.close(fd));
   };
+  const stopListening = (): void => descriptors.forEach((fd) => tcp.stopListening(fd));
+  const inherited = inheritedDescriptors(env).map(adopt);
+
+  try {
+    const addresses = await Promise.all([settings.readWrite, settings.readOnly].map(resolveListenAddress));
+    const kept = addresses.map((address) => address && inherited.find((fd) => tcp.isListeningOn(fd, address)));
+    // These are from before a change of the settings, and might be in the way. systemd drops them once they hang up.
+    for (const fd of inherited.filter((fd) => !kept.includes(fd))) tcp.stopListening(fd);
+
+    const [readWrite = null, readOnly = null] = addresses.map((address, index) => {
+      if (address === null) return null;
+      // At boot, the service starts before the host has its addresses.
+      const fd = kept[index] ?? adopt(tcp.listen(address, { mayBeUnassigned: true }));
+      // systemd ignores a socket that it has already.
+      service.storeDescriptor(fd);
+      return fd;
+    });
+
+    const resources = stack.move();
+    return {
+      sockets: { read_write: readWrite, read_only: readOnly },
+      stopListening,
+      [Symbol.dispose]: () => resources.dispose(),
+    };
+  } catch (error) {
+    // Otherwise systemd would keep the other port open, and its clients would hang.
+    stopListening();
+    throw error;
+  }
 }
 
 function inheritedDescriptors(env: Environment): number[] {
