@@ -27,6 +27,7 @@ const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
   replay_lag: ["lag"],
   no_candidate: ["degraded"],
   zones: ["one_zone"],
+  standalone_router_failing: ["standalone_router_lost"],
   backup_behind: ["backup_upload"],
   backup_unaudited: ["backup_upload", "backup_behind"],
   backup_copy_damaged: ["backup_history_damaged", "backup_damaged"],

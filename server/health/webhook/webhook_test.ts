@@ -90,6 +90,7 @@ Deno.test("a finding is not over while a worse one stands in its place, or keeps
     [finding("node_unreachable"), ofCluster("not_writable"), true],
     [ofCluster("one_zone"), ofCluster("not_writable"), false],
     [ofCluster("no_candidate"), ofCluster("degraded"), false],
+    [ofCluster("standalone_router_failing"), ofCluster("standalone_router_lost"), false],
     [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
     [ofCluster("backup_upload"), ofCluster("backup_key"), true],
   ];
