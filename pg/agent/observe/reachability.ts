@@ -64,8 +64,9 @@ export class Reachability {
   }
 
   #reachesNobody(): boolean {
-    const links = this.#primary ? [...this.#links.values(), this.#primary.link] : [...this.#links.values()];
-    return links.every(({ state }) => state === "unreachable");
+    // The primary is pinged less often, so its link may become unreachable a round later than the others.
+    if (this.#primary?.link.state === "connected") return false;
+    return this.#links.values().every(({ state }) => state === "unreachable");
   }
 
   /**

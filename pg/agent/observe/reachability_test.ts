@@ -116,3 +116,31 @@ Deno.test("a node that reaches nobody blames no standby, unless no other node re
     assertEquals((await reportOf(id, reached, others)).unreachable, expected, name);
   }
 });
+
+for (const cutRound of [3, 4]) {
+  Deno.test(`a standby that reaches nobody from round ${cutRound} on never blames another standby`, async () => {
+    const scope = new Scope();
+    const others = [primaryReport(), report(3)];
+    const blamed: number[] = [];
+    let round = 0;
+    const reachability: Reachability = new Reachability({
+      scope,
+      clock: systemClock(),
+      get nowMs(): number {
+        return 2500 * round;
+      },
+      options: { id: 2 },
+      state: openState({ members: membersById(member(1), member(2), member(3)) }),
+      pause(): void {
+        blamed.push(...reachability.report().unreachable ?? []);
+        if (++round > 9) scope.abort();
+      },
+      ports: { reportOf: (id: number) => others.find((other) => other.id === id) },
+      machine: { ping: () => round < cutRound ? Promise.resolve() : Promise.reject(new Error("Timeout")) },
+    } as unknown as Context, { extraMs: 0 });
+
+    await reachability.checkUntilStopped();
+
+    assertEquals(blamed, []);
+  });
+}
