@@ -138,8 +138,12 @@ async function main(interrupted: Promise<never>): Promise<void> {
       : stack.use(await startPgCluster(options));
     return await startNodes(stack, options, postgres);
   };
-  const baselineNodes = given.baseline === undefined ? [] : await start(given.baseline.split(" "), false);
-  const nodes = await start(await commandOrBundle(given.command, stack), true);
+  const command = await commandOrBundle(given.command, stack);
+  // A process uses less CPU time as it ages and its code is optimized, so both clusters start together.
+  const [baselineNodes, nodes] = await Promise.all([
+    given.baseline === undefined ? [] : start(given.baseline.split(" "), false),
+    start(command, true),
+  ]);
   await Promise.race([interrupted, delay(Number(given.settle) * 1000)]);
 
   const measure = (group: readonly NodeProcesses[]): Promise<IdleUsage[]> =>
