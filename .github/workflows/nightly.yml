@@ -34,7 +34,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/install --gate
-      - run: npx -y deno@2.9.6 task ${{ matrix.jobs }} --minutes 340
+      - run: npx -y deno@2.9.10 task ${{ matrix.jobs }} --minutes 340
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         if: always()
         with:
@@ -60,4 +60,4 @@ jobs:
       - run: |
           [ -d /opt/last ] || exit 0
           .ci/install
-          npx -y deno@2.9.6 run -A tests/cluster/chaos/main.ts --minutes 30 --other /opt/last/usr/bin/pgraft
+          npx -y deno@2.9.10 run -A tests/cluster/chaos/main.ts --minutes 30 --other /opt/last/usr/bin/pgraft
