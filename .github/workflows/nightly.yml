@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:
-      image: node:24-bookworm
+      image: node:26-bookworm
       options: --privileged --init --shm-size=6g --volume /var/lib/containers
     timeout-minutes: 360
     steps:
@@ -47,7 +47,7 @@ jobs:
   last-release:
     runs-on: ubuntu-24.04
     container:
-      image: node:24-bookworm
+      image: node:26-bookworm
       options: --privileged --init --shm-size=6g --volume /var/lib/containers
     timeout-minutes: 90
     steps:

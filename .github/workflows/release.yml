@@ -55,7 +55,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:
-      image: node:24-bookworm
+      image: node:26-bookworm
       options: --privileged --init --shm-size=6g --volume /var/lib/containers
     timeout-minutes: 40
     steps:
@@ -160,7 +160,7 @@ jobs:
           name: files-${{ matrix.runner }}
       - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
         with:
-          node-version: 24
+          node-version: 26
       - name: Run the npm package
         run: |
           npm install --global --prefix "$PWD/prefix" ./npm/pgraft-*.tgz
@@ -321,5 +321,5 @@ jobs:
           name: files-ubuntu-24.04
       - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
         with:
-          node-version: 24
+          node-version: 26
       - run: npm publish ./pgraft-*.tgz --provenance --tag ${{ contains(github.ref_name, '-') && 'next' || 'latest' }}

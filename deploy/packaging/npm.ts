@@ -24,6 +24,7 @@ function packageJson(): string {
     ...repository && { repository: { type: "git", url: `git+https://github.com/${repository}.git` } },
     type: "module",
     bin: { pgraft: "bin/pgraft" },
+    engines: { node: ">=26" },
     os: ["linux", "darwin"],
     cpu: ["x64", "arm64"],
     optionalDependencies: Object.fromEntries(RUNTIMES.map((name) => [`@deno/${name}`, Deno.version.deno])),
