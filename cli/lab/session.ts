@@ -27,6 +27,7 @@ export class LabSession implements Disposable {
       user: "postgres",
       ...login,
       database: "postgres",
+      ssl: false,
       max: 1,
       prepare: false,
       fetch_types: false,

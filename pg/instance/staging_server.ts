@@ -126,6 +126,7 @@ export async function runScript(
     user: options.superuser,
     database,
     pass: "",
+    ssl: false,
     max: 1,
     fetch_types: false,
     max_lifetime: null,

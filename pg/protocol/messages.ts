@@ -152,6 +152,11 @@ export function errorResponse({ severity, sqlState, message, detail, hint }: Err
   return encodeRawMessage("E", `${fields.join("")}\0`);
 }
 
+/** Reads a field from the body of an ErrorResponse, such as `C` for the SQLSTATE; empty if it is missing. */
+export function errorFieldOf(body: RawText, letter: string): RawText {
+  return body.split("\0").find((field) => field.startsWith(letter))?.slice(1) ?? "";
+}
+
 /** Encodes SSLRequest, which a postmaster in any state answers with one byte. */
 export function encodeSslRequest(): Uint8Array {
   return bytesOfRawText(encodeRawMessage("", rawInteger(SSL_REQUEST)));

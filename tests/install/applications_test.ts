@@ -12,9 +12,12 @@ import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { prepareMachine, retryOnMachine as retry, runOnMachine as sh } from "./systemd_machines.ts";
 
 const IS_TOLERANT = "pgraft ctl status | grep 'Survives the loss of one'";
-/** Miniflux is only unpacked, because its package would set up a local database. */
+/**
+ * Miniflux is only unpacked, because its package would set up a local database. Node.js is the host's, which needs
+ * libatomic, because Debian's is too old for pg-boss.
+ */
 const INSTALL_APPLICATIONS = `
-apt-get install -y ./pgraft_*.deb pgbouncer nodejs curl
+apt-get install -y ./pgraft_*.deb pgbouncer libatomic1 curl
 cd /tmp; apt-get download miniflux; dpkg-deb -x miniflux_*.deb /opt/miniflux
 test ! -e /usr/lib/postgresql/17/bin/postgres`;
 const CATEGORIES = "curl -fsS -m 30 -u admin:password http://127.0.0.1:8080/v1/categories";
@@ -82,7 +85,7 @@ async function startsApplications(site: Site): Promise<void> {
     app,
     `export RUN_MIGRATIONS=1 CREATE_ADMIN=1 ADMIN_USERNAME=admin ADMIN_PASSWORD=password
     DATABASE_URL=${url} setsid /opt/miniflux/usr/bin/miniflux > /tmp/miniflux.log 2>&1 &
-    setsid node write.cjs pg-boss ${url.replace(":7432", ":6432")} > /tmp/boss.log 2>&1 &`,
+    setsid ./node write.cjs pg-boss ${url.replace(":7432", ":6432")} > /tmp/boss.log 2>&1 &`,
   );
   await untilBothWork(site);
 }
@@ -158,7 +161,8 @@ containerTest("Miniflux and pg-boss run on a cluster that follows the README", [
   await using packages = await createPackageFolder();
   await runInSourceTree(`${docBlock("docs/releasing.md#deb", { dist: packages.path })}
     cp tests/install/drivers/write.cjs ${packages.path}
-    npm install --silent --prefix ${packages.path} pg-boss@10.4.2`);
+    npm install --silent --prefix ${packages.path} pg-boss@12.45.0
+    cp "$(node --print process.execPath)" ${packages.path}`);
   await using network = await createEngineObject("network");
   await using cleanup = new AsyncDisposableStack();
   const prepare = (script: string): ReturnType<typeof prepareMachine> =>

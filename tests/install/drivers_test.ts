@@ -32,7 +32,7 @@ const PROGRAMS: Readonly<Record<string, string>> = {
   "pg-boss": "node write.cjs",
 };
 const BUILD = `
-npm install --silent --prefix . pg@8.23.1 postgres@3.4.9 pg-boss@10.4.2
+npm install --silent --prefix . pg@8.23.1 postgres@4.4.0 pg-boss@12.45.0
 cc -o write-c write.c -lpq
 GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$PWD/cache go build -o write-go write.go`;
 const POOLED_URL = "postgresql://app@127.0.0.1:6432/app";

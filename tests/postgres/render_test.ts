@@ -111,7 +111,7 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
     const rows = await a.instance.query<{ user_name: string[] }>(
       "select user_name from pg_hba_file_rules where auth_method not in ('scram-sha-256', 'reject')",
     );
-    assertEquals(rows.map(({ user_name }) => String(user_name)), ["{postgres}"]);
+    assertEquals(rows, [{ user_name: ["postgres"] }]);
     assert(await a.instance.processes.postmaster() !== null);
   }));
 

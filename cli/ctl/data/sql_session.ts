@@ -16,7 +16,10 @@ import type { CtlSession } from "../session.ts";
 import type { SqlLogin } from "./sql_login.ts";
 import { printSqlResult } from "./sql_result.ts";
 
-const CONNECT_TIMEOUT_MS = 10_000;
+/** Limits each login, and also how long the driver repeats a login that a full server refuses. */
+const CONNECT_TIMEOUT_S = 10;
+/** The last login may begin just before the driver gives up. The first query gets as long as a login. */
+const OPEN_TIMEOUT_MS = 3 * CONNECT_TIMEOUT_S * 1000;
 const CLIENT_CHECK_INTERVAL_MS = 1000;
 /**
  * The server function that warns when a commit's wait for standbys is cancelled. Unlike the text, it is not
@@ -47,14 +50,15 @@ export class SqlSession implements AsyncDisposable {
   readonly #notices: postgres.Notice[] = [];
 
   private constructor(ctl: CtlSession, { host, port, user, database, password }: SqlLogin, ssl: TlsMode) {
-    let hasConnected = false;
+    let isLost = false;
     const options = {
-      // The driver asks for another socket whenever it wants to reconnect, so only the first call succeeds.
+      // The driver asks for another socket whenever it wants to reconnect.
       socket: () => {
-        if (hasConnected) throw new Error("The connection was lost");
-        hasConnected = true;
+        if (isLost) throw new Error("The connection was lost");
         return createConnection(host.startsWith("/") ? { path: `${host}/.s.PGSQL.${port}` } : { host, port });
       },
+      onclose: () => isLost = true,
+      connect_timeout: CONNECT_TIMEOUT_S,
       user,
       database,
       password,
@@ -75,7 +79,7 @@ export class SqlSession implements AsyncDisposable {
   /** Connects and logs in. The driver connects lazily, so this sends an empty query. */
   static async open(ctl: CtlSession, login: SqlLogin): Promise<SqlSession> {
     const session = new SqlSession(ctl, login, await tlsOf(ctl, login));
-    await session.#send("select", CONNECT_TIMEOUT_MS).catch(async (error) => {
+    await session.#send("select", OPEN_TIMEOUT_MS).catch(async (error) => {
       await session[Symbol.asyncDispose]();
       throw commandFailure(
         `Could not connect to ${ctl.nameOf(login.id)} as user ${login.user}: ${messageOf(error)}`,

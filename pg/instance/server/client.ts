@@ -7,9 +7,11 @@
 import { createConnection, type Socket } from "node:net";
 import postgres from "postgres";
 import { type HostPort, nullIfClosed } from "../../../base/mod.ts";
+import { decodeRawText, errorFieldOf, MessageReader } from "../../protocol/mod.ts";
 import { InstanceError } from "../host/errors.ts";
 import type { InstanceLog } from "../host/options.ts";
 import { sessionSettings, type Settings, withoutPreloadOverrides } from "../host/session_settings.ts";
+import { serverError } from "./query_errors.ts";
 
 /** A fixed reconnect delay: the library's own backoff grows to seconds. */
 const RECONNECT_PAUSE_S = 0.01;
@@ -74,19 +76,23 @@ export function createClient(target: LocalServer, options: LoginOptions, onClose
   const address = tcp ? { host: tcp.host, port: tcp.port } : { path: target.socketPath };
   let socket: Socket | null = null;
   let isEnded = false;
+  let refusal: InstanceError | null = null;
   const connect = (): Socket => {
     if (isEnded) throw new InstanceError("no_connection", "The connection was closed before its login");
+    // The library silently repeats a login that a full server has refused, which would make that server appear to hang.
+    if (refusal) throw refusal;
     socket = limitMessageSize(createConnection(address));
+    onLoginRefused(socket, (error) => refusal = error);
     return socket;
   };
-  // The library's type declarations lack this option.
-  const transport = { socket: connect };
 
   const sql = postgres({
-    ...transport,
+    socket: connect,
     user,
     database,
     pass: tcp?.password ?? "",
+    // Otherwise PGSSLMODE in the node's environment would apply.
+    ssl: false,
     max: 1,
     prepare: true,
     fetch_types: false,
@@ -117,6 +123,21 @@ export function createClient(target: LocalServer, options: LoginOptions, onClose
   };
   const client: Client = { sql, user, database, pid: null, end };
   return client;
+}
+
+/** Reads the server's messages until the login ends, and reports an error response. */
+function onLoginRefused(socket: Socket, report: (error: InstanceError) => void): void {
+  const reader = new MessageReader();
+  const read = (chunk: Uint8Array): void => {
+    reader.push(chunk);
+    // The server is local, and `limitMessageSize()` bounds the lengths.
+    for (let message = reader.take(() => {}); message; message = reader.take(() => {})) {
+      const { type, body } = message;
+      if (type === "E") report(serverError(errorFieldOf(body, "C"), decodeRawText(errorFieldOf(body, "M"))));
+      if (type === "E" || type === "Z") return void socket.off("data", read);
+    }
+  };
+  socket.on("data", read);
 }
 
 /** Follows the headers of the server's messages, and destroys the socket at one that announces too many bytes. */

@@ -55,9 +55,12 @@ export function leavesConnectionUsable({ code, sqlState }: InstanceError): boole
 
 /** Wraps an error response of the server. */
 export function statementError(error: unknown): InstanceError {
-  const code = nativeCodeOf(error);
-  const message = messageOf(error);
-  return new InstanceError("query_failed", `Query failed: ${message} (SQLSTATE ${code})`, code, message);
+  return serverError(nativeCodeOf(error), messageOf(error));
+}
+
+/** Creates the error for an error response with these fields. */
+export function serverError(sqlState: string, message: string): InstanceError {
+  return new InstanceError("query_failed", `Query failed: ${message} (SQLSTATE ${sqlState})`, sqlState, message);
 }
 
 /** The error for a wait on a catalog lock. `sqlState` is null for a blocked login, which gets no error response. */

@@ -72,7 +72,7 @@ export class Host implements AsyncDisposable {
   }
 
   /** The address of the router's read-write port, for the application's user. */
-  get router(): WireAddress {
+  get router(): Extract<WireAddress, { host: string }> {
     return { host: this.address, port: PORTS.readWrite, user: "app" };
   }
 

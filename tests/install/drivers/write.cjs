@@ -13,11 +13,11 @@ const DRIVERS = {
     return () => pool.query(INSERT, [name]);
   },
   "postgres.js": () => {
-    const sql = require("postgres")(url);
+    const sql = require("postgres").default(url);
     return () => sql`insert into writes values (${name})`;
   },
   "pg-boss": async () => {
-    const PgBoss = require("pg-boss");
+    const { PgBoss } = require("pg-boss");
     const boss = await new PgBoss(url).on("error", report).start();
     await boss.createQueue("writes");
     return async () => {

@@ -7,6 +7,7 @@
 import {
   encodeRawMessage,
   encodeValues,
+  errorFieldOf,
   rawIntegerAt,
   type RawMessage,
   type RawText,
@@ -49,10 +50,8 @@ export class ServerError extends Error {
 
   /** `body` is that of the ErrorResponse. */
   constructor(readonly body: RawText) {
-    const field = (letter: string): string =>
-      body.split("\0").find((entry) => entry.startsWith(letter))?.slice(1) ?? "";
-    super(field("M"));
-    this.code = field("C");
+    super(errorFieldOf(body, "M"));
+    this.code = errorFieldOf(body, "C");
   }
 }
 
