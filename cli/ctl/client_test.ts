@@ -13,6 +13,12 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 import { requestTo } from "./request.ts";
 
+// Requests to a node.
+const RETRYING = /retrying/;
+const noAnswerWithinMessage = (timeout: string): string => `No node responded within ${timeout}`;
+const tryLeaderMessage = (id: number, api: string): string => `Node ${id} is the Raft leader; try --api ${api}`;
+const reportedByMessage = (api: string, requestId: string): string => `Reported by ${api}, request ${requestId}`;
+
 const assertWording = wordingOf(import.meta.url);
 
 const GET = ["kv", "get", "k"];
@@ -103,7 +109,7 @@ for (const [line, status, refusal, want] of refusedRetries) {
 
     assertEquals([code, node.seen.length], [want, 2]);
     assertStringIncludes(err, `Detail of ${refusal}`);
-    assertEquals(COMMAND_LINE.mentionsUncertainty.test(err), want === 4);
+    assertEquals(/not known/.test(err), want === 4);
     assertEquals(err.includes(`pgraft ctl raft change ${id}`), want === 4);
   });
 }
@@ -133,8 +139,8 @@ Deno.test("ctl names the leader, the node that spoke and the request, also when 
   const clock = clockOfRequests(() => node.seen.length, 59_900);
   const { err } = await runMain(["ctl", "--api", node.api, "-t60", ...GET], { clock });
 
-  assertStringIncludes(err, COMMAND_LINE.tryLeader(leader.id, leader.api));
-  assertStringIncludes(err, COMMAND_LINE.reportedBy(node.api, "c0ffee"));
+  assertStringIncludes(err, tryLeaderMessage(leader.id, leader.api));
+  assertStringIncludes(err, reportedByMessage(node.api, "c0ffee"));
 });
 
 Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
@@ -142,7 +148,7 @@ Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
     await using node = startFakeNode(after(3, () => fakeProblem(503, "no_quorum")));
     const { err } = await runMain(["ctl", "--api", node.api, ...flags, ...GET]);
 
-    assertEquals(err.split(COMMAND_LINE.retrying).length - 1, times);
+    assertEquals(err.split(RETRYING).length - 1, times);
   }
 });
 
@@ -174,7 +180,7 @@ Deno.test("ctl exits 4 when nobody answers a read in time", async () => {
     const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...GET], { clock: clockWithOneTimeout() });
 
     assertEquals(code, 4);
-    assertStringIncludes(err, COMMAND_LINE.noAnswerWithin("200ms"));
+    assertStringIncludes(err, noAnswerWithinMessage("200ms"));
     assertStringIncludes(err, api);
   });
 });

@@ -24,7 +24,7 @@ for (const node of ROOT.list()) {
       assert(line.length <= HELP_WIDTH, line);
       assertEquals(line, line.trimEnd());
     }
-    const examples = text.indexOf(COMMAND_LINE.examplesHeading);
+    const examples = text.indexOf("Examples:");
     assert(examples > 0 && examples < text.indexOf(COMMAND_LINE.usageHeading), text);
     assert(!text.includes("undefined") && !text.includes("null"), text);
   });

@@ -13,7 +13,6 @@ import {
   report,
   rule,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { PLACEMENT } from "../../tests/wording/patterns/placement.ts";
 import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
 import { whyZoneLossStops } from "./availability/fault_tolerance.ts";
 import type { Observations } from "./decision.ts";
@@ -76,10 +75,10 @@ for (
       0,
       /uncovered/,
     ],
-    ["those without a witness", zoned("aabb", "zone"), [], 0, PLACEMENT.needsWitness],
-    ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, PLACEMENT.needsTwoWitnesses],
-    ["data in one zone", zoned("aaBCD", "zone"), [], 0, PLACEMENT.needsDatabaseNode],
-    ["a node without a zone", zoned("ab-", "zone"), [], 0, PLACEMENT.zoneUnknown],
+    ["those without a witness", zoned("aabb", "zone"), [], 0, /Add a witness/],
+    ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, /zone a has 2 of the 3 votes. Add 2 witnesses/],
+    ["data in one zone", zoned("aaBCD", "zone"), [], 0, /Add a database node/],
+    ["a node without a zone", zoned("ab-", "zone"), [], 0, /zone of node 3 is unknown/],
   ] as const
 ) {
   Deno.test(`R45: whyZoneLossStops() judges ${name}`, () =>
@@ -157,9 +156,9 @@ for (
 for (
   const [name, patches, down, answer] of [
     ["begins although a standby of the old site is down", { 2: { state: "stopped" } }, 2, /^3$/],
-    ["does not begin while a node is missing", {}, 4, PLACEMENT.siteNodeUnreachable],
-    ["does not begin during a clone", { 4: { state: "cloning" } }, 0, PLACEMENT.siteNodeCloning],
-    ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, PLACEMENT.siteLagging],
+    ["does not begin while a node is missing", {}, 4, /node 4 in site west is unreachable/],
+    ["does not begin during a clone", { 4: { state: "cloning" } }, 0, /is cloning/],
+    ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, /behind/],
   ] as const
 ) {
   Deno.test(`R47: a switch of site ${name}`, () => {

@@ -209,7 +209,7 @@ Deno.test("recoverSegments() refuses a torn header before records that were dura
 Deno.test("recoverSegments() refuses a commit index beyond the log", () => {
   const hardState = { term: 1, votedFor: 1, commit: 4 };
   const error = refusal([make(1, [{ hardState, entries: storeEntries(1, 3, 1) }])]);
-  assert(error.message.includes(RAFT.entriesUpTo4), error.message);
+  assert(error.message.includes("up to 4"), error.message);
 });
 
 Deno.test("recoverSegments() refuses a gap, a foreign segment, a renamed one", () => {

@@ -4,11 +4,12 @@ import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { assertSame } from "../../tests/kits/raft/file/crash_script.ts";
 import { flipBitAt, reopenedStore, SMALL_SEGMENTS } from "../../tests/kits/raft/file/directory_kit.ts";
 import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./errors.ts";
 import { logSegmentName } from "./segment_header.ts";
 import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore } from "./store.ts";
+
+const atOffsetMessage = (offset: number): string => `at byte ${offset}`;
 
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };
 
@@ -77,7 +78,7 @@ Deno.test("open() refuses another cluster's or node's directory", () =>
     for (const other of [{ clusterId: "other" }, { nodeId: 2 }]) {
       const open = store.open({ ...TEST_IDENTITY, ...other });
       const error = await assertRejects(() => open, ForeignStoreError);
-      assert(error.message.includes(RAFT.foreignStore), error.message);
+      assert(error.message.includes("node 1 of cluster"), error.message);
     }
     await reopenedStore(path);
   }));
@@ -124,7 +125,7 @@ Deno.test("open() cuts a torn tail with a warning that names file and byte", () 
     assertEquals(found.entries.length, 2);
     assertEquals(warnings.length, 1);
     assert(warnings[0]?.includes(`"${file}"`), warnings[0]);
-    assert(warnings[0]?.includes(RAFT.atOffset(end)), warnings[0]);
+    assert(warnings[0]?.includes(atOffsetMessage(end)), warnings[0]);
     await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
     assertEquals(warnings.length, 1);
   }));
@@ -233,7 +234,7 @@ Deno.test("open() names the missing snapshot that the log begins after", () =>
     await Deno.remove(`${path}/${snapshotName(7, 2)}`);
     const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
     assertEquals(error.file, `${path}/${snapshotName(6, 2)}`);
-    assert(error.message.includes(RAFT.snapshotMissing), error.message);
+    assert(error.message.includes("no snapshot"), error.message);
   }));
 
 Deno.test("append() takes entries larger than a segment", () =>

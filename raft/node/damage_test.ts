@@ -92,7 +92,7 @@ Deno.test("a node with a corrupt log does not start, names file and byte, and ch
       const error = await assertRejects(() => server.start(), CorruptLogError);
       assertEquals(error.file, file);
       assert(error.offset <= at);
-      assertMatch(error.message, RAFT.corruptLog);
+      assertMatch(error.message, /corrupted at byte \d+: .* delete the directory raft\//);
       await server.stop();
     });
 

@@ -14,9 +14,11 @@ import {
   untilGroup,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import type { NodeId } from "../core/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
+
+const applyFailedMessage = (index: number): RegExp => new RegExp(`entry ${index} of term \\d+ \\(custom`);
+const snapshotFailedMessage = (index: number): RegExp => new RegExp(`to create a snapshot at index ${index}`);
 
 /** What is wrong with a machine. */
 interface Fault {
@@ -68,8 +70,8 @@ Deno.test("a machine that throws stops its node before the entry, which is named
 
     const index = present(last, "the entry before").index + 1;
     assertEquals(error.code, "apply_failed");
-    assertMatch(error.message, RAFT.applyFailed(index));
-    assertMatch(error.message, RAFT.applyFailedHint);
+    assertMatch(error.message, applyFailedMessage(index));
+    assertMatch(error.message, /no such branch; fix the state machine/);
     assertEquals(await leader.server.stopped, error);
 
     // As long as the machine is broken, the node stops at the same place.
@@ -117,7 +119,7 @@ Deno.test("a machine that forgets to count what it applied stops its node", asyn
     fault.ids = [1];
     const error = await raftError(putAll(leader, ["k"]));
     assertEquals(error.code, "apply_failed");
-    assertMatch(error.message, RAFT.wrongAppliedIndex);
+    assertMatch(error.message, /getLastAppliedIndex\(\) returned 0 after/);
   });
 });
 
@@ -139,7 +141,7 @@ Deno.test("a machine that throws in its snapshot stops its node, and nothing is 
     const error = await leader.server.stopped;
     assertEquals(error?.code, "apply_failed");
     const index = present(last, "the entry").index;
-    assertMatch(error?.message ?? "", RAFT.snapshotFailed(index));
+    assertMatch(error?.message ?? "", snapshotFailedMessage(index));
     fault.ids = [];
     const restarted = await restartGroupNode(group, 1);
     await untilGroup(group, "all of it", () => nodeHasKey(restarted, "before"));

@@ -15,7 +15,6 @@ import {
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import { MAX_MEMBERS, type NodeId } from "../core/mod.ts";
 import { RaftError, type RaftErrorCode } from "../errors.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
@@ -23,6 +22,11 @@ import type { RaftOperation, RaftOperationKind } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
 import type { NewMember, RaftServer, RaftServerOptions } from "./types.ts";
+
+const INVALID_INCARNATION = /initialize\(\) returns/;
+const INVALID_MEMBER_ID = /must be an integer from 1 to 1000/;
+const NOT_INITIAL_MEMBER = /Node 1 is not among the initial members; add it/;
+const UNKNOWN_MEMBER = /no member has this ID; check/;
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -49,7 +53,7 @@ Deno.test("proposeOperation() without forwarding names the leader", async () => 
 
     const work = server.proposeOperation(put("k"), { forward: false });
 
-    const error = await assertRefused(work, "not_leader", RAFT.proposalNeedsLeader);
+    const error = await assertRefused(work, "not_leader", /send .* leader/);
     assertEquals(error.leader, { id: leader.id, address: "" });
     assertEquals(nodeHasKey(leader, "k"), false);
   });
@@ -60,7 +64,7 @@ Deno.test("changes and transfers on a follower name the leader", async () => {
     const { id } = await groupLeader(group);
     const { server } = await followerOf(group);
     for (const work of [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()]) {
-      const error = await assertRefused(work, "not_leader", RAFT.changeNeedsLeader);
+      const error = await assertRefused(work, "not_leader", /send the request to the leader/);
       assertEquals(error.leader?.id, id);
     }
   });
@@ -74,7 +78,7 @@ Deno.test("a proposal that no leader takes ends as no_quorum, and is applied now
     await untilGroup(group, "no leader", () => cutOff.server.status().leaderId === 0);
 
     const work = cutOff.server.proposeOperation(put("k"), { timeoutMs: 100 });
-    await assertRefused(work, "no_quorum", RAFT.noQuorum);
+    await assertRefused(work, "no_quorum", /nothing was changed/);
 
     group.network.isolate(cutOff.id, false);
     const leader = await groupLeader(group);
@@ -92,7 +96,7 @@ Deno.test("a proposal in the log of a leader that is cut off ends as outcome_unk
 
     const work = leader.server.proposeOperation(put("k"), { timeoutMs: 100 });
 
-    await assertRefused(work, "outcome_unknown", RAFT.proposalOutcomeUnknown);
+    await assertRefused(work, "outcome_unknown", /may still be applied/);
   });
 });
 
@@ -104,7 +108,7 @@ Deno.test("a change in the log of a leader that is cut off ends as outcome_unkno
 
     const work = leader.server.addMember(member(4), { timeoutMs: 100 });
 
-    await assertRefused(work, "outcome_unknown", RAFT.changeOutcomeUnknown);
+    await assertRefused(work, "outcome_unknown", /check the member list before/);
   });
 });
 
@@ -116,7 +120,7 @@ Deno.test("one proposal too many is refused as busy, and those before it are kep
     const taken = keys.map((key) => server.proposeOperation(put(key)));
     const tooMany = server.proposeOperation(put("one too many"));
 
-    await assertRefused(tooMany, "busy", RAFT.busy);
+    await assertRefused(tooMany, "busy", /try again/);
     await Promise.all(taken);
     await server.proposeOperation(put("now it fits"));
   });
@@ -134,7 +138,7 @@ Deno.test("an operation over the limit is refused on any node, one at the limit 
     await assertRefused(
       server.proposeOperation(tooLarge),
       "too_large",
-      RAFT.operationTooLarge,
+      /1001 bytes exceeds the limit of 1000 bytes; split it/,
     );
     await server.proposeOperation(fits);
 
@@ -147,7 +151,7 @@ Deno.test("an operation of no known kind is refused, and the node goes on", asyn
     const leader = await groupLeader(group);
     const kind: RaftOperationKind = JSON.parse('"no such kind"');
     const work = leader.server.proposeOperation({ ...put("k"), kind });
-    await assertRefused(work, "bad_call", RAFT.unknownOperationKind);
+    await assertRefused(work, "bad_call", /Unknown operation kind "no such kind"; valid kinds/);
     await putAll(leader, ["after"]);
   });
 });
@@ -160,16 +164,16 @@ Deno.test("changes of membership that make no sense are refused, and change noth
     const before = server.status();
 
     const table: readonly (readonly [() => Promise<void>, RegExp])[] = [
-      [() => server.addMember(member(1)), RAFT.memberExists],
-      [() => server.addMember(member(0)), RAFT.invalidMemberId],
-      [() => server.addMember(member(1.5)), RAFT.invalidMemberId],
-      [() => server.addMember(member(4, 0)), RAFT.invalidIncarnation],
-      [() => server.removeMember(9), RAFT.unknownMember],
-      [() => server.promoteMember(9), RAFT.unknownMember],
-      [() => server.promoteMember(1), RAFT.alreadyVoter],
-      [() => server.moveMember(9, "x"), RAFT.unknownMember],
-      [() => server.removeMember(2, { expectedIndex: 999 }), RAFT.configurationChanged],
-      [() => server.transferLeadership(9), RAFT.invalidTransferTarget],
+      [() => server.addMember(member(1)), /ID already exists; remove it first/],
+      [() => server.addMember(member(0)), INVALID_MEMBER_ID],
+      [() => server.addMember(member(1.5)), INVALID_MEMBER_ID],
+      [() => server.addMember(member(4, 0)), INVALID_INCARNATION],
+      [() => server.removeMember(9), UNKNOWN_MEMBER],
+      [() => server.promoteMember(9), UNKNOWN_MEMBER],
+      [() => server.promoteMember(1), /already a voter/],
+      [() => server.moveMember(9, "x"), UNKNOWN_MEMBER],
+      [() => server.removeMember(2, { expectedIndex: 999 }), /a concurrent change was applied first/],
+      [() => server.transferLeadership(9), /specify a reachable voter/],
     ];
     for (const [call, says] of table) {
       await assertRefused(call(), "membership", says);
@@ -188,7 +192,7 @@ Deno.test("of two changes at once the second is refused", async () => {
     const first = leader.server.addMember({ ...member(4), role: "learner" });
     const second = leader.server.addMember({ ...member(5), role: "learner" });
 
-    await assertRefused(second, "membership", RAFT.changeInProgress);
+    await assertRefused(second, "membership", /another change is in progress/);
     await first;
     const ids = leader.server.status().members.map(({ id }) => id);
     assertEquals(ids, [1, 2, 3, 4]);
@@ -204,7 +208,7 @@ Deno.test("removeMember() does not leave the leader with a dead majority", async
     await untilGroup(group, "the leader sees it", () => leader.server.status().members.some(({ gone }) => gone));
 
     const work = leader.server.removeMember(first?.id ?? 0);
-    await assertRefused(work, "membership", RAFT.removalLosesQuorum);
+    await assertRefused(work, "membership", /bring an unreachable voter online first/);
   });
 });
 
@@ -217,7 +221,7 @@ Deno.test("a group takes as many members as it can, and refuses one more", async
       await server.addMember(learner(id));
     }
     const work = server.addMember(learner(MAX_MEMBERS + 1));
-    await assertRefused(work, "membership", RAFT.tooManyMembers);
+    await assertRefused(work, "membership", /31 members is reached; remove one first/);
   });
 });
 
@@ -239,7 +243,7 @@ Deno.test("stop() ends every call that waits, and refuses every later one", asyn
 
     for (const error of await Promise.all(waiting)) {
       assertEquals(error.code, "stopped");
-      assertMatch(error.message, RAFT.stoppedWhileWaiting);
+      assertMatch(error.message, /create a new server on its store/);
     }
     for (
       const call of [
@@ -250,7 +254,7 @@ Deno.test("stop() ends every call that waits, and refuses every later one", asyn
         server.transferLeadership(),
       ]
     ) {
-      await assertRefused(call, "stopped", RAFT.stopped);
+      await assertRefused(call, "stopped", /use another member/);
     }
     assertEquals(server.status().id, 1);
     await server.stop();
@@ -296,11 +300,11 @@ Deno.test("createRaftServer() refuses a configuration that does not fit together
 Deno.test("bootstrap() refuses initial members that would never make a group", async () => {
   const learner = { ...member(1), role: "learner" } as const;
   const table: readonly (readonly [readonly NewMember[], RegExp])[] = [
-    [[], RAFT.notInitialMember],
-    [[member(2)], RAFT.notInitialMember],
-    [[member(1), member(1)], RAFT.duplicateMember],
-    [[member(1, 0)], RAFT.invalidIncarnation],
-    [[learner], RAFT.noVoter],
+    [[], NOT_INITIAL_MEMBER],
+    [[member(2)], NOT_INITIAL_MEMBER],
+    [[member(1), member(1)], /Duplicate member ID 1/],
+    [[member(1, 0)], INVALID_INCARNATION],
+    [[learner], /must be a voter/],
   ];
   for (const [members, says] of table) {
     const server = loneServer();
@@ -314,14 +318,14 @@ Deno.test("bootstrap() refuses initial members that would never make a group", a
 Deno.test("calls in the wrong order are refused, and say what comes first", async () => {
   const server = loneServer();
   await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
-  await assertRefused(server.bootstrap([member(1)]), "bad_call", RAFT.bootstrapOutOfOrder);
+  await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
   const { identity } = await server.initialize();
   const initialMembers = [member(1, identity.incarnation)];
   await server.bootstrap(initialMembers);
-  await assertRefused(server.bootstrap(initialMembers), "bad_call", RAFT.alreadyBootstrapped);
+  await assertRefused(server.bootstrap(initialMembers), "bad_call", /already bootstrapped/);
   await server.start();
-  await assertRefused(server.start(), "bad_call", RAFT.alreadyStarted);
-  await assertRefused(server.initialize(), "bad_call", RAFT.initializeOutOfOrder);
+  await assertRefused(server.start(), "bad_call", /already started/);
+  await assertRefused(server.initialize(), "bad_call", /already initialized/);
   await server.stop();
 });
 
@@ -332,7 +336,7 @@ Deno.test("start() refuses a state machine that has already applied entries", as
     await stopGroup(group);
 
     const again = loneServer(1, {}, { stateMachine: used.machine });
-    await assertRefused(again.start(), "bad_call", RAFT.stateMachineUsed);
+    await assertRefused(again.start(), "bad_call", /start with a new/);
     await again.stop();
   });
 });
@@ -343,7 +347,7 @@ Deno.test("a store in memory refuses another cluster and another node", async ()
   const others = [loneServer(1, { clusterId: "other" }, { store }), loneServer(2, {}, { store })];
   for (const server of others) {
     const work = server.initialize();
-    await assertRefused(work, "bad_call", RAFT.foreignMemoryStore);
+    await assertRefused(work, "bad_call", /node 1 of "test"; give each node/);
   }
 });
 

@@ -1,7 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { bootstrapServers } from "../../docs/examples/bootstrap_servers.ts";
 import { createCounterMachine, encodeCounterOperation } from "../../docs/examples/counter_machine.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
@@ -79,6 +78,6 @@ Deno.test("an empty store is no member that could go on", async () => {
         store: createMemoryLogStore(),
       }),
     Error,
-    RAFT.notBootstrapped,
+    "not a member of a Raft group",
   );
 });

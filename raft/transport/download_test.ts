@@ -2,7 +2,6 @@ import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { waitFor } from "../../tests/kits/base/wait.ts";
 import { type TransportTestNode, withNodes } from "../../tests/kits/raft/http/transport_kit.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import { HandshakeRefusedError } from "./protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
@@ -81,7 +80,7 @@ Deno.test("download() refuses unknown names", async () => {
 Deno.test("download() gives up on a sender that is silent for too long", async () => {
   const { options } = source(3, "is silent");
   await withNodes([{}, options], async (a, b) => {
-    await assertRejects(() => read(a, b, "data", { idleTimeoutMs: 150 }), Error, RAFT.downloadIdle);
+    await assertRejects(() => read(a, b, "data", { idleTimeoutMs: 150 }), Error, "sent no data for 150 ms");
   });
 });
 

@@ -2,7 +2,6 @@ import { assert, assertEquals, assertRejects } from "@std/assert";
 import { seededRandom, systemClock } from "../../base/mod.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import { authenticatorOf, TEST_SECRET } from "../../tests/kits/raft/http/transport_kit.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import type { Message } from "../core/mod.ts";
 import { Authenticator, type AuthProof, removedContent, type SignedRequest } from "./auth.ts";
 import { createKeyPair, type ListedMember, type MemberKeys, signWith } from "./member_keys.ts";
@@ -315,7 +314,7 @@ for (const [what, later] of [["removed", null], ["replaced", { incarnation: 6, k
     listed = later;
     // The source also ends while nobody reads.
     if (what === "replaced") await cancelled.promise;
-    await assertRejects(() => reader.read(), Error, RAFT.peerRemoved);
+    await assertRejects(() => reader.read(), Error, "was removed");
     await cancelled.promise;
   });
 }

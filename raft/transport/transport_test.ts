@@ -11,7 +11,6 @@ import {
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
-import { RAFT } from "../../tests/wording/patterns/raft.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
 import type { PeerStats } from "./peer.ts";
 import { STREAM_PATH } from "./protocol.ts";
@@ -163,7 +162,7 @@ Deno.test("send() drops a message over the frame limit", async () => {
     a.transport.send(append(1, 2, 9_000));
     await waitFor("the smaller has come", () => b.messages.length === 1);
     assertEquals(b.messages, [append(1, 2, 9_000)]);
-    assert(troubles.includes(RAFT.oversizedMessageDropped), troubles.join());
+    assert(troubles.includes("Dropped a message of type append that exceeds 10000 bytes"), troubles.join());
   });
 });
 

@@ -11,6 +11,9 @@ import { type AdoptedServerFacts, type SourceReport, STEP_MESSAGES } from "./mes
 import { type AdoptionDraft, draftAdoption } from "./plan.ts";
 import type { RunMemberStep } from "./transport.ts";
 
+const SOURCE_RESTORED = "as before";
+const undoHintMessage = (node: string): string => `--undo on ${node}`;
+
 const assertWording = wordingOf(import.meta.url);
 
 const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
@@ -156,7 +159,7 @@ Deno.test("a failure or Ctrl-C rolls back before the decision, and never after i
       const goesBack = at < all.indexOf("decide b");
       assertEquals(calls.some((call) => call.startsWith("restore")), goesBack, failed);
       assertEquals(calls.includes("decide b"), !goesBack, failed);
-      assertEquals(error.includes(ADOPT.sourceRestored), goesBack, failed);
+      assertEquals(error.includes(SOURCE_RESTORED), goesBack, failed);
     }
   }
 });
@@ -165,7 +168,7 @@ Deno.test("a rollback resumes Patroni without a standby, but not without the pri
   for (const [lost, resumes] of [["c", true], ["b", false]] as const) {
     const { calls, error } = await attempt(failing(`(stopPatroni|restorePatroni) ${lost}`));
     assertEquals(calls.includes("resumePatroni b"), resumes);
-    assert(!calls.includes("removeRecord b") && error.includes(ADOPT.undoHint("b")), error);
+    assert(!calls.includes("removeRecord b") && error.includes(undoHintMessage("b")), error);
   }
 });
 
@@ -256,7 +259,7 @@ Deno.test("a server here is given back if any step before the opening fails", as
       "requireAlone a,releaseServer a,restoreServer a,clearNodeDirectory a,removeRecord a",
       step,
     );
-    assert(error.includes(ADOPT.sourceRestored), error);
+    assert(error.includes(SOURCE_RESTORED), error);
   }
 });
 
@@ -307,7 +310,7 @@ Deno.test("an attempt that cannot write its files only removes them, since anoth
     calls.join(),
     "prepare b,clearNodeDirectory b,clearNodeDirectory a,clearNodeDirectory c,removeRecord a,removeRecord c,removeRecord b",
   );
-  assert(error.endsWith(ADOPT.sourceUntouched), error);
+  assert(error.endsWith("This command did not modify the source server"), error);
 });
 
 for (const source of ["local", "patroni", "remote"] as const) {
@@ -315,8 +318,8 @@ for (const source of ["local", "patroni", "remote"] as const) {
     const server = { parameters: SNAKEOIL, hba: "host shop app 10.1.0.5/32 md5" };
     const drafted = await draft({ source, surveys: { a: { server }, b: { server }, c: { server } } });
     const printed = formatDraft(drafted).join("\n");
-    assertMatch(printed, ADOPT.plannedCertificate);
-    assertMatch(printed, ADOPT.plannedPorts);
+    assertMatch(printed, /certificate: \S+snakeoil.pem -> issued by pgraft, .* \/var\/lib\/pgraft\/tls\/ca.crt/);
+    assertMatch(printed, /Ports .*:7400 .*:8008 .*:7432 .*:7433 /);
     assertMatch(printed, /config hba add \S+ 'host shop app 10.0.0.1\/32 md5'/);
     const names = Object.keys(drafted.nodes[0]?.config.settings ?? {});
     assertEquals(names.filter((name) => /\.(hba|ssl)/.test(name)), ["postgresql.hba.rule1"]);

@@ -40,6 +40,12 @@ import { accessRepository, type BackupRepository, createRepositoryMarker } from 
 import { findRestorePlan } from "./restore/find_plan.ts";
 import { describeState } from "./restore/summary.ts";
 
+const ARCHIVE_MOVED = /stopped writing to this archive .* in s3:..new.*--allow-short/;
+const CLUSTER_ARCHIVED_MORE = /has archived WAL up to 0.305A/;
+const NEEDS_ARCHIVE_FLAG = /requires --archive/;
+const NEW_TIMELINE_WAL_MISSING = /is missing WAL from 0.3000 to 0.3032.*--allow-short/;
+const OFFERS_ARCHIVES = /Choose one with --archive:[^]*archive b: 2027-01-15/;
+
 const assertWording = wordingOf(import.meta.url);
 
 const SEGMENT = 4096;
@@ -106,14 +112,14 @@ const LOSSES: readonly (readonly [string, RegExp, boolean])[] = [
   ["a/catalog/2", WHOLE, true],
   ["a/base/1/manifest", WHOLE, true],
   ["a/base/2/manifest.copy", WHOLE, true],
-  ["a/history/00000003", RESTORE_PLAN.historyMissing, true],
-  ["a/base/1/00000000", RESTORE_PLAN.backupPartMissing, false],
+  ["a/history/00000003", /WAL of timeline 3 .*history.00000003.*--allow-short to restore only up to 2027-01-10/, true],
+  ["a/base/1/00000000", /Cannot restore the latest state[^]*a.base.1.00000000 is missing/, false],
   ["a/base/2/00000000", /^1 on 3 to 12378$/, false],
   // The restore itself warns that the key-value store is missing.
   ["a/base/2/kv", WHOLE, false],
-  [walFile(0), RESTORE_PLAN.latestUnavailable, false],
-  [walFile(1), RESTORE_PLAN.secondSegmentMissing, false],
-  [walFile(4), RESTORE_PLAN.newTimelineWalMissing, false],
+  [walFile(0), /Cannot restore the latest state/, false],
+  [walFile(1), /is missing WAL from 0.1000 to 0.2000.*--allow-short/, false],
+  [walFile(4), NEW_TIMELINE_WAL_MISSING, false],
   // Nothing in the target refers to the newest object. The restore prints its time.
   [walFile(5), /^2 on 3 to 12338$/, false],
 ];
@@ -197,7 +203,7 @@ Deno.test("a restore needs no marker, and ends before a hole only on request", (
     await Deno.remove(join(root, "pgraft-target.json"));
     assertMatch(await find(LATEST), WHOLE);
     await Deno.remove(join(root, walFile(5)));
-    assertMatch(await find(LATEST, { known: { archive: "a", ...ARCHIVE.position } }), RESTORE_PLAN.clusterArchivedMore);
+    assertMatch(await find(LATEST, { known: { archive: "a", ...ARCHIVE.position } }), CLUSTER_ARCHIVED_MORE);
     await Deno.remove(join(root, walFile(1)));
     assertEquals(await find(LATEST, { allowShort: true }), "2 on 3 to 4096");
   }));
@@ -210,12 +216,12 @@ Deno.test("the latest state is refused if anything in the target shows that ther
     const lsn = 3 * SEGMENT;
     await addSampleBackup(store, ARCHIVE, sampleBackup(10, { timeline: 3, startLsn: lsn, endLsn: lsn + 60 }));
     await remove(root, 4, 5);
-    assertMatch(await find(LATEST), RESTORE_PLAN.backupShowsMoreWal);
+    assertMatch(await find(LATEST), /although backup 10 shows that WAL was archived.*--allow-short/);
   });
   await withArchive(async ({ root, find }) => {
     using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
     await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: null });
-    assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
+    assertMatch(await find(LATEST), ARCHIVE_MOVED);
     assertMatch(await find(LATEST, { allowShort: true }), WHOLE);
   });
 });
@@ -224,11 +230,11 @@ Deno.test("the notice of a move applies only where no WAL was archived after the
   withArchive(async ({ root, store, find }) => {
     using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
     await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: 3 });
-    assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
+    assertMatch(await find(LATEST), ARCHIVE_MOVED);
     await createFolderEntries(store, walFolderName(3, 3, ARCHIVE.position.lsn));
     assertMatch(await find(LATEST), WHOLE);
     await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: 4 });
-    assertMatch(await find(LATEST), RESTORE_PLAN.archiveMoved);
+    assertMatch(await find(LATEST), ARCHIVE_MOVED);
   }));
 
 Deno.test("a plan needs the key of the newest WAL, and passes over a backup that the cluster knows as damaged", () =>
@@ -247,7 +253,7 @@ Deno.test("a time means the timeline that was the primary's then", () =>
     assertEquals(await find(at(7.5)), "2 on 2 to 9092");
     assertMatch(await find(at(8)), WHOLE);
     assertEquals(await find(LATEST, { timeline: 2 }), "2 on 2 to 9092");
-    assertMatch(await find(at(12)), RESTORE_PLAN.offersAbandonedTimeline);
+    assertMatch(await find(at(12)), /Available recovery windows:\n.*\n.*the abandoned timeline 2 up to 2027-01-10/);
     const known = { archive: "a", lsn: ARCHIVE.position.lsn, atMs: backupDay(13) };
     assertMatch(await find(at(12), { known }), WHOLE);
   }));
@@ -261,9 +267,9 @@ Deno.test("a history without any WAL does not cut the latest state short", () =>
     assertMatch(await find(LATEST), WHOLE);
     assertEquals(await find(LATEST, { timeline: 4 }), "2 on 4 to 12296");
     const known = { archive: "a", timeline: 4, lsn: ARCHIVE.position.lsn, atMs: 0 };
-    assertMatch(await find(LATEST, { known }), RESTORE_PLAN.clusterArchivedMore);
+    assertMatch(await find(LATEST, { known }), CLUSTER_ARCHIVED_MORE);
     await Deno.remove(join(root, walFile(4)));
-    assertMatch(await find(LATEST), RESTORE_PLAN.newTimelineWalMissing);
+    assertMatch(await find(LATEST), NEW_TIMELINE_WAL_MISSING);
   }));
 
 Deno.test("a damaged object ends the WAL there, and what is before it can be read", () =>
@@ -274,7 +280,7 @@ Deno.test("a damaged object ends the WAL there, and what is before it can be rea
       ARCHIVE.position.lsn,
     );
     assertEquals([endLsn, atMs], [3 * SEGMENT + 50, backupDay(10)]);
-    assertMatch(messageOf(damage), REPOSITORY.damagedOrForged);
+    assertMatch(messageOf(damage), /is corrupted or forged/);
   }));
 
 Deno.test("a scheduled test restores a second after an incremental backup of the oldest chain", () =>
@@ -300,19 +306,19 @@ Deno.test("several archives require --archive, even if one has no backup", () =>
     await createArchiveMetadata(store, rehearsal);
     assertMatch(
       await find(LATEST),
-      RESTORE_PLAN.offersArchiveWithoutBackup,
+      /--archive:\n {2}archive a: 2027-01-04\S+ to 2027-01-14[^]*archive b: no completed backup/,
     );
     assertMatch(await find(LATEST, { archive: "a" }), WHOLE);
     await addSampleBackup(store, rehearsal, backup);
     const wal = { timeline: 3, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(14) } as const;
     await addSampleWal(store, wal);
-    assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
-    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), RESTORE_PLAN.offersArchives);
-    assertMatch(await find({ kind: "time", atMs: backupDay(13) }), RESTORE_PLAN.offersArchives);
+    assertMatch(await find(LATEST), OFFERS_ARCHIVES);
+    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), OFFERS_ARCHIVES);
+    assertMatch(await find({ kind: "time", atMs: backupDay(13) }), OFFERS_ARCHIVES);
     await Deno.remove(join(root, walFile(0)));
-    assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
+    assertMatch(await find(LATEST), OFFERS_ARCHIVES);
     for (const id of ["1", "2"]) await removeBackupObjects(target.archive("a"), id);
-    assertMatch(await find(LATEST), RESTORE_PLAN.offersArchives);
+    assertMatch(await find(LATEST), OFFERS_ARCHIVES);
     assertEquals(await find(LATEST, { archive: "b" }), "12 on 3 to 4096");
   }));
 
@@ -385,7 +391,7 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
     };
     const before = await find(LATEST);
     const backUpNew = await begin("b", ["a"], 12);
-    assertMatch(await find(LATEST), RESTORE_PLAN.needsArchiveFlag);
+    assertMatch(await find(LATEST), NEEDS_ARCHIVE_FLAG);
     assertEquals(await find(LATEST, { archive: "a" }), before);
     await backUpNew();
     assertMatch(await find(LATEST), /^12 /);
@@ -395,9 +401,9 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
     }
     for (const to of [LATEST, { kind: "time", atMs: backupDay(12.2) } as const]) assertMatch(await find(to), /^12 /);
     const backUpOld = await begin("c", ["a", "b"], 13);
-    assertMatch(await find(LATEST), RESTORE_PLAN.needsArchiveFlag);
+    assertMatch(await find(LATEST), NEEDS_ARCHIVE_FLAG);
     await backUpOld();
     assertMatch(await find(LATEST), /^13 /);
     await begin("d", ["a", "b", "c"], 13.2);
-    assertMatch(await find(LATEST), RESTORE_PLAN.severalArchives);
+    assertMatch(await find(LATEST), /several archives/);
   }));

@@ -57,7 +57,7 @@ Deno.test("a wait ends when the entry is there, or says that it did not come", (
 Deno.test("malformed requests of the log are refused, and name their field", () =>
   withNode(async ({ ask }) => {
     const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
-      ["POST", "/v1/log", {}, HTTP_API.logDataMissing],
+      ["POST", "/v1/log", {}, /^data: either data or data_base64/],
       ["POST", "/v1/log", { data: 1 }, /^data: /],
       ["POST", "/v1/log", { data: "", data_base64: "" }, HTTP_API.mutuallyExclusive],
       ["POST", "/v1/log", { data: "", more: 1 }, /more/],

@@ -89,12 +89,12 @@ Deno.test("malformed requests of the store are refused, and name their field", (
   withNode(async ({ ask }) => {
     const puts: [body: unknown, detail: RegExp][] = [
       ["", /value/],
-      ["{", HTTP_API.notJson],
-      ["[]", HTTP_API.notJsonObject],
-      [{}, HTTP_API.valueMissing],
+      ["{", /not valid JSON/],
+      ["[]", /not a JSON object/],
+      [{}, /^value: either value or value_base64/],
       [{ value: 1 }, /^value: /],
-      [{ value: "1", value_base64: "MQ==" }, HTTP_API.valueGivenTwice],
-      [{ value_base64: "*" }, HTTP_API.valueNotBase64],
+      [{ value: "1", value_base64: "MQ==" }, /^value and value_base64 are mutually exclusive/],
+      [{ value_base64: "*" }, /^value_base64: invalid base64|^value: invalid base64/],
       [{ value: "1", if_revision: -1 }, /^if_revision: /],
       [{ value: "1", if_revision: 1.5 }, /^if_revision: /],
       [{ value: "1", if_revision: "1" }, /^if_revision: /],
@@ -108,7 +108,7 @@ Deno.test("malformed requests of the store are refused, and name their field", (
     }
     const others: [method: string, path: string, detail: RegExp][] = [
       ["GET", "/v1/kv?limit=x", /^limit: /],
-      ["GET", "/v1/kv?limit=10001", HTTP_API.limitTooHigh],
+      ["GET", "/v1/kv?limit=10001", /^limit: .* to 10000/],
       ["GET", "/v1/kv?stale=yes", /^stale: /],
       ["GET", "/v1/kv/k?stale=1", /^stale: /],
       ["DELETE", "/v1/kv/k?if_revision=0", /^if_revision: /],

@@ -2,7 +2,6 @@ import { assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { withJoinNode } from "../../tests/kits/server/api/join_kit.ts";
-import { MEMBERS } from "../../tests/wording/patterns/members.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { ADMISSION } from "./admission_messages.ts";
 import { decryptJoinMessage, parseJoinToken } from "./credentials/join_token.ts";
@@ -14,23 +13,23 @@ Deno.test("POST /v1/join", (t) =>
     const { token } = await create();
 
     await t.step("refuses a clock that is far off", async () => {
-      assertMatch(await redeem(token, { nowMs: 0 }), MEMBERS.clockBehind);
+      assertMatch(await redeem(token, { nowMs: 0 }), /clock is .* behind that of node ?1/);
     });
 
     await t.step("refuses to replace a node that runs, or that does not exist", async () => {
       const replace = (name: string): Promise<string> => redeem(token, { name, replacesAs: "witness" });
-      assertMatch(await replace("node1"), MEMBERS.node1Running);
-      assertMatch(await replace("ndoe1"), MEMBERS.replacedNodeMisspelled);
+      assertMatch(await replace("node1"), /node ?1 is running/i);
+      assertMatch(await replace("ndoe1"), /Cannot replace ndoe1.*did you mean node1/);
     });
 
     await t.step("refuses a place that would add a line to the new node's file", async () => {
-      assertMatch(await redeem(token, { place: { zone: "a\nsite = b" } }), MEMBERS.joinTokenWrong);
+      assertMatch(await redeem(token, { place: { zone: "a\nsite = b" } }), /token is invalid/);
     });
 
     await t.step("admits one of ten that race with a token", async () => {
       const texts = await Promise.all(Array.from({ length: 10 }, () => redeem(token)));
       const count = (part: string): number => texts.filter((text) => text.includes(part)).length;
-      assertEquals([count('{"message"'), count(MEMBERS.joinTokenUsed)], [1, 9]);
+      assertEquals([count('{"message"'), count("already used")], [1, 9]);
     });
 
     await t.step("gives a replacement the place of the last member that had its name", async () => {
@@ -50,6 +49,6 @@ Deno.test("POST /v1/join", (t) =>
         timeoutMs: 60_000,
         everyMs: 1,
       });
-      assertMatch(await redeem(short.token), MEMBERS.joinTokenExpired);
+      assertMatch(await redeem(short.token), /has expired/);
     });
   }));

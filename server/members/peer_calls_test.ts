@@ -3,7 +3,6 @@ import { decodeJson, encodeJson, pause, present, systemClock } from "../../base/
 import { createMemoryLogStore, type RaftLogStore } from "../../raft/mod.ts";
 import { groupLeader, groupNode, withGroup } from "../../tests/kits/raft/server/group_kit.ts";
 import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
-import { MEMBERS } from "../../tests/wording/patterns/members.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { executeMembershipRequest, type MembershipRequest } from "./leader_requests.ts";
@@ -44,7 +43,7 @@ Deno.test("a node without a key cannot join", () =>
       await assertRejects(
         () => executeMembershipRequest(server, request, NO_CALL_DEADLINE),
         Problem,
-        MEMBERS.invalidPublicKey,
+        "invalid public key",
       );
     }
     assertEquals(server.status().members.length, 1);

@@ -1,7 +1,6 @@
 import { assertMatch, assertRejects, assertThrows } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
-import { SERVE } from "../../tests/wording/patterns/serve.ts";
 import { Node } from "../node.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -50,8 +49,8 @@ Deno.test("a directory that can't be created is named with its setting", async (
   try {
     const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });
     const { message } = await assertRejects(() => Node.start(config, "1"), Error);
-    assertMatch(message, SERVE.dataDirUnusable);
-    assertMatch(message, SERVE.dataDirHint);
+    assertMatch(message, /^Could not use directory ".*pgraft-place-/);
+    assertMatch(message, /set data_dir in \[node\] to a directory/);
   } finally {
     await Deno.remove(file);
   }
@@ -60,5 +59,5 @@ Deno.test("a directory that can't be created is named with its setting", async (
 Deno.test("a host for PostgreSQL that this machine lacks is refused before a running server is touched", async () => {
   const config = await configOf({});
   const postgresql = { ...config.postgresql, listen: { host: "192.0.2.77", port: 5432 } };
-  assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, SERVE.postgresListenHint);
+  assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, "Check listen in [postgresql]");
 });

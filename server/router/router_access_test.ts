@@ -12,7 +12,9 @@ import {
   TLS_REQUEST_PACKET,
 } from "../../tests/kits/server/router/router_kit.ts";
 import { reportsByMember, routedPrimaryReport } from "../../tests/kits/server/router/routes_kit.ts";
-import { ROUTER } from "../../tests/wording/patterns/router.ts";
+
+const CANNOT_TERMINATE_TLS = "the router cannot terminate TLS";
+const ROUTER_ADDRESS_NOT_ALLOWED = "but not for the router's address as seen by the server";
 
 const DECLINED = Uint8Array.of(78);
 const FOREIGN = [10, 9, 9, 9];
@@ -73,7 +75,7 @@ Deno.test("an address of loopback that is not this machine's own has its own rul
 Deno.test("a remote proxy can't claim that a client is local", async () => {
   await using scene = await openBehindBalancer("host all all 127.0.0.0/8 trust");
   const header = proxyHeader([127, 0, 0, 1]);
-  assertStringIncludes(await answerToOutsider(scene, header), ROUTER.spoofedLocalAddress);
+  assertStringIncludes(await answerToOutsider(scene, header), "header from a remote host specifies a local address");
 });
 
 Deno.test("with TLS passthrough every login must get the same rule from both addresses", async () => {
@@ -88,7 +90,11 @@ Deno.test("with TLS passthrough every login must get the same rule from both add
   assertEquals(await outsider.take(1), DECLINED);
   await outsider.send(startupPacket());
   const said = await outsider.rest();
-  assertStringIncludes(said, ROUTER.weakerMethodForRouter);
+  assertStringIncludes(
+    said,
+    `pg_hba.conf specifies scram-sha-256 for host "10.9.9.9", SSL encryption, ` +
+      `but trust for the router's host "127.0.0.1"`,
+  );
 });
 
 Deno.test("a rule for all users does not admit the superuser from other machines", async () => {
@@ -154,7 +160,7 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
     assertEquals(await (await fakeServerOf(scene, 1).next()).rest(), "");
     assertStringIncludes(await client.rest(), "no pg_hba.conf entry");
   }
-  assertStringIncludes(await configure(3, local, password), ROUTER.rulesUnknown);
+  assertStringIncludes(await configure(3, local, password), "has not received the pg_hba rules");
   await configure(2, local, password);
   const client = await login();
   await fakeServerOf(scene, 1).session();
@@ -168,7 +174,7 @@ Deno.test("a login that is sent along with a request for TLS reaches no server",
   const server = fakeServerOf(scene, 1);
   await scene.until(({ refused }) => (refused.bad_startup ?? 0) + server.count() > 0);
   assertEquals(server.count(), 0);
-  assertStringIncludes(await client.rest(), ROUTER.dataAfterTlsRequest);
+  assertStringIncludes(await client.rest(), "unencrypted data after");
 });
 
 Deno.test("a client whose rule asks for a password does not get in where the server trusts the router, as behind NAT", async () => {
@@ -176,11 +182,11 @@ Deno.test("a client whose rule asks for a password does not get in where the ser
   const client = await dialFrom(scene, FOREIGN);
   await client.send(startupPacket());
   const server = await fakeServerOf(scene, 1).session();
-  assertStringIncludes(await client.rest(), ROUTER.routerAddressNotAllowed);
+  assertStringIncludes(await client.rest(), ROUTER_ADDRESS_NOT_ALLOWED);
   assertEquals(await server.rest(), "");
   const eager = await dialFrom(scene, FOREIGN);
   await eager.send(Uint8Array.of(...startupPacket(), ...protocolMessage("Q", "drop table t\0")));
-  assertStringIncludes(await eager.rest(), ROUTER.dataBeforePassword);
+  assertStringIncludes(await eager.rest(), "before the password request");
 });
 
 for (const [rule, request] of [["gss", 10], ["ldap", 5], ["cert", 10], ["md5 clientcert=verify-full", 10]] as const) {
@@ -189,7 +195,7 @@ for (const [rule, request] of [["gss", 10], ["ldap", 5], ["cert", 10], ["md5 cli
     const client = await dialFrom(scene, FOREIGN);
     await client.send(startupPacket());
     await (await fakeServerOf(scene, 1).next()).send(protocolMessage("R", Uint8Array.of(0, 0, 0, request)));
-    assertStringIncludes(await client.rest(), ROUTER.routerAddressNotAllowed);
+    assertStringIncludes(await client.rest(), ROUTER_ADDRESS_NOT_ALLOWED);
   });
 }
 
@@ -202,10 +208,10 @@ Deno.test("a router without a certificate rejects TLS instead of passing it thro
   await server.send("S");
   assertEquals(await client.take(1), DECLINED);
   await client.send(startupPacket());
-  assertStringIncludes(await client.rest(), ROUTER.cannotTerminateTls);
+  assertStringIncludes(await client.rest(), CANNOT_TERMINATE_TLS);
   const direct = await scene.dial();
   await direct.send(Uint8Array.of(0x16, 3, 1, 0, 0));
-  assertStringIncludes(await direct.rest(), ROUTER.cannotTerminateTls);
+  assertStringIncludes(await direct.rest(), CANNOT_TERMINATE_TLS);
 });
 
 Deno.test("a router that terminates TLS declines GSS encryption", async () => {

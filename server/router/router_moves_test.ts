@@ -18,7 +18,6 @@ import {
   routedPrimaryReport,
   routedStandbyReport,
 } from "../../tests/kits/server/router/routes_kit.ts";
-import { ROUTER } from "../../tests/wording/patterns/router.ts";
 
 const READY = protocolMessage("Z", "I");
 const QUERY = protocolMessage("Q", "insert\0");
@@ -82,7 +81,7 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
     grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
     seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
   });
-  await scene.until(({ waiting_reason: why }) => !!why?.includes(ROUTER.waitingForNewPrimary));
+  await scene.until(({ waiting_reason: why }) => !!why?.includes("is being promoted"));
   assertEquals(fakeServerOf(scene, 2).count(), 0);
   openNext(scene);
   const next = await fakeServerOf(scene, 2).session();
@@ -98,7 +97,7 @@ Deno.test("a held session ends if the next primary may lack one of its commits (
   const { client } = await holdOne(scene, FORK_LSN + 1);
   scene.know({ phase: SEALING });
   openNext(scene);
-  assertStringIncludes(await client.rest(), ROUTER.commitsMayBeLost);
+  assertStringIncludes(await client.rest(), "may be missing some of this session's commits");
   assertEquals(fakeServerOf(scene, 2).count(), 0);
 });
 
@@ -159,7 +158,7 @@ for (
     const { client, server } = await cancelHeld(scene, messages);
     scene.know({ phase: openPhase(1) });
     assertEquals(await server.rest(), "");
-    assertStringIncludes(await client.rest(), ROUTER.nothingExecuted);
+    assertStringIncludes(await client.rest(), "None of its statements were executed");
   });
 }
 

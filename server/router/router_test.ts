@@ -17,7 +17,6 @@ import {
   routedStandbyReport,
   sealingPhase,
 } from "../../tests/kits/server/router/routes_kit.ts";
-import { ROUTER } from "../../tests/wording/patterns/router.ts";
 
 const NEXT_EPOCH = {
   phase: openPhase(2),
@@ -52,7 +51,7 @@ Deno.test("a router turns a writer away that has waited long enough, and says wh
   await untilLeased(scene);
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "57P03");
-  assertStringIncludes(text, ROUTER.waitingForPrimaryChange);
+  assertStringIncludes(text, "A primary change is in progress");
   const { refused } = await scene.router.stats();
   assertEquals(refused.wait_timeout, 1);
 });
@@ -100,7 +99,7 @@ Deno.test("a login that a change of primary cuts off is told to connect again", 
   const client = await scene.login();
   await (await fakeServerOf(scene, 1).next()).take(startupPacket().length);
   scene.know({ phase: sealingPhase(2) });
-  assertMatch(await client.rest(), ROUTER.reconnectHint);
+  assertMatch(await client.rest(), /57P03.*reconnect to continue/);
 });
 
 Deno.test("a router ends readers of the standby that takes over", async () => {
@@ -173,7 +172,7 @@ Deno.test("a router tries a primary that can't be reached until the client has w
   fakeServerOf(scene, 1)[Symbol.dispose]();
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "08006");
-  assertStringIncludes(text, ROUTER.node1Unreachable);
+  assertStringIncludes(text, "node 1 is unreachable");
 });
 
 Deno.test("a router closes bad clients by their deadlines, and others are unhurt", async () => {
@@ -337,7 +336,7 @@ Deno.test("a router says that its port is taken", async () => {
   await assertRejects(
     () => openRouterFixture({ readWrite: { host: "127.0.0.1", port } }),
     Error,
-    ROUTER.portTaken,
+    "is already in use",
   );
 });
 

@@ -71,7 +71,7 @@ function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: 
 for (
   const [what, names, refusal] of [
     ["has a certificate of the authority for another name", "DNS:unrelated.example", "certificate verify failed"],
-    ["leaves channel binding out of its offer", "IP:127.0.0.1", ROUTER.noChannelBinding],
+    ["leaves channel binding out of its offer", "IP:127.0.0.1", "did not offer channel binding"],
   ] as const
 ) {
   Deno.test(`the router refuses a server that ${what}`, async () => {

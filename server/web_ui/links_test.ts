@@ -73,7 +73,7 @@ Deno.test("a link ends with the token that made it, also if another takes its na
     assertEquals((await ask("POST", "/v1/ui/session", undefined, first)).status, 201);
     await ask("DELETE", "/v1/tokens/eve");
     await create();
-    assertMatch(String((await ask("POST", "/v1/ui/session", undefined, second)).body.detail), WEB_UI.linkRevoked);
+    assertMatch(String((await ask("POST", "/v1/ui/session", undefined, second)).body.detail), /revoked/);
   }));
 
 Deno.test("only a browser is redirected to HTTPS, so that no health check passes by a redirect", () => {

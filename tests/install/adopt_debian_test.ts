@@ -9,7 +9,6 @@ import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { installSshUser } from "./patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "./systemd_machines.ts";
 import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL } from "../cluster/adopt/source_server.ts";
-import { ADOPT } from "../wording/patterns/adopt.ts";
 
 /** No stable release of Debian has 18. Its tools and units run the programs of `TEST_NEW_BIN_DIR` instead. */
 const NEW_BIN_DIR = Deno.env.get("TEST_NEW_BIN_DIR");
@@ -131,18 +130,18 @@ systemctl daemon-reload; systemctl start postgresql@${major}-main`,
   await query(first, `create role shop login password '${PASSWORD}'`);
   await query(first, "create database shop owner shop");
   const dryRun = await sh(first, guide("docs/start/migrate.md#local-check", { "10.0.0.1": host }));
-  assertMatch(dryRun, ADOPT.debianPlan);
+  assertMatch(dryRun, /certificate: \S+snakeoil.pem -> issued by pgraft[^]*Ports .*0.0.0.0:7432/);
   const printed = await sh(first, `${guide("docs/start/migrate.md#local", { "10.0.0.1": host })} --yes`);
   // node-postgres verifies the chain and the host name, as sslmode=verify-full does.
   const ca = await sh(first, "cat /var/lib/pgraft/tls/ca.crt");
   const connect = (host: string): Promise<TestSession> =>
     openTestSession(7432, { host, user: "shop", database: "shop", password: PASSWORD, ssl: { ca, host } });
   const untilStatus = (warns: boolean): Promise<boolean> =>
-    until(async () => (await sh(first, "pgraft ctl status")).includes(ADOPT.routersReject) === warns || null, {
+    until(async () => (await sh(first, "pgraft ctl status")).includes("outers reject") === warns || null, {
       what: `status ${warns ? "warns" : "no longer warns"} of the routers`,
     });
   await untilStatus(true);
-  await assertRejects(() => connect(host), Error, ADOPT.routerHostNotAllowed);
+  await assertRejects(() => connect(host), Error, "but not the router's host");
   await sh(first, /pgraft ctl config hba add .*/.exec(dryRun)?.[0] ?? "false");
   await untilStatus(false);
   await joinNodes(printed, first, others);
@@ -225,7 +224,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
             "--password": "--yes",
           });
           await operate(`${from} --accept archive_mode`);
-          assertMatch(await operate(guide("docs/start/migrate.md#status")), ADOPT.node2Streaming);
+          assertMatch(await operate(guide("docs/start/migrate.md#status")), /node2 is streaming/);
           const inodes = (): Promise<string[]> =>
             Promise.all([first, second].map((m) => sh(m, "stat -c '%i %w' /var/lib/pgraft/pg/base/1/PG_VERSION")));
           const copied = await inodes();

@@ -5,7 +5,6 @@ import { bundleProgram } from "../../deploy/packaging/bundle.ts";
 import { stageText, stagingFolder } from "../../deploy/packaging/tools.ts";
 import { imitateRuntime } from "../kits/nodes/mod.ts";
 import { runTool, tryTool } from "../kits/programs.ts";
-import { SERVE } from "../wording/patterns/serve.ts";
 
 /** Writes a script that behaves as a binary would: it takes none of Deno's arguments. */
 async function imitateBinary(folder: string, build: Partial<typeof Deno.build>): Promise<string> {
@@ -33,7 +32,7 @@ Deno.test("the bundle, as if it were compiled", async (t) => {
     await imitateBinary(folder.path, { os: "darwin" });
     for (const words of [["serve"], ["demo"], ["--program-name=ramd"]]) {
       const { code, stderr } = await tryTool([binary, ...words]);
-      assertMatch(stderr, SERVE.needsLinux);
+      assertMatch(stderr, /requires Linux; only pgraft ctl runs on this platform/);
       assertEquals(code, 1);
     }
     await runTool([binary, "ctl", "sql", "functions", "files", folder.path]);

@@ -3,7 +3,6 @@ import { containerTest } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
 import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
-import { CHART } from "../wording/patterns/chart.ts";
 
 const TIMEOUT_MS = 120_000;
 const SERVERS = "-l app.kubernetes.io/component=node";
@@ -95,11 +94,11 @@ async function refuseTakenNames(kube: Kubernetes): Promise<void> {
     const [object, create, sentence] of [
       ["secret/db-tls", secret("db-tls"), "tls.secretName"],
       ["secret/db-app", `${secret("db-app")}; ${label("db-app", "other")}`, "users.app.passwordSecret"],
-      ["secret/db-cluster", secret("db-cluster"), CHART.secretLacksKey],
-      ["job/db-apply", "kubectl create job db-apply --image=theirs", CHART.foreignApplyJob],
-      ["job/db-shrink", "kubectl create job db-shrink --image=theirs", CHART.foreignShrinkJob],
-      ["pvc/data-db-0", claim("data-db-0"), CHART.foreignDataClaim],
-      ["pvc/wal-db-2", claim("wal-db-2"), CHART.foreignWalClaim],
+      ["secret/db-cluster", secret("db-cluster"), "has no key"],
+      ["job/db-apply", "kubectl create job db-apply --image=theirs", "The Job db-apply exists"],
+      ["job/db-shrink", "kubectl create job db-shrink --image=theirs", "The Job db-shrink exists"],
+      ["pvc/data-db-0", claim("data-db-0"), "Claim data-db-0 exists"],
+      ["pvc/wal-db-2", claim("wal-db-2"), "Claim wal-db-2 exists"],
     ] as const
   ) {
     await space.run(create);
@@ -122,7 +121,7 @@ async function refuseTakenNames(kube: Kubernetes): Promise<void> {
   await space.helm("install");
 
   await space.run(`${label("db-tls", "db")}; kubectl annotate secret db-tls cert-manager.io/certificate-name=web`);
-  await refuses("upgrade", "secret/db-tls", CHART.secretOwnedByCertificate, "--set tls.secretName=");
+  await refuses("upgrade", "secret/db-tls", "belongs to the Certificate web", "--set tls.secretName=");
 }
 
 async function scheduleAllPods(kube: Kubernetes): Promise<void> {
@@ -187,15 +186,15 @@ async function growVolumes(kube: Kubernetes): Promise<void> {
   const identities = `kubectl get pods ${SERVERS} -o custom-columns=:.metadata.uid,:.metadata.deletionTimestamp`;
   const before = await space.run(identities);
   for (const value of ["size=20Gi", "wal.size=2Gi", "storageClass=fast"]) {
-    await assertRejects(() => space.helm("upgrade", `--set storage.${value}`), Error, CHART.growVolumes);
+    await assertRejects(() => space.helm("upgrade", `--set storage.${value}`), Error, "Grow the volumes");
   }
-  await assertRejects(() => space.helm("upgrade", "--set storage.wal.size="), Error, CHART.walVolumeRemoved);
+  await assertRejects(() => space.helm("upgrade", "--set storage.wal.size="), Error, "set storage.wal.size back");
 
   await space.run(docBlock("docs/start/kubernetes.md#grow-claims"));
-  assertStringIncludes(await space.helm("upgrade"), CHART.volumeSizeDiffers);
+  assertStringIncludes(await space.helm("upgrade"), "data-db-2 has 20Gi, but a new one would get 10Gi");
   await space.run(docBlock("docs/start/kubernetes.md#grow-claims", { "/data-": "/wal-", "20Gi": "2Gi" }));
   await space.addValues(`${docBlock("docs/start/kubernetes.md#size")}  wal: { size: 2Gi }`);
-  assertEquals((await space.run(docBlock("docs/start/kubernetes.md#grow-statefulset"))).match(CHART.claimNote), null);
+  assertEquals((await space.run(docBlock("docs/start/kubernetes.md#grow-statefulset"))).match(/The claim.*/), null);
   await space.run(`kubectl wait statefulset/db --for='jsonpath={.status.updatedReplicas}=3' --timeout=${TIMEOUT_MS}ms`);
   assertEquals(await space.run(identities), before);
 

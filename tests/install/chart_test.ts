@@ -6,7 +6,9 @@ import { stagingFolder } from "../../deploy/packaging/tools.ts";
 import { needing, runTool } from "../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../kits/repository.ts";
 import { MANIFEST_FILE, renderManifest } from "../tools/docs/manifest.ts";
-import { CHART } from "../wording/patterns/chart.ts";
+
+const NEEDS_REPOSITORY = "set backup.repository";
+const UNKNOWN_USER = "not in users";
 
 function template(values: string, release = "db"): Promise<string> {
   return runTool(["helm", "template", release, "deploy/chart", `--set=${values}`], { cwd: REPOSITORY_ROOT });
@@ -22,31 +24,31 @@ Deno.test(
 Deno.test(needing("values that are wrong or contradict each other fail, with what to do", "helm"), async () => {
   for (
     const [values, sentence] of Object.entries({
-      "replicas=2": CHART.tooFewReplicas,
+      "replicas=2": "set replicas to 3",
       "replica=3": "replica",
       "upgradeTo=18.1": "upgradeTo",
       "resources.limits=null": "limits",
-      "users.postgres.database=app": CHART.reservedUser,
-      "users.shop.database=shop": CHART.unknownDatabase,
-      "databases.shop.owner=shop": CHART.unknownUser,
-      "users=null": CHART.unknownUser,
-      "users.APP.database=app": CHART.secretNameClash,
+      "users.postgres.database=app": "is reserved",
+      "users.shop.database=shop": "not in databases",
+      "databases.shop.owner=shop": UNKNOWN_USER,
+      "users=null": UNKNOWN_USER,
+      "users.APP.database=app": "would share the Secret",
       "existingSecret=own": "set users.app.passwordSecret",
-      "restore.to=latest": CHART.needsRepository,
-      "backup.settings.keep_for=30d": CHART.needsRepository,
-      "backup.repository=/mnt": CHART.needsClaim,
-      "backup.repository=s3://a/b,backup.claimName=a": CHART.claimUnused,
-      "restore.options={--allow-short}": CHART.needsRestoreTarget,
-      "tls.secretName=own,router.replicas=0": CHART.needsRouters,
-      "existingSecret=a,users.app.passwordSecret=b,pgbouncer.enabled=true": CHART.needsTlsSecret,
-      "resources.requests.memory=1100M": CHART.memoryAboveLimit,
-      "resources.limits.cpu=0.25": CHART.cpuAboveLimit,
-      "router.resources.limits.memory=100Mi": CHART.routerMemoryAboveLimit,
+      "restore.to=latest": NEEDS_REPOSITORY,
+      "backup.settings.keep_for=30d": NEEDS_REPOSITORY,
+      "backup.repository=/mnt": "set backup.claimName",
+      "backup.repository=s3://a/b,backup.claimName=a": "remove backup.claimName",
+      "restore.options={--allow-short}": "set restore.to",
+      "tls.secretName=own,router.replicas=0": "set router.replicas",
+      "existingSecret=a,users.app.passwordSecret=b,pgbouncer.enabled=true": "set tls.secretName",
+      "resources.requests.memory=1100M": "lower resources.requests.memory",
+      "resources.limits.cpu=0.25": "lower resources.requests.cpu",
+      "router.resources.limits.memory=100Mi": "lower router.resources.requests.memory",
       "storage.size=null": "size",
-      "storage.wal.storageClass=fast": CHART.needsWalSize,
-      "backup.repository=s3://a/b,backup.settings.repository=s3://c/d": CHART.repositorySetTwice,
-      "networkPolicy.enabled=false,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8": CHART.needsNetworkPolicy,
-      "monitoring.rules=true": CHART.needsPodMonitor,
+      "storage.wal.storageClass=fast": "set storage.wal.size",
+      "backup.repository=s3://a/b,backup.settings.repository=s3://c/d": "remove backup.settings.repository",
+      "networkPolicy.enabled=false,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8": "set networkPolicy.enabled",
+      "monitoring.rules=true": "set monitoring.podMonitor",
     })
   ) await assertRejects(() => template(values), Error, sentence);
   await assertRejects(() => template("replicas=3", "my.db"), Error, "host names");

@@ -18,8 +18,6 @@ import { until } from "../kits/nodes/mod.ts";
 import type { WireAddress } from "../kits/postgres/mod.ts";
 import { openTestSession, OVER_TLS } from "../kits/postgres/session_kit.ts";
 import { followGuides } from "./docs/guides.ts";
-import { BACKUP } from "../wording/patterns/backup.ts";
-import { PACKAGING } from "../wording/patterns/packaging.ts";
 
 const SCRIPT_TIMEOUT = "240s";
 
@@ -35,7 +33,7 @@ async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddre
 containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS, async (t) => {
   const [port, pagePort] = [freePort(), freePort()];
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(pagePort) });
-  await assertRejects(() => shell.run("docker compose up"), Error, PACKAGING.needsEnvFile);
+  await assertRejects(() => shell.run("docker compose up"), Error, "in the .env file");
   const place = await writeSecrets(shell, port);
   await shell.run(docBlock("docs/start/docker.md#up"));
   const nodes = nodesOf(shell);
@@ -114,7 +112,7 @@ containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS,
       );
       return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
     });
-    assertMatch(await shell.run(docBlock("docs/start/docker.md#key")), BACKUP.keyCopyComplete);
+    assertMatch(await shell.run(docBlock("docs/start/docker.md#key")), /The copy contains all backup keys/);
     await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
     await shell.run(
       docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) +

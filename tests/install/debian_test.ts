@@ -5,7 +5,6 @@ import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { bootThreeMachines, retryOnMachine, runOnMachine as sh } from "./systemd_machines.ts";
-import { HEALTH } from "../wording/patterns/health.ts";
 
 type Machines = readonly [TestContainer, ...TestContainer[]];
 
@@ -24,8 +23,8 @@ function query(machine: TestContainer, sql: string, database = "postgres"): Prom
 function untilSettled(machines: readonly TestContainer[]): Promise<TestContainer> {
   return until(async () => {
     const texts = await Promise.all(machines.map((one) => property(one, "StatusText")));
-    const standbys = texts.filter((text) => text.startsWith(HEALTH.standbyStatus));
-    const primary = machines[texts.findIndex((text) => text.startsWith(HEALTH.primaryStatus))];
+    const standbys = texts.filter((text) => text.startsWith("Standby, streaming"));
+    const primary = machines[texts.findIndex((text) => text.startsWith("Primary, accepting connections"))];
     assert(primary && standbys.length === machines.length - 1, texts.join(" | "));
     return primary;
   }, { what: "systemd shows each node's role", timeoutMs: TIMEOUT_MS });

@@ -15,6 +15,14 @@ import { LONG_TIMEOUT_FLAGS } from "../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../kits/programs.ts";
 import { EJECT } from "../wording/patterns/eject.ts";
 
+const bothAgentsMessage = (firstId: number, secondId: number): string =>
+  `pgraft on node${firstId} at .*pgraft on node${secondId}`;
+const INCONSISTENT = /cloned or rewound, and is not consistent/;
+const mayLackCommitsMessage = (primaryId: number): RegExp =>
+  new RegExp(`may be missing the latest commits acknowledged by the primary node${primaryId}`);
+const postgresRespondsMessage = (nodeId: number): RegExp =>
+  new RegExp(`still reachable: PostgreSQL on node${nodeId} at`);
+
 const ROWS = "select count(*) from ledger";
 const INSERT = "insert into ledger select 1, generate_series(1, 100)";
 const TIMELINE = "select timeline_id from pg_control_checkpoint()";
@@ -61,14 +69,17 @@ Deno.test("a cleanly stopped primary keeps its timeline, unlogged tables, settin
     await untilShown(node, "work_mem", "6MB");
     await node.query("checkpoint");
     const timeline = await valueOn(node, TIMELINE);
-    await assertRefused(run, "eject --yes", EJECT.agentRunning);
+    await assertRefused(run, "eject --yes", /pgraft is still running on node1/);
     await run("stop");
-    await assertRefused(run, "eject --yes", EJECT.postgresRunning);
+    await assertRefused(run, "eject --yes", /still in use by process/);
     await run("stop --postgres");
     await Deno.writeTextFile(join(node.dataDir, "postgresql.auto.conf"), "wal_level = 'minimal'\n", { append: true });
 
     const before = await fingerprintOf(node);
-    assertMatch((await run("eject --dry-run")).text, EJECT.dryRun);
+    assertMatch(
+      (await run("eject --dry-run")).text,
+      /cleanly stopped primary[^]*Eject only one node[^]*nothing was changed/,
+    );
     assertEquals((await run("eject")).code, 2);
     assertEquals(await fingerprintOf(node), before);
 
@@ -76,7 +87,7 @@ Deno.test("a cleanly stopped primary keeps its timeline, unlogged tables, settin
     const postmaster = node.postmaster();
     await assertRefused(run, "serve", EJECT.alreadyEjected);
     for (const line of ["wipe --yes", "rejoin --force", "recover --lost 2"]) {
-      await assertRefused(run, line, EJECT.mentioned);
+      await assertRefused(run, line, /ejected/);
     }
     await run("stop --postgres");
     assertEquals(startCommandIn((await run("eject --yes")).text), start);
@@ -129,15 +140,15 @@ Deno.test("a standby replays all its WAL, on a new timeline, once all others are
     await standby.kill();
 
     const before = await fingerprintOf(standby);
-    const agents = EJECT.bothAgents(Math.min(first.id, next.id), Math.max(first.id, next.id));
+    const agents = bothAgentsMessage(Math.min(first.id, next.id), Math.max(first.id, next.id));
     await assertRefused(run, "eject --yes", new RegExp(agents));
     await first.kill();
     await next.agent.terminate();
-    await assertRefused(run, "eject --yes", EJECT.postgresResponds(next.id));
+    await assertRefused(run, "eject --yes", postgresRespondsMessage(next.id));
     assertEquals(await fingerprintOf(standby), before);
     await next.kill();
 
-    assertMatch(await ejectAndStart(run), EJECT.mayLackCommits(first.id));
+    assertMatch(await ejectAndStart(run), mayLackCommitsMessage(first.id));
     await askAsClient(standby, INSERT);
     assertEquals(await askAsClient(standby, ROWS), "200");
     assert(Number(await askAsClient(standby, TIMELINE)) > timeline);
@@ -165,7 +176,7 @@ Deno.test("a crashed primary is ejected although no standby could open and nobod
     await other.query("alter role postgres nologin");
     await other.query("begin; lock pg_authid; checkpoint", LONG_STATEMENT_MS);
     await node.kill();
-    assertMatch(await ejectAndStart(run), EJECT.lastPrimaryRecovered);
+    assertMatch(await ejectAndStart(run), /last known primary[^]*Recovery completed on timeline/);
     await askAsClient(node, INSERT);
     assertEquals(await askAsClient(node, ROWS), "200");
     assertEquals(await askAsClient(node, "select gid from pg_prepared_xacts"), "many");
@@ -205,7 +216,7 @@ Deno.test("a crashed primary is ejected at wraparound, and without its Raft log"
       for file in $(find raft -type f); do echo damaged > $file; done`);
     assertMatch(
       await ejectAndStart(run),
-      EJECT.raftLogUnusable,
+      /Could not read the Raft log of node1[^]*Verify manually[^]*Recovery completed/,
     );
     assertEquals(await askAsClient(node, ROWS), "100");
     assertEquals(await askAsClient(node, "show work_mem"), "6MB");
@@ -231,7 +242,10 @@ Deno.test("the guard of a killed agent leaves the ejected server alone, and noth
       await runProgram(node, "pg_ctl", `-D ${node.dataDir} -m immediate stop`);
       const command = `archive_command = 'cp %p ${target}/%f'\n`;
       await Deno.writeTextFile(join(node.dataDir, "postgresql.auto.conf"), command, { append: true });
-      assertMatch(await ejectAndStart((line) => run(`${line} --backup-repository ${target}`)), EJECT.archivingDisabled);
+      assertMatch(
+        await ejectAndStart((line) => run(`${line} --backup-repository ${target}`)),
+        /Archiving was disabled/,
+      );
       for (const pid of frozen) Deno.kill(pid, "SIGCONT");
       await until(() => guards().length === 0 || null, { what: "the guard has ended" });
       assertEquals(await askAsClient(node, "show archive_mode"), "off");
@@ -263,7 +277,7 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
         await check();
       });
     const finish = async (): Promise<void> => {
-      assertNotMatch(await ejectAndStart(run), EJECT.warning);
+      assertNotMatch(await ejectAndStart(run), /Warning/);
       await askAsClient(node, INSERT);
       assertEquals(await askAsClient(node, ROWS), "300100");
     };
@@ -271,15 +285,19 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
     const asClone = `cd /; rm -r ${dataDir}; cp -a ${clone} ${dataDir}`;
     for (
       const [name, script, why] of [
-        ["half cloned", `cd /; mv ${dataDir} ${dataDir}.pgraft-new`, EJECT.cloneUnfinished],
-        ["being cloned anew", `mkdir ${dataDir}.pgraft-new`, EJECT.cloneLeftover],
-        ["cloned, and not consistent", asClone, EJECT.inconsistent],
-        ["half rewound", `touch ${dataDir}.rewinding`, EJECT.rewindUnfinished],
-        ["without the WAL that it needs", "rm pg_wal/????????????????????????", EJECT.walMissing],
+        ["half cloned", `cd /; mv ${dataDir} ${dataDir}.pgraft-new`, /A clone into .* did not finish/],
+        ["being cloned anew", `mkdir ${dataDir}.pgraft-new`, /A clone .* or remove .*pgraft-new/],
+        ["cloned, and not consistent", asClone, INCONSISTENT],
+        ["half rewound", `touch ${dataDir}.rewinding`, /A rewind .* did not finish/],
+        [
+          "without the WAL that it needs",
+          "rm pg_wal/????????????????????????",
+          /WAL .* before the consistent recovery point/,
+        ],
         [
           "half upgraded",
           `mkdir -p ${dataDir}.pgraft-upgrade/new; mv global/pg_control global/pg_control.old`,
-          EJECT.upgradeUnfinished,
+          /upgrade .* did not finish/,
         ],
       ] as const
     ) {
@@ -304,7 +322,7 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
       await runProgram(node, "pg_ctl", `-D ${dataDir} -l ${dataDir}/log -W -o '-k . -c listen_addresses=' start`);
       await until(async () => !await pathExists(label) || null, { what: "recovery has begun" });
       await node.kill();
-      await assertRefused(run, "eject --yes", EJECT.inconsistent);
+      await assertRefused(run, "eject --yes", INCONSISTENT);
     });
 
     const stray = `for file in pg_wal/${walSegmentName(timeline, 0, segmentBytes).slice(0, 8)}????????????????; do
@@ -325,8 +343,8 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
       ]
     ) {
       await step(`ended before it writes ${file}`, `mkdir -p ${file}.pgraft-new/x`, async () => {
-        await assertRefused(run, "eject --yes", EJECT.retry);
-        await assertRefused(run, "serve", EJECT.interrupted);
+        await assertRefused(run, "eject --yes", /run pgraft eject again/);
+        await assertRefused(run, "serve", /did not finish: run pgraft eject again/);
         await until(() => node.processes().length === 0 || node.postmaster(), { what: "its server has settled" });
         await Deno.remove(join(dataDir, `${file}.pgraft-new`), { recursive: true });
         await finish();
@@ -374,7 +392,10 @@ Deno.test(`docs/runbooks/uninstall.md leaves pgraft, and comes back as a new mem
     await one.retry(`${psql} 'create table t as select 7 n'`);
     await two.retry(`${psql} 'table t'; pgraft ctl health`);
     for (const machine of [two, one]) await machine.run(docBlock("docs/runbooks/uninstall.md#eject-stop"));
-    assertMatch(await one.run(docBlock("docs/runbooks/uninstall.md#eject-compare")), EJECT.staleEpoch);
+    assertMatch(
+      await one.run(docBlock("docs/runbooks/uninstall.md#eject-compare")),
+      /The WAL position of this node is LSN/,
+    );
     // The command asks only in a terminal.
     const text = await one.run(`echo y | script -qec '${docBlock("docs/runbooks/uninstall.md#eject")}' /dev/null`);
     await one.run(present(/sudo -u postgres .* start/.exec(text), "the start command")[0]);
@@ -385,7 +406,7 @@ Deno.test(`docs/runbooks/uninstall.md leaves pgraft, and comes back as a new mem
     const replace = `pgraft init --join ${
       joinTokensIn(await two.retry("pgraft ctl token join"))
     } --replace node1 --yes`;
-    assertMatch(await one.run(`if ${replace}; then exit 1; fi`), EJECT.possiblyInUse);
+    assertMatch(await one.run(`if ${replace}; then exit 1; fi`), /was ejected, and may be in use/);
     await one.run("mv /var/lib/pgraft/pg /var/lib/plain");
     // The recovered node first removes the lost member, and until then says to try again.
     await one.retry(replace);

@@ -17,7 +17,6 @@ import {
 import { docBlock } from "../kits/docs/mod.ts";
 import { connectPostgres, type WireAddress } from "../kits/postgres/mod.ts";
 import { runTool } from "../kits/programs.ts";
-import { CATALOG } from "../wording/patterns/catalog.ts";
 
 const IMAGE = `${TEST_IMAGE}-pgvector`;
 const SECRET = "only-for-this-test-0123456789abcdef";
@@ -53,7 +52,7 @@ async function survivesFailover(): Promise<void> {
   const add = docBlock("docs/operate/configuration.md#vector", {
     "docker compose exec pg1": `podman exec ${standby.name}`,
   });
-  assertMatch(await runTool(["sh", "-ec", add]), CATALOG.vectorReady);
+  assertMatch(await runTool(["sh", "-ec", add]), /The extension vector is ready in the database postgres/);
   const router = await routerOf(standby);
   await queryWhenOpen(
     router,

@@ -13,7 +13,6 @@ import {
   untilInContainers,
 } from "../kits/containers/mod.ts";
 import { tryTool } from "../kits/programs.ts";
-import { PACKAGING } from "../wording/patterns/packaging.ts";
 
 const HOME = "/var/lib/postgresql";
 const LOGIN = ["--env=POSTGRES_USER=shop", "--env=POSTGRES_PASSWORD=s3cret"];
@@ -91,14 +90,17 @@ async function runsScripts(): Promise<void> {
   );
   await untilInContainers([node], "the script fails", async () => /5\.sql:1: ERROR: .*nowhere/.exec(await node.logs()));
   await node.exec("test", "!", "-e", `${HOME}/data/pgdata`);
-  assertMatch(await node.logs(), PACKAGING.sharedMemoryTooSmall);
+  assertMatch(await node.logs(), /\/dev\/shm has 64 MB.*\n +shm_size/);
 
   await Deno.remove(join(scripts, "5.sql"));
   await untilContainersServe([node]);
   const facts = `select array(table t), current_setting('max_connections'), datcollate, datctype
     from pg_database where datname = current_database()`;
   assertEquals(await psqlFromOutside(node, "user=shop", facts), "{sql,gz,s3cret}|177|C|en_US.utf8");
-  assertMatch(await node.logs(), PACKAGING.tunedToContainer);
+  assertMatch(
+    await node.logs(),
+    /code=tuning_started .* of memory[^]*=work_mem value=4MB reason="1\/8 of memory across 177 connections/,
+  );
   const statements = () => psqlFromOutside(node, "user=shop dbname=postgres", "select from pg_stat_statements");
   await untilInContainers([node], "pg_stat_statements is there", () => statements().then(() => true, () => null));
   await assertRejects(
@@ -126,19 +128,19 @@ async function refusesBadInput(): Promise<void> {
     assertMatch(stderr, message);
     assertEquals(code, 2);
   };
-  await refused(LOGIN, PACKAGING.needsVolume);
-  await refused([mount], PACKAGING.needsPassword);
-  await refused([mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"], PACKAGING.passwordSetTwice);
-  await refused([mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"], PACKAGING.needsSecret);
+  await refused(LOGIN, /is not on a volume.*\n +volumes: /);
+  await refused([mount], /password is required.*\n +POSTGRES_PASSWORD: /);
+  await refused([mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"], /Both POSTGRES_PASSWORD and/);
+  await refused([mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"], /shared secret.*\n +PGRAFT_SECRET: /);
   await refused([mount, ...LOGIN, "--read-only", "--read-only-tmpfs=false"], /\n +tmpfs: /);
   assertEquals(await inVolume([mount], `cd ${HOME}/data; ls; echo 16 > PG_VERSION; chmod 700 .`), "");
-  await refused([mount, ...LOGIN], PACKAGING.wrongImageVersion);
-  await refused([mount, ...LOGIN, "--user=4711"], PACKAGING.volumeUnwritable);
+  await refused([mount, ...LOGIN], /PostgreSQL 16, but this image provides PostgreSQL 17.*\n +image: pgraft:16/);
+  await refused([mount, ...LOGIN, "--user=4711"], /cannot write.*\n +user: "999:999"/);
   await inVolume([mount], `cd ${HOME}/data; echo 17 > PG_VERSION; touch postmaster.pid`);
-  await refused([mount, ...LOGIN], PACKAGING.uncleanVolume);
+  await refused([mount, ...LOGIN], /is still running or was not shut down cleanly/);
   assertEquals(await inVolume([mount], `ls ${HOME}/data`), "PG_VERSION\npostmaster.pid");
   await inVolume([mount], `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`);
-  await refused([mount, ...LOGIN], PACKAGING.needsAutoTls);
+  await refused([mount, ...LOGIN], /enables ssl.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "true"/);
 }
 
 async function adoptsFromElsewhere(): Promise<void> {

@@ -95,19 +95,19 @@ const DEBIAN_STEPS: Steps = {
   "a dry run shows the plan": async (site) => {
     assertMatch(
       await operate(site, docBlock("docs/start/migrate.md#check")),
-      ADOPT.patroniPlan,
+      /primary, data directory [^]*etcd3: [^]*can be adopted/,
     );
   },
   "a member that cannot be asked ends the attempt": async (site) => {
     await sh(site.machines[2], "systemctl stop ssh");
-    assertMatch(await operate(site, "pgraft adopt --yes", 1), ADOPT.patroniUnreachable);
+    assertMatch(await operate(site, "pgraft adopt --yes", 1), /Could not run pgraft[^]*Nothing was changed/);
     await sh(site.machines[2], "systemctl start ssh");
     await assertPatroniRuns(site);
   },
   "a member that is lost after the primary's shutdown leads back to Patroni": async (site) => {
     assertMatch(
       await adoptWithFault(site, "stopStandby", "exit 255", 1),
-      ADOPT.patroniUnreachableRolledBack,
+      /Could not run pgraft[^]*Patroni is managing the cluster as before/,
     );
     await assertPatroniRuns(site);
   },
@@ -115,7 +115,7 @@ const DEBIAN_STEPS: Steps = {
     const since = site.ledger.rows().length;
     assertMatch(
       await operate(site, `${docBlock("docs/start/migrate.md#adopt").trim()} --yes`),
-      ADOPT.beginsAtBarrier,
+      /from the moment that its primary first accepts writes/,
     );
     await assertPgraftRuns(site);
     const times = site.ledger.rows().slice(since).filter(({ outcome }) => outcome === "acknowledged").map(({ endMs }) =>
@@ -152,7 +152,7 @@ const PLAIN_STEPS: Steps = {
     }, { what: "Patroni has forgotten the member", ...SETTLE_LIMITS });
     assertMatch(
       await sh(primary, "! sudo -iu admin pgraft adopt --yes 2>&1"),
-      ADOPT.patroniMemberDown,
+      /member that is down[^]*Nothing was changed/,
     );
     await sh(former, "systemctl start patroni");
     await assertPatroniRuns(site);
@@ -160,12 +160,12 @@ const PLAIN_STEPS: Steps = {
   "a Raft port that the others cannot reach is found before anything changes": async (site) => {
     assertMatch(
       await operate(site, "pgraft adopt --yes --raft-listen 127.0.0.1:7400", 1),
-      ADOPT.portBlocked,
+      /open that port[^]*Nothing was changed/,
     );
   },
   "--undo goes back after the command was killed": async (site) => {
     await adoptWithFault(site, "stopStandby", "kill -KILL $PPID; exit", KILLED);
-    assertMatch(await operate(site, "pgraft adopt --finish", 1), ADOPT.notReached);
+    assertMatch(await operate(site, "pgraft adopt --finish", 1), /interrupted before its final step/);
     await operate(site, docBlock("docs/start/migrate.md#patroni-undo"));
     await assertPatroniRuns(site);
   },

@@ -5,7 +5,6 @@ import { containerTest } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { runTool } from "../kits/programs.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
-import { PACKAGING } from "../wording/patterns/packaging.ts";
 
 containerTest(
   "a rehearsed release has its packages, their checksums and an SBOM",
@@ -15,8 +14,8 @@ containerTest(
     const check = docBlock("docs/releasing.md#check", { "--check": `--check --out ${out.path}` });
     // Keeps the compiler from downloading its runtime.
     const said = await runInSourceTree(`export DENORT_BIN=/nonexistent\n${check}`);
-    assertMatch(said, PACKAGING.binaryNotBuilt);
-    assertEquals(said.includes(PACKAGING.replaceStandIns), "links" in manifest);
+    assertMatch(said, /The binary was NOT built/);
+    assertEquals(said.includes("Replace the stand-ins"), "links" in manifest);
 
     const verify = docBlock("docs/releasing.md#verify");
     const verified = await runTool(["sh", "-ec", verify], { cwd: out.path, env: { LC_ALL: "C" } });

@@ -197,7 +197,7 @@ async function followsRestore({ node, app }: Site): Promise<void> {
   await sh(node, "systemctl start pgraft");
   await retry(node, "pgraft ctl sql query -d app 'select 1'");
 
-  assertMatch(output, ROUTER.setUpAgainAfterRestore);
+  assertMatch(output, /Standalone routers .* pgraft ctl token router/);
   assertMatch(await refusal(app), ROUTER.unknownCa);
 
   await initRouter({ node, app }, docBlock("docs/runbooks/point-in-time-recovery.md#router-token"));

@@ -5,7 +5,6 @@ import type { S3Credentials } from "../../server/backup/storage/s3_credentials.t
 import { hasProgram } from "../kits/programs.ts";
 import { type S3Server, startS3Server } from "../kits/s3/mod.ts";
 import { assertStored, checkStoreContract, createSkippingClock, randomObject } from "../kits/server/store/mod.ts";
-import { REPOSITORY } from "../wording/patterns/repository.ts";
 
 type Changes = Partial<S3StoreOptions & S3Credentials>;
 
@@ -41,7 +40,7 @@ async function checkFaults(t: Deno.TestContext, server: S3Server): Promise<void>
   }
   await t.step("half an upload is no object", async () => {
     server.setFault("half upload");
-    await assertRejects(() => store.create("half", randomObject(500_000)), Error, REPOSITORY.connectionDropped);
+    await assertRejects(() => store.create("half", randomObject(500_000)), Error, "closed the connection");
     server.setFault("none");
     assertEquals(await store.read("half"), null);
   });
@@ -66,12 +65,12 @@ async function assertRefused(server: S3Server, changes: Changes, expected: RegEx
 
 async function checkBadInput(t: Deno.TestContext, server: S3Server): Promise<void> {
   const cases: [string, Changes, RegExp][] = [
-    ["a lack of rights", await server.credentialsFor(["s3:GetBucketLocation"]), REPOSITORY.permissionMissing],
-    ["a wrong access key", { accessKeyId: "nobody" }, REPOSITORY.wrongAccessKey],
-    ["a wrong secret", { secretAccessKey: "hunter2" }, REPOSITORY.wrongSecretKey],
-    ["a wrong token", { sessionToken: "old" }, REPOSITORY.wrongSessionToken],
+    ["a lack of rights", await server.credentialsFor(["s3:GetBucketLocation"]), /AccessDenied.*permission for s3:/],
+    ["a wrong access key", { accessKeyId: "nobody" }, /check aws_access_key_id/],
+    ["a wrong secret", { secretAccessKey: "hunter2" }, /check aws_secret_access_key/],
+    ["a wrong token", { sessionToken: "old" }, /session token is invalid/],
     ["a missing bucket", { bucket: "other" }, /does not exist/],
-    ["a wrong region", { region: "us-west-2" }, REPOSITORY.wrongRegion],
+    ["a wrong region", { region: "us-west-2" }, /set the region to eu-test-1/],
   ];
   for (const [what, changes, expected] of cases) {
     await t.step(`${what} is named`, () => assertRefused(server, changes, expected));
@@ -87,9 +86,9 @@ async function checkBadInput(t: Deno.TestContext, server: S3Server): Promise<voi
     };
     try {
       shiftClock(3 * 3_600_000);
-      await assertRefused(server, {}, REPOSITORY.clockAhead);
+      await assertRefused(server, {}, /about 3 h ahead of/);
       shiftClock(-40 * 60_000);
-      await assertRefused(server, {}, REPOSITORY.clockBehind);
+      await assertRefused(server, {}, /about 40 min behind/);
     } finally {
       globalThis.Date = RealDate;
     }

@@ -10,7 +10,6 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import type { ShutdownCheckpoint } from "../../pg/instance/host/control_file.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { ADOPT } from "../wording/patterns/adopt.ts";
 
 Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown checkpoint", () =>
   withKit(async (kit) => {
@@ -26,7 +25,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     await instance.stop("fast");
     const earlier = await instance.data.inspect();
     assert(earlier.kind === "present");
-    await refuses(earlier, ADOPT.standbyReplayedTooFar);
+    await refuses(earlier, "replayed WAL after");
 
     await instance.start();
     await writeRow(primary, 2);
@@ -40,14 +39,14 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
       "b has the checkpoint",
       async () => ((await instance.status.observe({ timeoutMs: LIMIT_MS })).replayLsn ?? 0) > end.checkpointLsn,
     );
-    await refuses(end, ADOPT.standbyInUse);
+    await refuses(end, "in use by process");
     await instance.stop("fast");
-    await refuses({ ...end, systemId: "1" }, ADOPT.standbyOfOtherDatabase);
+    await refuses({ ...end, systemId: "1" }, "system identifier differs");
     await refuses({ ...end, timeline: end.timeline + 1 }, "timeline");
-    await refuses({ ...end, checkpointLsn: end.checkpointLsn + 8 }, ADOPT.standbyCheckpointDiffers);
+    await refuses({ ...end, checkpointLsn: end.checkpointLsn + 8 }, "last checkpoint is at");
     const stray = join(dataDir, "pg_wal/00000009.history");
     await Deno.writeTextFile(stray, "1\t0/1000000\tpromoted\n");
-    await refuses(end, ADOPT.standbyKnowsLaterTimeline);
+    await refuses(end, "latest known timeline 9");
     await Deno.remove(stray);
 
     await instance.bootstrap.adoptStandby(end, { isDryRun: false });
@@ -55,5 +54,5 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     assertEquals(await readRows(standby), [1, 2]);
     await instance.promote({ timeoutMs: LIMIT_MS });
     await instance.stop("fast");
-    await refuses(end, ADOPT.notStandby);
+    await refuses(end, "not a standby");
   }));

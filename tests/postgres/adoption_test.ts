@@ -17,7 +17,6 @@ import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runSingleUserMode } from "../../pg/instance/single_user.ts";
 import { runCommand } from "../../pg/instance/host/subprocess.ts";
 import { runTool } from "../kits/programs.ts";
-import { ADOPT } from "../wording/patterns/adopt.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 
@@ -81,8 +80,8 @@ Deno.test(
       assertEquals(await listAdoptionProblems(made.options), []);
       assertEquals(await contentsOf(dataDir), before);
       await instance.bootstrap.adopt({ resumes: false });
-      assertMatch(made.log.join("\n"), ADOPT.publicSchemaWritable);
-      assertMatch(made.log.join("\n"), ADOPT.optionLikeDatabase);
+      assertMatch(made.log.join("\n"), /public_schema_writable \(database: postgres,/);
+      assertMatch(made.log.join("\n"), /public_schema_writable \(database: --work_mem=none,/);
       // As after a crash in the middle.
       await Deno.remove(join(dataDir, "standby.signal"));
       await startByHand(made);
@@ -109,10 +108,10 @@ Deno.test(
 
 Deno.test("a database that cannot be adopted is not touched, and the reason says what to do:", async (t) => {
   const cases: readonly (readonly [string, RegExp, (made: TestInstance) => Promise<unknown>])[] = [
-    ["a server that runs", ADOPT.stillRunning, startByHand],
+    ["a server that runs", /PostgreSQL is running in .* Shut it down cleanly/, startByHand],
     [
       "one that crashed",
-      ADOPT.uncleanShutdown,
+      /not shut down cleanly .*in production/,
       async (made) => {
         await startByHand(made);
         await made.instance.stop("immediate");
@@ -120,33 +119,33 @@ Deno.test("a database that cannot be adopted is not touched, and the reason says
     ],
     [
       "a standby",
-      ADOPT.hasStandbySignal,
+      /contains standby.signal.*promote it/,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "standby.signal"), ""),
     ],
-    ["a backup", ADOPT.hasBackupLabel, ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), "")],
+    ["a backup", /contains backup_label/, ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), "")],
     [
       "a recovery target",
-      ADOPT.recoveryTargetSet,
+      /recovery_target_name is set.*Remove the parameter/,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "recovery_target_name = 'x'\n"),
     ],
     [
       "a configuration that is wrong",
-      ADOPT.configUnreadable,
+      /postgresql.conf" could not be read: .*nonsense.*Correct the file/,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "port = 'nonsense'\n"),
     ],
     [
       "another data directory",
-      ADOPT.otherDataDirectory,
+      /sets data_directory to/,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "data_directory = '/nowhere'\n"),
     ],
     [
       "another version",
-      ADOPT.versionTooOld,
+      /was written by PostgreSQL 9\.6/,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "PG_VERSION"), "9.6\n"),
     ],
     [
       "a directory that is open to others",
-      ADOPT.permissionsTooOpen,
+      /accessible to other users\. Run chmod 0700/,
       ({ dataDir }) => chmod(dataDir, 0o755),
     ],
   ];
@@ -178,7 +177,7 @@ Deno.test("an adoption needs a superuser that may log in, and otherwise changes 
     const made = await foreign(kit, "a");
     const other = await kit.make("a", { superuser: "nobody_here" });
     const error = await assertRejects(() => other.instance.bootstrap.adopt({ resumes: false }), InstanceError);
-    assertMatch(error.message, ADOPT.superuserMissing);
+    assertMatch(error.message, /no superuser "nobody_here".*Set superuser/);
     assertEquals(await Deno.readTextFile(join(made.dataDir, "pg_hba.conf")), OWN_HBA);
     await made.instance.bootstrap.adopt({ resumes: false });
     await untilInstance("it is ready", () => pathExists(join(made.dataDir, "standby.signal")));

@@ -25,7 +25,10 @@ import { BackupFormatError, readPieces } from "../../pg/instance/clone/file_piec
 import { namesToCopy } from "../../pg/instance/clone/listing.ts";
 import type { SourceMessage } from "../../pg/instance/clone/protocol.ts";
 import { walSegmentName } from "../../pg/instance/wal/file_names.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
+
+const INVALID_IN_STREAM = "is not valid";
+const PATH_ESCAPES = "is not within the data directory";
+const UNEXPECTED_FRAME = "has an unexpected";
 
 async function streamsFrom(made: TestInstance, source: TestInstance): Promise<void> {
   await made.instance.files.render(following(source, "b"));
@@ -137,7 +140,7 @@ Deno.test("a standby that does not stream refuses to be a clone source", () =>
     await assertRejects(
       () => copy.instance.rejoin.clone(cloneFrom(source)),
       Error,
-      INSTANCE.sourceNotStreaming,
+      "nor a streaming standby",
     );
   }));
 
@@ -160,7 +163,7 @@ Deno.test("a clone fails if the session that started its backup has ended", () =
     });
     const error = await assertRejects(() => rejoin.clone(cloneFrom(source, terminating)), InstanceError);
 
-    assertMatch(error.message, INSTANCE.connectionClosed);
+    assertMatch(error.message, /PostgreSQL has closed the connection/);
     assertEquals(await data.inspect(), { kind: "empty" });
     assert(!await pathExists(join(data.staging, "global/pg_control")));
   }));
@@ -185,7 +188,7 @@ Deno.test("a clone whose source is promoted reports the new timeline, and not a 
     });
     const error = await assertRejects(() => rejoin.clone(cloneFrom(source, promoting)), InstanceError);
 
-    assertMatch(error.message, INSTANCE.sourceSwitchedTimelines);
+    assertMatch(error.message, /has switched timelines/);
   }));
 
 Deno.test("an interrupted clone leaves the former data, and files that no server can start from", () =>
@@ -195,7 +198,7 @@ Deno.test("an interrupted clone leaves the former data, and files that no server
     await rejoin.clone(cloneFrom(source));
     const before = await data.inspect();
     for (const link of [...[0, 1, 7, 9, 300].map(cutAt), ...(["blocks", "wal", "end"] as const).map(cutBefore)]) {
-      await assertRejects(() => rejoin.clone(cloneFrom(source, link)), Error, INSTANCE.cloneFailed);
+      await assertRejects(() => rejoin.clone(cloneFrom(source, link)), Error, "Cloning from the source failed");
       assertEquals(await data.inspect(), before);
       assert(!await pathExists(join(data.staging, "global/pg_control")));
     }
@@ -219,7 +222,7 @@ Deno.test("decodeDataFrames() reads frames out of bytes in any pieces, and refus
   await assertRejects(
     () => Array.fromAsync(decodeDataFrames(inPieces(64, bytes.length))),
     BackupFormatError,
-    INSTANCE.notBackupStream,
+    "Invalid frame size",
   );
 });
 
@@ -236,14 +239,14 @@ Deno.test("clone() refuses paths that lead out of the data directory, and invali
     const refusesPlan = (data: Uint8Array<ArrayBuffer>, why: string): Promise<unknown> =>
       assertRejects(() => rejoin.clone(cloneFrom(source, rewriting(({ header }) => ({ header, data })))), Error, why);
     for (const path of ["../x", "/etc/x", "a//b", "base/./1", "", "a\0b"]) {
-      await refusesPlan(planOf({}, [path, 0, 1]), INSTANCE.pathEscapes);
+      await refusesPlan(planOf({}, [path, 0, 1]), PATH_ESCAPES);
     }
     const layouts = [{ directories: ["../x"] }, { sparseFiles: [{ path: "../x" }] }, { tablespaces: [{ path: ".." }] }];
-    for (const layout of layouts) await refusesPlan(planOf(layout, ["a", 0, 1]), INSTANCE.pathEscapes);
+    for (const layout of layouts) await refusesPlan(planOf(layout, ["a", 0, 1]), PATH_ESCAPES);
     for (const tablespace of [{ path: "base", location: kit.root }, { path: "pg_tblspc/1", location: "relative" }]) {
-      await refusesPlan(planOf({ tablespaces: [tablespace] }, ["a", 0, 1]), INSTANCE.invalidInStream);
+      await refusesPlan(planOf({ tablespaces: [tablespace] }, ["a", 0, 1]), INVALID_IN_STREAM);
     }
-    for (const offset of [-1, 1, 1 << 30]) await refusesPlan(planOf({}, ["a", offset, 9]), INSTANCE.invalidInStream);
+    for (const offset of [-1, 1, 1 << 30]) await refusesPlan(planOf({}, ["a", offset, 9]), INVALID_IN_STREAM);
   }));
 
 Deno.test("clone() refuses frames of another cluster or version, and frames that do not match the plan", () =>
@@ -252,14 +255,14 @@ Deno.test("clone() refuses frames of another cluster or version, and frames that
     const { instance: { data, rejoin } } = await kit.make("b");
     const systemId = (await source.instance.data.control())?.systemId ?? null;
     const cases: readonly (readonly [SourceMessage["type"], Record<string, unknown>, string])[] = [
-      ["begin", { systemId: "1" }, INSTANCE.sourceOfOtherCluster],
-      ["begin", { major: 9 }, INSTANCE.majorVersionDiffers],
+      ["begin", { systemId: "1" }, "has system identifier 1, expected"],
+      ["begin", { major: 9 }, "Use the same major version"],
       ["begin", { type: "failed", why: "why not" }, "why not"],
-      ["blocks", { batch: 1 }, INSTANCE.unexpectedFrame],
-      ["blocks", { type: "end" }, INSTANCE.unexpectedFrame],
-      ["blocks", { ranges: [] }, INSTANCE.blocksMismatch],
-      ["wal", { name: "../PG_VERSION" }, INSTANCE.invalidInStream],
-      ["wal", { offset: -1 }, INSTANCE.invalidInStream],
+      ["blocks", { batch: 1 }, UNEXPECTED_FRAME],
+      ["blocks", { type: "end" }, UNEXPECTED_FRAME],
+      ["blocks", { ranges: [] }, "do not match the list of files"],
+      ["wal", { name: "../PG_VERSION" }, INVALID_IN_STREAM],
+      ["wal", { offset: -1 }, INVALID_IN_STREAM],
     ];
     for (const [type, changes, why] of cases) {
       const link = rewriting(({ header, data }) => ({

@@ -39,35 +39,37 @@ const says = (version: string): string => `echo "postgres (PostgreSQL) ${version
 Deno.test("findBinaries() refuses a version it does not know", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("13.9"), initdb: says("13.9") });
-    await refuses("bad_version", INSTANCE.unsupportedVersion, () => findBinaries(dir));
+    await refuses("bad_version", /13\.9.*14 to 19\. Install/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() refuses programs of two versions", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.8") });
-    await refuses("bad_version", INSTANCE.mixedVersions, () => findBinaries(dir));
+    await refuses("bad_version", /16\.9.*16\.8\. Install both/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() ignores dangling links and other versions", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.9") });
     assertEquals((await findBinaries(dir, 16)).version, "16.9");
-    await refuses("no_binaries", INSTANCE.versionNotInstalled, () => findBinaries(dir, 17));
+    await refuses("no_binaries", /No postgres and initdb binaries of version 17 .*Install PostgreSQL 17/, () =>
+      findBinaries(dir, 17));
     await Deno.remove(`${dir}/postgres`);
     await Deno.symlink("/nowhere/postgres", `${dir}/postgres`);
-    await refuses("no_binaries", INSTANCE.notInstalled, () => findBinaries(dir));
+    await refuses("no_binaries", /Install PostgreSQL/, () =>
+      findBinaries(dir));
   }));
 
 Deno.test("findBinaries() refuses a directory without PostgreSQL", () =>
-  refuses("no_binaries", INSTANCE.wrongBinDir, () => findBinaries("/etc")));
+  refuses("no_binaries", /"\/etc"\. Install.*bin_dir/, () => findBinaries("/etc")));
 
 Deno.test("initialize() and start() refuse a directory with something else in it", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
     await Deno.mkdir(dataDir);
-    await refuses("unreadable_data", INSTANCE.emptyDataDirectory, () => instance.start());
+    await refuses("unreadable_data", /is empty: initialize or clone/, () => instance.start());
     await Deno.writeTextFile(`${dataDir}/letter.txt`, "dear");
-    const words = INSTANCE.foreignFiles;
+    const words = /is not a PostgreSQL data directory\. Choose an empty/;
     await refuses("foreign_data", words, () => instance.bootstrap.initialize());
     await refuses("unreadable_data", words, () => instance.start());
     assertEquals(await Deno.readTextFile(`${dataDir}/letter.txt`), "dear");
@@ -80,19 +82,20 @@ Deno.test("inspect() says why data cannot be used", () =>
       const state = await instance.data.inspect();
       return state.kind === "unusable" ? state.reason : state.kind;
     };
-    await refuses("foreign_data", INSTANCE.alreadyInitialized, () => instance.bootstrap.initialize());
+    await refuses("foreign_data", /already contains a database \(system identifier \d+\)\. Adopt/, () =>
+      instance.bootstrap.initialize());
     const control = await Deno.readFile(`${dataDir}/global/pg_control`);
     await Deno.writeFile(`${dataDir}/global/pg_control`, control.with(40, 77));
-    assert(INSTANCE.controlFileCorrupt.test(await why()), await why());
+    assert(/pg_control.*checksum mismatch\. Clone/.test(await why()), await why());
     await Deno.truncate(`${dataDir}/global/pg_control`, 0);
-    assert(INSTANCE.controlFileEmpty.test(await why()), await why());
+    assert(/too short \(0 bytes\)\. Clone/.test(await why()), await why());
     await Deno.remove(`${dataDir}/global/pg_control`);
-    assert(INSTANCE.controlFileMissing.test(await why()), await why());
+    assert(/global\/pg_control is missing/.test(await why()), await why());
     await Deno.writeTextFile(`${dataDir}/PG_VERSION`, "13\n");
-    assert(INSTANCE.dataVersionTooOld.test(await why()), await why());
+    assert(/written by PostgreSQL 13.*pg_upgrade/.test(await why()), await why());
     await Deno.remove(dataDir, { recursive: true });
     await Deno.writeTextFile(dataDir, "a file");
-    assert(INSTANCE.notDirectory.test(await why()), await why());
+    assert(/cannot be read: not a directory/.test(await why()), await why());
   }));
 
 Deno.test("start() says that the port is taken, and leaves nothing running", () =>
@@ -108,7 +111,7 @@ Deno.test("start() says that the port is taken, and leaves nothing running", () 
 Deno.test("start() reports PostgreSQL's error for a wrong parameter", () =>
   withKit(async (kit) => {
     const { instance } = await kit.initialized("a", { parameters: new Map([["shared_buffers", "much"]]) });
-    await refuses("start_failed", INSTANCE.startFailedWithLog, () => instance.start());
+    await refuses("start_failed", /server\.log" ends with: .*shared_buffers/, () => instance.start());
   }));
 
 Deno.test("start() leaves out a parameter that PostgreSQL does not know, and says so once", () =>
@@ -125,14 +128,15 @@ Deno.test("start() leaves out a parameter that PostgreSQL does not know, and say
     const rows = await instance.query<{ work_mem: string }>("show work_mem");
     assertEquals(rows, [{ work_mem: "5MB" }]);
     assertEquals(log.filter((line) => line.includes("max_conections")), [
-      INSTANCE.unknownParameter,
+      "warning: unknown_parameter_ignored (parameter: max_conections, " +
+      "hint: Correct it in [postgresql.parameters], or with pgraft ctl config set.)",
     ]);
   }));
 
 Deno.test("start() refuses to start twice", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
-    await refuses("already_running", INSTANCE.alreadyRunning, () => instance.start());
+    await refuses("already_running", /as process \d+: stop that server first/, () => instance.start());
   }));
 
 Deno.test("reload() says that a pg_hba rule can't be read any more, and the former rules stay", () =>
@@ -159,7 +163,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
     const dir = await programs(kit, { initdb: 'echo "could not write: No space left on device" >&2; exit 1' });
     const binaries = { ...await findBinaries(null), dir };
     const { instance } = await kit.make("a", { binaries });
-    await refuses("disk_full", INSTANCE.diskFull, () => instance.bootstrap.initialize());
+    await refuses("disk_full", /no space left on device.*Free disk space/, () => instance.bootstrap.initialize());
     const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
     assertEquals(names.toSorted(), ["a.run", "bin"]);
   }));
@@ -167,7 +171,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
 Deno.test("initialize() that fails at the role says why, without the password", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { replicationUser: "pg_mine" });
-    await refuses("command_failed", INSTANCE.reservedRole, () => instance.bootstrap.initialize());
+    await refuses("command_failed", /role "pg_mine" failed.*reserved/, () => instance.bootstrap.initialize());
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
@@ -187,19 +191,23 @@ Deno.test("clone() refuses a source of another cluster, a running server and an 
     const a = await kit.primary("a");
     const b = await kit.make("b");
     const options = cloneFrom(a);
-    await refuses("not_stopped", INSTANCE.cloneWhileRunning, () => a.instance.rejoin.clone(options));
+    await refuses("not_stopped", /Stop it before the clone/, () => a.instance.rejoin.clone(options));
     await refuses(
       "foreign_data",
-      INSTANCE.wrongSystemId,
+      /expected 42\. Check the address/,
       () => b.instance.rejoin.clone({ ...options, systemId: "42" }),
     );
     await refuses(
       "aborted",
-      INSTANCE.aborted,
+      /was aborted/,
       () => b.instance.rejoin.clone({ ...options, signal: AbortSignal.abort() }),
     );
     assertEquals(await b.instance.data.inspect(), { kind: "empty" });
-    await refuses("bad_setting", INSTANCE.timelineTooLow, () => a.instance.wal.createFillerHistory(2));
+    await refuses(
+      "bad_setting",
+      /Cannot switch to timeline.*must be higher/,
+      () => a.instance.wal.createFillerHistory(2),
+    );
   }));
 
 Deno.test("a data directory that could not be replaced is refused, and an unreadable one is unusable", () =>
@@ -207,7 +215,7 @@ Deno.test("a data directory that could not be replaced is refused, and an unread
     const parent = `${kit.root}/shut`;
     await Deno.mkdir(parent, { mode: 0o500 });
     const make = (): Promise<TestInstance> => kit.make("a", { dataDir: `${parent}/a` });
-    await refuses("bad_directory", INSTANCE.parentUnwritable, make);
+    await refuses("bad_directory", /cannot create directories in ".*\/shut"\. Run chown/, make);
     await Deno.chmod(parent, 0o700);
     const { instance } = await make();
     assertEquals(await instance.data.inspect(), { kind: "empty" });
@@ -230,7 +238,8 @@ Deno.test("a socket directory in /tmp that another user has created is not used"
     await Deno.mkdir(target, { mode: 0o755 });
     await Deno.symlink(target, trap);
     kit.defer(() => Deno.remove(trap));
-    const refused = (): Promise<void> => refuses("bad_directory", INSTANCE.wrongOwner, () => kit.make("a", { runDir }));
+    const refused = (): Promise<void> =>
+      refuses("bad_directory", /owned by or accessible to another user/, () => kit.make("a", { runDir }));
     await refused();
     assertEquals(((await Deno.stat(target)).mode ?? 0) & 0o777, 0o755);
     await Deno.remove(trap);

@@ -2,7 +2,6 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 
@@ -58,7 +57,7 @@ Deno.test("a file that is not PostgreSQL's own to write is left as it is", () =>
     await append(a, "postgresql.conf", [`include '${path}'`]);
     const error = await assertRejects(() => a.instance.reload(LIMIT), InstanceError);
     assertEquals(error.code, "bad_setting");
-    assertMatch(error.message, INSTANCE.invalidIncludedLine);
+    assertMatch(error.message, /line 1 of ".*others\.conf".*Correct the file$/);
     assertEquals(await Deno.readTextFile(path), "root:x:0\n");
     await Deno.chmod(directory, 0o700);
   }));

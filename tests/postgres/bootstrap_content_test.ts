@@ -13,7 +13,6 @@ import {
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 
@@ -87,9 +86,9 @@ Deno.test(
         const [text, words] of [
           [
             "create table a (id int);\nselect * from nowhere;",
-            INSTANCE.scriptFailed,
+            /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\)\. Fix the script/,
           ],
-          ["copy pg_class from stdin", INSTANCE.scriptCopiesFromStdin],
+          ["copy pg_class from stdin", /"\/setup.sql" failed: COPY FROM STDIN is not supported/],
         ] as const
       ) {
         const error = await assertRejects(
@@ -112,7 +111,7 @@ Deno.test(
           }),
         InstanceError,
       );
-      assertMatch(taken.message, INSTANCE.firstUserExists);
+      assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
       await made.instance.bootstrap.initialize({ firstContent: content });
       assertEquals((await made.instance.data.inspect()).kind, "present");
     }),

@@ -52,7 +52,8 @@ import {
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { runTool, tryTool } from "../kits/programs.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
+
+const invalidCompressionMessage = (path: string): string => `compressed data received for "${path}`;
 
 const MB = 1024 * 1024;
 /** A file of a relation's main fork. Changes to the other forks are not all logged. */
@@ -414,8 +415,8 @@ for (const [what, invalidate] of Object.entries(INVALID_DATA)) {
       const blocksError = await assertRejects(() => clone(target, source, rewriting(inTable)), InstanceError);
       const walError = await assertRejects(() => clone(target, source, rewriting(inWal)), InstanceError);
 
-      assertStringIncludes(blocksError.message, INSTANCE.invalidCompression(table));
-      assertStringIncludes(walError.message, INSTANCE.invalidCompression("pg_wal/"));
+      assertStringIncludes(blocksError.message, invalidCompressionMessage(table));
+      assertStringIncludes(walError.message, invalidCompressionMessage("pg_wal/"));
       assertEquals(await target.instance.data.inspect(), { kind: "empty" });
       await clone(target, source);
       await assertSameFiles(target, source);

@@ -3,7 +3,8 @@ import { parseLsn, present } from "../../base/mod.ts";
 import { PROGRAMS, withKit } from "../kits/pg/instance/instance_kit.ts";
 import { readControl } from "../../pg/instance/host/control_file.ts";
 import { findDamagedDatabase } from "../../pg/instance/wal/database_copies.ts";
-import { BACKUP } from "../wording/patterns/backup.ts";
+
+const USED_TEMPLATE_CHANGED = /used as a template, and then changed or dropped/;
 
 const TIMEOUT_MS = 60_000;
 const STRATEGY = PROGRAMS.major < 15 ? "" : "strategy file_copy";
@@ -11,10 +12,10 @@ const STRATEGY = PROGRAMS.major < 15 ? "" : "strategy file_copy";
 /** What happens after the database `model` was copied: where, what, and the damage. The last drops it. */
 const CASES: readonly (readonly [string, string, RegExp | null])[] = [
   ["postgres", "create table public.other as select 1", null],
-  ["model", "insert into public.empty values (1)", BACKUP.usedTemplateChanged],
-  ["model", "set local wal_compression = off; delete from public.filled where id = 1", BACKUP.usedTemplateChanged],
-  ["model", "set local wal_compression = on; delete from public.filled where id = 2", BACKUP.usedTemplateChanged],
-  ["postgres", "drop database model", BACKUP.usedTemplateChanged],
+  ["model", "insert into public.empty values (1)", USED_TEMPLATE_CHANGED],
+  ["model", "set local wal_compression = off; delete from public.filled where id = 1", USED_TEMPLATE_CHANGED],
+  ["model", "set local wal_compression = on; delete from public.filled where id = 2", USED_TEMPLATE_CHANGED],
+  ["postgres", "drop database model", USED_TEMPLATE_CHANGED],
 ];
 
 Deno.test("the WAL tells whether the template of a database was changed after its files were copied", () =>

@@ -4,7 +4,6 @@ import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
 import { rulesToOpen, type UserRules } from "../../pg/instance/config/user_rules.ts";
 import { withoutPasswords } from "../../pg/instance/config/hba.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
 import { SETTINGS } from "../wording/patterns/settings.ts";
 
 const GOOD: NamedHbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
@@ -67,7 +66,11 @@ Deno.test("an error about a rule shows no password that it contains", () => {
 Deno.test("no database is made to which nobody could log in", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
-    await assertRejects(() => instance.bootstrap.initialize(), Error, INSTANCE.invalidHbaRule);
+    await assertRejects(
+      () => instance.bootstrap.initialize(),
+      Error,
+      "not created because no client could log in. Correct the rule",
+    );
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
@@ -91,7 +94,7 @@ Deno.test("checkPostgresConfig() names each parameter and rule that PostgreSQL r
       parameters: new Map(),
       hbaRules: [{ name: "two", rule: lines[2] ?? "" }],
     });
-    assertMatch(two?.why ?? "", INSTANCE.multilineRule);
+    assertMatch(two?.why ?? "", /more than one line/);
   }));
 
 Deno.test("a map goes into pg_ident.conf of an open server, unless PostgreSQL would refuse that file", () =>
@@ -102,7 +105,7 @@ Deno.test("a map goes into pg_ident.conf of an open server, unless PostgreSQL wo
       return fault?.why ?? await Deno.readTextFile(`${dataDir}/pgraft_ident.conf`);
     };
     assertMatch(await mapped("map staff /^(.*)@shop$ \\1"), /^staff \/\^\(\.\*\)@shop\$ \\1$/m);
-    assertMatch(await mapped("map staff alice"), INSTANCE.invalidIdentMap);
+    assertMatch(await mapped("map staff alice"), /"staff" is invalid: expected map NAME/);
     assertMatch(await mapped("map staff /( app"), /invalid regular expression/);
     assertEquals((await Deno.readTextFile(`${dataDir}/pgraft_hba.conf`)).includes("staff"), false);
   }));

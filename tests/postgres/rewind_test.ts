@@ -17,7 +17,6 @@ import {
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { segmentOf, segmentOfName } from "../../pg/instance/wal/file_names.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 
@@ -188,7 +187,7 @@ testRewind("a killed rewind leaves a marker, and a clone repairs it (R29)", () =
     abort.abort();
     assertEquals((await running).kind, "failed");
     const state = await old.instance.data.inspect();
-    assert(state.kind === "unusable" && INSTANCE.rewindUnfinished.test(state.reason));
+    assert(state.kind === "unusable" && /did not finish/.test(state.reason));
     await old.instance.rejoin.clone(cloneFrom(next));
     await follow(pair);
     assertEquals(await readRows(old), [1, 2]);
@@ -273,7 +272,7 @@ testRewind(
       const options = { source: sourceOf(next), ...LOGIN, timeoutMs: LIMIT_MS, latestForkLsn: switchLsn - 1 };
       assertEquals(await old.instance.rejoin.rewind({ ...options, reason: { kind: "scratch" } }), {
         kind: "failed",
-        why: INSTANCE.forkFoundTooLate,
+        why: "pg_rewind reported a later point of divergence than expected",
       });
       await assertRewinds(pair);
       assertEquals(await old.instance.wal.timelineAt(switchLsn + 1), 6);

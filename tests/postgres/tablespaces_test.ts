@@ -24,6 +24,8 @@ import { tablespaceLocations } from "../../pg/instance/host/tablespaces.ts";
 import { runTool } from "../kits/programs.ts";
 import { INSTANCE } from "../wording/patterns/instance.ts";
 
+const TABLESPACE_CREATED = /A tablespace was created/;
+
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
   const source = await kit.primary("a");
@@ -121,7 +123,7 @@ Deno.test({
         source: { host: "127.0.0.1", port: copy.port },
         timeoutMs: 60_000,
       });
-      assertMatch(rewound.kind === "failed" ? rewound.why : "", INSTANCE.tablespaceHasOtherFiles);
+      assertMatch(rewound.kind === "failed" ? rewound.why : "", /would delete unrelated files in .*space$/);
     }),
 });
 
@@ -229,7 +231,7 @@ Deno.test(
       await assertRejects(
         () => copy.instance.rejoin.clone(cloneFrom(source, withMove)),
         Error,
-        INSTANCE.tablespaceClash,
+        "another tablespace",
       );
       await copy.instance.rejoin.clone(cloneFrom(source));
       await streams(copy, source);
@@ -326,7 +328,7 @@ Deno.test("a clone fails if its WAL creates a tablespace, and the next attempt s
     });
     const error = await assertRejects(() => rejoin.clone(cloneFrom(source, creatingTablespace)), InstanceError);
 
-    assertMatch(error.message, INSTANCE.tablespaceCreated);
+    assertMatch(error.message, TABLESPACE_CREATED);
     assertEquals(await data.inspect(), { kind: "empty" });
     await rejoin.clone(cloneFrom(source));
     assertEquals((await tablespaceLocations(data.path)).length, 1);
@@ -344,7 +346,7 @@ Deno.test("a clone from a standby fails if a tablespace was created since that s
     await untilInstance("the standby has the tablespace", () => hasReplayedAll(source, primary));
     const error = await assertRejects(() => rejoin.clone(firstCloneFrom(source)), InstanceError);
 
-    assertMatch(error.message, INSTANCE.tablespaceCreated);
+    assertMatch(error.message, TABLESPACE_CREATED);
     assertEquals(await data.inspect(), { kind: "empty" });
     await rejoin.clone(cloneFrom(primary));
   }));

@@ -20,7 +20,11 @@ import {
 import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runTool } from "../kits/programs.ts";
-import { TLS } from "../wording/patterns/tls.ts";
+
+const postgresKeyMismatchMessage = (key: string, certificate: string): string =>
+  "error: certificate_reload_failed (reason: " +
+  `tls_key in [postgresql] (${key}) does not match the certificate in ${certificate}. ` +
+  "Specify a matching key and certificate)";
 
 interface Certificates {
   readonly cert: string;
@@ -166,8 +170,8 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     await Deno.copyFile(half.cert, tls.cert);
     await a.instance.keepClosed();
     await a.instance.keepClosed();
-    assertEquals(a.log.filter((line) => TLS.previousFilesKept.test(line)), [
-      TLS.postgresKeyMismatch(tls.key, tls.cert),
+    assertEquals(a.log.filter((line) => /certificate_reload_failed/.test(line)), [
+      postgresKeyMismatchMessage(tls.key, tls.cert),
     ]);
     await a.instance.stop("fast");
     await a.instance.start();
@@ -180,9 +184,9 @@ Deno.test("a certificate that cannot be used is refused with its setting", () =>
     const tls = await certificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
     const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
-    assertMatch(error.message, TLS.postgresCaNotPem);
+    assertMatch(error.message, /^tls_ca in \[postgresql\].*not a PEM file\. Correct/);
     await Deno.remove(tls.ca);
     const missing = await assertRejects(() => kit.make("a", { tls }), InstanceError);
-    assertMatch(missing.message, TLS.postgresCaMissing);
+    assertMatch(missing.message, /^tls_ca in .*No such file.*Correct/);
     await Deno.writeTextFile(tls.ca, "-----BEGIN CERTIFICATE-----\n");
   }));

@@ -2,7 +2,6 @@ import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { LIMIT_MS, STANDALONE, type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
 
 /** As many places as PostgreSQL has by itself, and some. */
 const LOGINS = 105;
@@ -37,7 +36,7 @@ Deno.test("the agent can log in while unauthenticated clients hold all connectio
     const own = await instance.open({ timeoutMs: LIMIT_MS });
     assert(own.pid > 0);
     await own.end();
-    assertMatch(made.log.join("\n"), INSTANCE.unauthenticatedTerminated);
+    assertMatch(made.log.join("\n"), /connection_slots_exhausted/);
   });
 });
 

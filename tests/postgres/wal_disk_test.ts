@@ -14,7 +14,8 @@ import {
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createInstance } from "../../pg/instance/instance.ts";
-import { INSTANCE } from "../wording/patterns/instance.ts";
+
+const WAL_DIRECTORY_SHARED = /wal_directory_orphaned/;
 
 /** The runner may have put TMPDIR in /dev/shm, which these tests use as the WAL disk. */
 function withKitOnDisk(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
@@ -64,10 +65,10 @@ Deno.test(
       await data.removeData({ kind: "scratch" });
       assertEquals(await listNames(walDir), names(second));
       await data.dropOld({ kind: "scratch" });
-      assert(!INSTANCE.walDirectoryShared.test(copy.log.join()));
+      assert(!WAL_DIRECTORY_SHARED.test(copy.log.join()));
       await removeIfExists(`${data.path}.aside`);
       await data.dropOld({ kind: "scratch" });
-      assertMatch(copy.log.join(), INSTANCE.walDirectoryShared);
+      assertMatch(copy.log.join(), WAL_DIRECTORY_SHARED);
       assertEquals(await listNames(walDir), names(second));
     }),
 );

@@ -1,9 +1,10 @@
 /**
- * The one place where tests depend on pgraft's wording. Other assertions use codes and JSON.
+ * What tests share of pgraft's wording. Where they can, assertions use codes and JSON instead.
  *
  * - `snapshots/` has the exact texts that unit tests produce. After changing a message, run
  *   `deno task test --quick --update-snapshots` and review the diff.
- * - `patterns/` names the messages and log events that other tests must recognize.
+ * - `patterns/` names the messages and log events that several test files must recognize. A pattern that serves one
+ *   file stays in that file.
  *
  * @module
  */

@@ -3,7 +3,6 @@ import { BACKUPS_RESPONSE } from "../../../server/backup/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -11,7 +10,7 @@ Deno.test("only the first line of backup list says whether the backups can be re
   const text = "Backups may not be restorable: a test restore has failed";
   const backups = sampleOf(BACKUPS_RESPONSE, { health: { text }, archive: { restorable_from_ms: 1000 } });
   const { out } = await ctl(["backup", "list"], fakeRoutes({ "GET /v1/backups": backups, "GET /v1/nodes": {} }));
-  assertEquals(out.split("\n").filter((line) => COMMAND_LINE.mentionsRestorability.test(line)), [text]);
+  assertEquals(out.split("\n").filter((line) => /restorable|be restored/.test(line)), [text]);
   await assertWording(t, out);
 });
 

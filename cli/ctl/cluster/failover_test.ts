@@ -13,6 +13,9 @@ import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 
+const optionDefaultMessage = (value: string): string => `default ${value}`;
+const MENTIONS_DATA_LOSS = /may be lost/;
+
 const assertWording = wordingOf(import.meta.url);
 
 const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
@@ -114,13 +117,13 @@ for (const [typed, want, changes] of answersOf) {
     assertEquals(seen.filter(({ method }) => method === "POST").length, changes);
     await assertWording(t, err);
     assertStringIncludes(err, "node 2 can't: its agent is gone");
-    assertNotMatch(err, COMMAND_LINE.mentionsDataLoss);
+    assertNotMatch(err, MENTIONS_DATA_LOSS);
   });
 }
 
 Deno.test("failover --allow-data-loss shows the rules before it asks", async (t) => {
   const { err } = await ctl(["failover", "--allow-data-loss"], NODE, { typed: "no\n" });
-  assertMatch(err, COMMAND_LINE.mentionsDataLoss);
+  assertMatch(err, MENTIONS_DATA_LOSS);
   assertStringIncludes(err, "The archive has more");
   assertStringIncludes(err, "  node 1 needs 1 of 2, 3 (epoch 3)");
   await assertWording(t, err);
@@ -210,7 +213,7 @@ Deno.test("help of switchover and failover shows one timeout, longer than a node
   for (const [verb, timeout] of Object.entries({ switchover: "5min", failover: "75s" })) {
     const { out } = await runMain(["ctl", verb, "--help"]);
     assertEquals(out.match(/--timeout TIME/g)?.length, 1);
-    assertStringIncludes(out, COMMAND_LINE.optionDefault(timeout));
+    assertStringIncludes(out, optionDefaultMessage(timeout));
   }
 });
 

@@ -2,7 +2,11 @@ import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/as
 import { runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+
+/** Captures the version. */
+const EXTENSION_FILES_VERSION = /are at version (\S+)$/m;
+const extensionFilesNotWrittenMessage = (directory: string): string =>
+  `Could not write the extension files to ${directory}: `;
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -50,7 +54,7 @@ Deno.test("ctl sql functions files puts them in place, over older ones and under
     const put = async (): Promise<string> => {
       const { code, out } = await runMain([...["ctl", "sql", "functions", "files", directory]]);
       assertEquals(code, 0);
-      return COMMAND_LINE.extensionFilesVersion.exec(out)?.[1] ?? "";
+      return EXTENSION_FILES_VERSION.exec(out)?.[1] ?? "";
     };
     await Deno.writeTextFile(control, "default_version = '0.9'\n");
     const version = await put();
@@ -61,7 +65,7 @@ Deno.test("ctl sql functions files puts them in place, over older ones and under
     assertEquals(await Deno.readTextFile(control), "default_version = '99.0'\n");
     const { code, err } = await runMain([...["ctl", "sql", "functions", "files", `${directory}/none`]]);
     assertEquals(code, 1);
-    assertStringIncludes(err, COMMAND_LINE.extensionFilesNotWritten(`${directory}/none`));
+    assertStringIncludes(err, extensionFilesNotWrittenMessage(`${directory}/none`));
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
@@ -82,7 +86,7 @@ Deno.test({
       await Deno.chown(directory, 65_534, null);
       const { code, err } = await runMain(["ctl", "sql", "functions", "files", directory]);
       assertEquals(code, 1);
-      assertMatch(err, COMMAND_LINE.directoryWritableByOthers);
+      assertMatch(err, /users other than root can change/);
       assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
     } finally {
       await Deno.remove(directory, { recursive: true });

@@ -1,7 +1,9 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { clockOfRequests, fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
-import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+
+const entryNotAppliedMessage = (index: number, timeout: string): string =>
+  `Entry ${index} was not applied within ${timeout}`;
 
 /** A log with some entries, where the wait for the next one answers as told. */
 function logOf(count: number, onWait: (index: number) => Response): FakeResponder {
@@ -64,5 +66,5 @@ Deno.test("log wait asks again until --timeout, and exits 4", async () => {
   const { code, err } = await ctl(["raft", "log", "wait", "9", "--timeout", "50s"], respond, { clock });
 
   assertEquals([code, requests], [4, 2]);
-  assertStringIncludes(err, COMMAND_LINE.entryNotApplied(9, "50s"));
+  assertStringIncludes(err, entryNotAppliedMessage(9, "50s"));
 });

@@ -25,7 +25,8 @@ import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { FormatReader } from "../../../tests/kits/pg/archive/format_reader.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
+
+const unreadableArchiveMessage = (object: string): RegExp => new RegExp(`${object} is corrupted|catalog/1 is missing`);
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -148,7 +149,7 @@ function maskSample({ root }: Sample, output: string): string {
   return output
     .replaceAll(root, "ROOT")
     .replaceAll(/(?<![\w/-])[0-9a-f]{16}\b/g, "KEY")
-    .replaceAll(COMMAND_LINE.unpackingLines, "");
+    .replaceAll(/^Unpacking, .*\n/gm, "");
 }
 
 async function flipBit(path: string): Promise<void> {
@@ -236,7 +237,7 @@ Deno.test("archive list shows backups and times, also beside an archive that can
   const both = await sample.run("list --json");
   const [good, bad] = JSON.parse(both.out).archives;
   assertEquals([both.code, good.backups[1].parent, good.wal[0].end_lsn, bad.is_readable], [1, "0", "0/4000A0", false]);
-  assertMatch(bad.problems[0], COMMAND_LINE.unreadableArchive("archives/2028.1"));
+  assertMatch(bad.problems[0], unreadableArchiveMessage("archives/2028.1"));
 });
 
 Deno.test("archive export refuses bad input, and leaves nothing of a damaged backup", async (t) => {

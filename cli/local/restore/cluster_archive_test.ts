@@ -1,5 +1,4 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { ARCHIVE } from "../../../tests/wording/patterns/archive.ts";
 import type { CtlClient } from "../../ctl/client.ts";
 import { CommandFailure, EXIT } from "../../framework/failure.ts";
 import { waitForUpload } from "./cluster_archive.ts";
@@ -19,7 +18,7 @@ async function outputOfWait(call: () => Promise<unknown>): Promise<string> {
 
 Deno.test("a restore warns about unarchived commits if the local node does not respond", async () => {
   const output = await outputOfWait(() => Promise.reject(new CommandFailure("No response", EXIT.failure)));
-  assertMatch(output, ARCHIVE.progressUnknown);
+  assertMatch(output, /^Warning: Could not check WAL archiving/);
 });
 
 Deno.test("a restore does not warn if the node has archived the recovery target", async () => {

@@ -1,7 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
-import { RESTORE } from "../../../tests/wording/patterns/restore.ts";
 import {
   backupKeys,
   type BaseBackup,
@@ -113,7 +112,7 @@ Deno.test("an unpacking goes on where it stopped, and only with its own files", 
   await t.step("a file that was removed meanwhile is noticed", async () => {
     const dataDir = await stopAt(backupKeys("2").part(1));
     await Deno.remove(join(dataDir, "base/a"));
-    await assertRejects(() => unpack(dataDir), Error, RESTORE.changedSinceInterruption);
+    await assertRejects(() => unpack(dataDir), Error, "was modified after the restore was interrupted");
     assertEquals(await countUnpacked(plan, dataDir), 0);
   });
 });

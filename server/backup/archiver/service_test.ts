@@ -3,7 +3,6 @@ import { pollUntil, systemClock } from "../../../base/mod.ts";
 import { type CommandProgress, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import { ARCHIVE } from "../../../tests/wording/patterns/archive.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
 import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { ARCHIVE as ARCHIVE_PART, BackupMember } from "../member.ts";
@@ -59,5 +58,5 @@ Deno.test("the timeout of the final upload names both reading and uploading", as
   const clock = manualClock();
   const waiting = awaitFinalUpload(new Promise(() => {}), clock);
   clock.pass(5000);
-  await assertRejects(() => waiting, Error, ARCHIVE.lastWalTimedOut);
+  await assertRejects(() => waiting, Error, "reading and uploading the WAL took more than");
 });

@@ -61,9 +61,9 @@ Deno.test("a changed, cut, lengthened or renamed object is refused", async () =>
     const damaged = [...good].flatMap((byte, at) => [good.with(at, byte ^ 0xff), good.slice(0, at)]);
     for (const bytes of [...damaged, good.map(() => 0), good.with(0, (good[0] ?? 0) ^ 1), Uint8Array.of(...good, 0)]) {
       const error = await assertRejects(() => withEncoding(oneObject(bytes), encoding).read("a"));
-      assertMatch(messageOf(error), REPOSITORY.objectAForged);
+      assertMatch(messageOf(error), /^The object a .*forged/);
     }
-    await assertRejects(() => withEncoding(raw, encoding).read("b"), Error, REPOSITORY.objectBDamaged);
+    await assertRejects(() => withEncoding(raw, encoding).read("b"), Error, "b is corrupted");
   }
 });
 
@@ -72,13 +72,13 @@ Deno.test("only the key in use proves an object, unless an operator waives that"
   const none = { oldKeys: false, unverified: false };
   const [oldKeys, unverified] = [{ ...none, oldKeys: true }, { ...none, unverified: true }];
   const cases: [string, boolean, ObjectEncoding, RegExp][] = [
-    ["a", false, encodingOf({ keys: [other] }), REPOSITORY.unknownKeyWithHint],
-    ["a", false, encodingOf({ keys: [], waivers: none }), REPOSITORY.needsUnverifiedFlag],
+    ["a", false, encodingOf({ keys: [other] }), /unknown key.*who has write access to the repository$/],
+    ["a", false, encodingOf({ keys: [], waivers: none }), /may be forged.*add --unverified/],
     ["a", false, encodingOf({ keys: [other], waivers: oldKeys }), REPOSITORY.unknownKey],
     ["a", false, encodingOf({ keys: [], waivers: unverified }), /^read$/],
-    ["a", true, encodingOf({ keys: [], waivers: unverified }), REPOSITORY.needsDecryptionKey],
-    ["a", true, encodingOf({ keys: [KEY, other] }), REPOSITORY.replacedKey],
-    ["a", false, encodingOf({ keys: [KEY, other], waivers: unverified }), REPOSITORY.needsOldKeysFlag],
+    ["a", true, encodingOf({ keys: [], waivers: unverified }), /cannot be read without that key/],
+    ["a", true, encodingOf({ keys: [KEY, other] }), /retired key.*forged it$/],
+    ["a", false, encodingOf({ keys: [KEY, other], waivers: unverified }), /add --old-keys/],
     ["a", true, encodingOf({ keys: [KEY, other], waivers: oldKeys }), /^read$/],
     ["a/history/1", true, encodingOf({ keys: [KEY, other] }), /^read$/],
   ];

@@ -23,6 +23,8 @@ import { BackupMember } from "../member.ts";
 import { RepositoryMonitor } from "./monitor.ts";
 import { accessRepository, createRepositoryMarker } from "./repository.ts";
 
+const NOT_MOUNTED = "mount it";
+
 const KEYS = [generateBackupKey()];
 
 /** A member that has just started, with an archive in a directory. */
@@ -79,7 +81,7 @@ Deno.test("a copy of the repository can be read, but is not the archive's until 
     assertEquals(check.copyOf(archive), null);
     for (const elsewhere of [{ ...archive, target: "/old" }, { ...archive, endpoint: "https://old.example" }]) {
       assertEquals(check.copyOf(elsewhere)?.location.target, archive.target);
-      await assertRejects(() => check.require(elsewhere), Error, REPOSITORY.notMovedYet);
+      await assertRejects(() => check.require(elsewhere), Error, "has not been moved");
       await check.requireAnyLocation(elsewhere);
     }
   }));
@@ -92,7 +94,7 @@ Deno.test("a target that takes no object is reported, and can still be emptied",
     await Deno.remove(`${archive.target}/.drafts`);
     await Deno.writeTextFile(`${archive.target}/.drafts`, "");
     await check.run();
-    assertMatch(problems(), REPOSITORY.unusable);
+    assertMatch(problems(), /Could not use the (?:bucket|directory)/);
     const target = await check.require(archive);
     await assertRejects(() => createJsonObject(target.store, "old/other", {}));
     await target.store.remove("old/part");
@@ -107,12 +109,12 @@ Deno.test("neither an object nor the marker gets into a directory that has just 
     for (const name of await listNames(target)) await Deno.remove(`${target}/${name}`, { recursive: true });
     // An upload that was under way would leave what passes for the archive.
     for (const key of [IDENTITY_KEY, historyKey(2)]) {
-      await assertRejects(() => createJsonObject(store, key, {}), Error, REPOSITORY.notMounted);
+      await assertRejects(() => createJsonObject(store, key, {}), Error, NOT_MOUNTED);
     }
     await check.run();
     assertMatch(problems(), REPOSITORY.markerLost);
     // A member that has seen the archive a moment ago.
     using access = await accessRepository(target, {} as NodeConfig["backup"], new AbortController().signal);
-    await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, REPOSITORY.notMounted);
+    await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, NOT_MOUNTED);
     assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);
   }));

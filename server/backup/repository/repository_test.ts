@@ -26,7 +26,6 @@ import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
-import { RESTORE_PLAN } from "../../../tests/wording/patterns/restore_plan.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeMachine, StatePart } from "../../platform/state/machine.ts";
 import type { LocalPostgres } from "../../postgres/local_postgres.ts";
@@ -42,6 +41,13 @@ import {
   createRepositoryMarker,
   type RepositoryAccess,
 } from "./repository.ts";
+
+const FORMAT_TOO_OLD = /has backup format 1/;
+const PROBE_LOST = "read-after-write consistency";
+const WEAK_KEY = /^node 2: .*\(32 random bytes/;
+const NO_ARCHIVE_MESSAGE = /contains no pgraft archive/;
+const OFFERS_RANGE = /Available recovery windows:\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
+const usesBackupMessage = (id: number): RegExp => new RegExp(`^Backup ${id} `);
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];
@@ -99,11 +105,11 @@ testTarget(
     const cases: [Partial<Setup>, Partial<Setup>, RegExp][] = [
       [{}, {}, /^$/],
       [key, key, /^$/],
-      [{}, { repository: name }, REPOSITORY.differsBetweenNodes],
-      [{}, { cluster: "blog" }, REPOSITORY.ownedByOtherCluster],
+      [{}, { repository: name }, /^The nodes are using different/],
+      [{}, { cluster: "blog" }, /^node 2: .* belongs to the cluster shop/],
       [key, {}, /^$/],
-      [key, await keyOf("1", "sixteen letters or more"), REPOSITORY.weakKey],
-      [key, await keyOf("2", "ab".repeat(32)), REPOSITORY.weakKey],
+      [key, await keyOf("1", "sixteen letters or more"), WEAK_KEY],
+      [key, await keyOf("2", "ab".repeat(32)), WEAK_KEY],
       [{ keyFile: `${name}/absent` }, key, /^node 1: (?!.*node 2).*absent/],
     ];
     for (const [first, second, want] of cases) {
@@ -124,7 +130,7 @@ testTarget("a target that has lost its marker is refused, and gets no new one", 
   assertMatch(await problemsOf([{ repository: name }], { ...NO_ARCHIVE, archive }), REPOSITORY.markerLost);
   assertEquals(await raw.read("pgraft-target.json"), null);
   await createJsonObject(raw, "pgraft-target.json", { format: 2 });
-  await assertRejects(() => openAsWriter(name, KEYS), Error, REPOSITORY.markerDamaged);
+  await assertRejects(() => openAsWriter(name, KEYS), Error, "is corrupted");
 });
 
 testTarget("a recovery does not judge a target of a newer format", async ({ name, raw }) => {
@@ -134,7 +140,7 @@ testTarget("a recovery does not judge a target of a newer format", async ({ name
   const state = { ...machine.get(CLUSTER), systemId: "1" };
   const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
   const reach = await readArchiveReach({ ...config, backup: { ...config.backup, repository: name } }, survivor);
-  assertMatch(JSON.stringify(reach), REPOSITORY.formatTooNew);
+  assertMatch(JSON.stringify(reach), /require pgraft 0\.7\.0 or later/);
 });
 
 testTarget("storage without create-if-absent is recognized, and storage that forgets is refused", async (access) => {
@@ -144,8 +150,8 @@ testTarget("storage without create-if-absent is recognized, and storage that for
   assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), { hasAtomicCreate: false });
   assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), { hasAtomicCreate: false });
   const cases: [Partial<ObjectStore>, string][] = [
-    [{ read: () => Promise.resolve(null) }, REPOSITORY.probeLost],
-    [{ list: () => Promise.resolve([]) }, REPOSITORY.probeLost],
+    [{ read: () => Promise.resolve(null) }, PROBE_LOST],
+    [{ list: () => Promise.resolve([]) }, PROBE_LOST],
   ];
   for (const [flaw, want] of cases) {
     await assertRejects(() => probeRepository({ ...access, raw: { ...raw, ...flaw } }), Error, want);
@@ -177,36 +183,36 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
       messageOf,
     );
   const latest = { kind: "latest" } as const;
-  assertMatch(await find(latest), RESTORE_PLAN.noArchive);
+  assertMatch(await find(latest), NO_ARCHIVE_MESSAGE);
   await createRepositoryMarker(access, "shop");
-  assertMatch(await find(latest), RESTORE_PLAN.noArchive);
+  assertMatch(await find(latest), NO_ARCHIVE_MESSAGE);
   const target = await openAsWriter(access.name, KEYS);
   await addArchive(target, "a", [1, 3]);
   const cases: [RestoreTarget, RegExp][] = [
-    [latest, RESTORE_PLAN.endsAtMissingWal],
-    [{ kind: "time", atMs: backupDay(1) }, RESTORE_PLAN.offersRange],
-    [{ kind: "time", atMs: backupDay(3) }, RESTORE_PLAN.usesBackup(1)],
-    [{ kind: "time", atMs: backupDay(5) }, RESTORE_PLAN.usesBackup(3)],
-    [{ kind: "time", atMs: backupDay(5) + 1 }, RESTORE_PLAN.offersRange],
-    [{ kind: "lsn", lsn: 319 }, RESTORE_PLAN.usesBackup(1)],
-    [{ kind: "lsn", lsn: 9000 }, RESTORE_PLAN.offersRange],
-    [{ kind: "name", name: "1" }, RESTORE_PLAN.usesBackup(1)],
-    [{ kind: "name", name: "unknown" }, RESTORE_PLAN.offersRange],
+    [latest, /^Backup 3 .* is missing WAL from 0\/1000/],
+    [{ kind: "time", atMs: backupDay(1) }, OFFERS_RANGE],
+    [{ kind: "time", atMs: backupDay(3) }, usesBackupMessage(1)],
+    [{ kind: "time", atMs: backupDay(5) }, usesBackupMessage(3)],
+    [{ kind: "time", atMs: backupDay(5) + 1 }, OFFERS_RANGE],
+    [{ kind: "lsn", lsn: 319 }, usesBackupMessage(1)],
+    [{ kind: "lsn", lsn: 9000 }, OFFERS_RANGE],
+    [{ kind: "name", name: "1" }, usesBackupMessage(1)],
+    [{ kind: "name", name: "unknown" }, OFFERS_RANGE],
   ];
   for (const [to, want] of cases) assertMatch(await find(to), want);
   await addSampleBackup(target.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
-  assertMatch(await find(latest), RESTORE_PLAN.offersOlderBackup, "backup 2 is not on this history");
+  assertMatch(await find(latest), /--from 1 to start from an older backup/, "backup 2 is not on this history");
   await addArchive(target, "b", [4]);
-  assertMatch(await find(latest), RESTORE_PLAN.listsBothArchives);
-  assertMatch(await find(latest, "a"), RESTORE_PLAN.newerArchiveUnused);
-  assertMatch(await find(latest, "c"), RESTORE_PLAN.unknownArchive);
+  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
+  assertMatch(await find(latest, "a"), /newer archive b is not used/);
+  assertMatch(await find(latest, "c"), /Archive c does not exist in .*Available archives: a, b/);
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
   await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
-  assertMatch(await find(latest, "b"), RESTORE_PLAN.skipsForgedBackup);
+  assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 uses the unknown key/);
   for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
   await addArchive(forger, "c", [4]);
-  assertMatch(await find(latest), RESTORE_PLAN.listsForgedArchive);
-  assertMatch(await find(latest, "a"), RESTORE_PLAN.usesBackup(3));
+  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
+  assertMatch(await find(latest, "a"), usesBackupMessage(3));
 });
 
 testTarget("a repository of format 1 is rejected and left untouched, with or without its marker", async (access) => {
@@ -225,9 +231,9 @@ testTarget("a repository of format 1 is rejected and left untouched, with or wit
     const before = await listFiles();
     assertMatch(
       (await assertRejects(() => findRestorePlan(access, KEYS, choice), Error)).message,
-      REPOSITORY.formatTooOld,
+      FORMAT_TOO_OLD,
     );
-    assertMatch(await problemsOf([{ repository: name }]), REPOSITORY.formatTooOld);
+    assertMatch(await problemsOf([{ repository: name }]), FORMAT_TOO_OLD);
     assertEquals(await listFiles(), before);
   }
 });

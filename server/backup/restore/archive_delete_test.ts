@@ -118,7 +118,7 @@ Deno.test("deleting an archive removes all of its objects and no others, but nev
   withTwoArchives(async ({ files, remove }) => {
     const others = withoutArchiveA(await files());
     assert(await remove("a"));
-    assertMatch(messageOf(await assertRejects(() => remove("b"))), ARCHIVE.onlyRestorable);
+    assertMatch(messageOf(await assertRejects(() => remove("b"))), /No other archive .* has a restorable backup/);
     assertEquals(await files(), others);
   }));
 

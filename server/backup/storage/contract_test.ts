@@ -1,7 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { checkStoreContract } from "../../../tests/kits/server/store/mod.ts";
-import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import { createDirectoryStore } from "./directory.ts";
 
 const { signal } = new AbortController();
@@ -30,7 +29,7 @@ Deno.test("a link in a directory target leads no write or removal out of it", as
         () => store.create("base/new/part", new Uint8Array(1)),
       ]
     ) {
-      await assertRejects(call, Error, REPOSITORY.symbolicLink);
+      await assertRejects(call, Error, "symbolic link");
     }
     assertEquals((await Array.fromAsync(Deno.readDir(outside))).map(({ name }) => name), ["precious"]);
   } finally {

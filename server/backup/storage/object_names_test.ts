@@ -57,7 +57,7 @@ Deno.test("no read waits for a pipe that takes an object's place", () =>
       while :; do for one in pipe file; do ln $one next; mv next 0; done; done`;
     await using swapping = new Deno.Command("sh", { args: ["-c", swap], cwd: root, stderr: "null" }).spawn();
     for (let reads = 0; reads < 3000; reads++) {
-      await raw.read("0").catch((error) => assertMatch(error.message, REPOSITORY.notRegularFile));
+      await raw.read("0").catch((error) => assertMatch(error.message, /not a regular file/));
     }
     swapping.kill();
   }));

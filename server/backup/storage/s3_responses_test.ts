@@ -9,6 +9,9 @@ import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import { MAX_TRANSFER_BYTES } from "./object_names.ts";
 import { createS3Store, type S3StoreOptions } from "./s3.ts";
 
+const httpStatusMessage = (status: number): string => `returned HTTP ${status}`;
+const NOT_S3 = "valid S3 response";
+
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };
 
 function serve(
@@ -42,20 +45,20 @@ function open(
 Deno.test("a strange answer is a failure, and only a passing one is retried", async () => {
   for (
     const [call, status, body, expected, tries] of [
-      ["create", 409, "", REPOSITORY.httpStatus(409), 5],
-      ["create", 429, "", REPOSITORY.httpStatus(429), 5],
+      ["create", 409, "", httpStatusMessage(409), 5],
+      ["create", 429, "", httpStatusMessage(429), 5],
       ["create", 503, "<Code>SlowDown</Code>", "503 SlowDown", 5],
       ["create", 400, "<Code>RequestTimeout</Code>", "RequestTimeout", 5],
       ["create", 501, "<Code>NotImplemented</Code>", "If-None-Match", 1],
-      ["create", 400, "<Code>KMS.DisabledException</Code>", REPOSITORY.wrongKmsKey, 1],
-      ["read", 403, "<Code>InvalidObjectState</Code>", REPOSITORY.coldStorageClass, 1],
-      ["create", 200, "<html>", REPOSITORY.notS3, 1],
-      ["read", 307, "", REPOSITORY.redirected, 1],
-      ["read", 404, "<html>", REPOSITORY.httpStatus(404), 1],
+      ["create", 400, "<Code>KMS.DisabledException</Code>", "check s3_kms_key", 1],
+      ["read", 403, "<Code>InvalidObjectState</Code>", "archival storage class", 1],
+      ["create", 200, "<html>", NOT_S3, 1],
+      ["read", 307, "", "returned a redirect", 1],
+      ["read", 404, "<html>", httpStatusMessage(404), 1],
       ["read", 200, "x".repeat(MAX_TRANSFER_BYTES + 1), REPOSITORY.objectTooLarge, 1],
-      ["remove", 404, "<html>", REPOSITORY.httpStatus(404), 1],
-      ["list", 200, "<IsTruncated>false</IsTruncated>", REPOSITORY.notS3, 1],
-      ["list", 200, "<IsTruncated>true</IsTruncated></ListBucketResult>", REPOSITORY.notS3, 1],
+      ["remove", 404, "<html>", httpStatusMessage(404), 1],
+      ["list", 200, "<IsTruncated>false</IsTruncated>", NOT_S3, 1],
+      ["list", 200, "<IsTruncated>true</IsTruncated></ListBucketResult>", NOT_S3, 1],
     ] as const
   ) {
     let requests = 0;
@@ -80,7 +83,7 @@ Deno.test("a silent server fails a small call while a large upload goes on", asy
   });
   using store = open(server, {}, clock);
   const large = store.create("large", new Uint8Array(4_000_000));
-  const small = assertRejects(() => store.create("small", new Uint8Array(1)), Error, REPOSITORY.timedOut);
+  const small = assertRejects(() => store.create("small", new Uint8Array(1)), Error, "the request timed out");
   for (const count of [2, 3]) {
     await pollUntil(() => requests >= count || null, POLLING);
     clock.expire(60_000);
@@ -103,7 +106,7 @@ Deno.test("a closed port is named as unreachable", async () => {
   const server = serve(() => new Response(""));
   await server.shutdown();
   using store = open(server);
-  await assertRejects(() => store.read("a"), Error, REPOSITORY.unreachable);
+  await assertRejects(() => store.read("a"), Error, "unreachable");
 });
 
 Deno.test("an S3 server is trusted only with its CA", () =>
@@ -116,7 +119,7 @@ Deno.test("an S3 server is trusted only with its CA", () =>
     });
     const endpoint = `https://127.0.0.1:${server.addr.port}`;
     using wary = open(server, { endpoint });
-    await assertRejects(() => wary.read("a"), Error, REPOSITORY.untrustedCertificate);
+    await assertRejects(() => wary.read("a"), Error, "is not trusted");
     using store = open(server, { endpoint, caCerts: [await Deno.readTextFile(authority.ca)] });
     assertEquals((await store.read("a"))?.length, 1);
   }));

@@ -13,7 +13,6 @@ import {
 } from "../../../tests/kits/server/facts_kit.ts";
 import { routerIn, routersWith } from "../../../tests/kits/server/router_poll_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { HEALTH } from "../../../tests/wording/patterns/health.ts";
 import { ramdConditionOf } from "../../compat/ramd_status.ts";
 import { JOB_RESPONSE } from "../../operations/schemas.ts";
@@ -30,6 +29,9 @@ import { Findings, withFindings, withMeasurements } from "./findings.ts";
 import { logFindings } from "./log.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
+
+// Individual commands.
+const HEALTHY = /^Healthy\n/;
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -808,11 +810,11 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
     const health = await ctl(["health"], node);
     assertEquals(health.code, !cluster.has_quorum ? 3 : isHealthy ? 0 : 1, name);
     const status = await ctl(["status"], node);
-    assertEquals(COMMAND_LINE.healthy.test(health.out), HEALTH.healthy.test(status.out), name);
-    if (!isHealthy) assertEquals(COMMAND_LINE.healthy.test(health.out), false, name);
+    assertEquals(HEALTHY.test(health.out), HEALTH.healthy.test(status.out), name);
+    if (!isHealthy) assertEquals(HEALTHY.test(health.out), false, name);
     for (const { out } of [health, status]) {
       assertEquals(
-        [...out.matchAll(COMMAND_LINE.findingLines)].map(([line]) => line.trim()),
+        [...out.matchAll(/^ *(?:problem|warning): .*/gm)].map(([line]) => line.trim()),
         [...problems, ...warnings].map(describeFinding),
         name,
       );

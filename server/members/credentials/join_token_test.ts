@@ -2,7 +2,6 @@ import { assert, assertEquals, assertRejects } from "@std/assert";
 import type { X509Certificate } from "node:crypto";
 import { freePort } from "../../../tests/kits/base/ports.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
-import { MEMBERS } from "../../../tests/wording/patterns/members.ts";
 import { STATE_PARTS } from "../../node.ts";
 import { NodeMachine } from "../../platform/state/machine.ts";
 import { generateCa, generateTlsKey, issueNodeCertificate } from "./certificates.ts";
@@ -53,8 +52,8 @@ Deno.test("a join message opens only unchanged, with the secret and the expiry o
 
 for (
   const [who, key, requests, error] of [
-    ["a holder of the authority's key gets no request", generateTlsKey(), 0, MEMBERS.joinPeerUntrusted],
-    ["a holder of the member's key cannot pose as it", memberKey, 1, MEMBERS.joinPeerLacksToken],
+    ["a holder of the authority's key gets no request", generateTlsKey(), 0, "nothing was sent"],
+    ["a holder of the member's key cannot pose as it", memberKey, 1, "Could not authenticate the response"],
   ] as const
 ) {
   Deno.test(`between a new node and its cluster, ${who}`, async () => {
@@ -77,8 +76,8 @@ for (
 
 for (
   const [flaw, bytes, why] of [
-    ["incomplete", 1, MEMBERS.joinResponseIncomplete],
-    ["too large", 10_000_000, MEMBERS.joinResponseTooLarge],
+    ["incomplete", 1, "The response to the join request is incomplete"],
+    ["too large", 10_000_000, "The response to the join request is too large"],
   ] as const
 ) {
   Deno.test(`a new node waits and tries again when the response is ${flaw}`, async () => {

@@ -1,7 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { listNames } from "../../../base/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
-import { BACKUP } from "../../../tests/wording/patterns/backup.ts";
 import { BACKUP_SETUP_FILE, type BackupSetup, cacheBackupSetup, withBackupSetup } from "./backup_setup.ts";
 import { SHARED_SETTINGS, withSharedSettings } from "./shared_settings.ts";
 
@@ -44,7 +43,7 @@ Deno.test("a command finds the cluster's settings in the node's directory, and i
     await cacheBackupSetup(root, NONE);
     assertEquals(await listNames(root), []);
     await Deno.writeTextFile(`${root}/${BACKUP_SETUP_FILE}`, "{");
-    await assertRejects(() => withBackupSetup(config), Error, BACKUP.setupFileDamaged);
+    await assertRejects(() => withBackupSetup(config), Error, "is corrupted");
   } finally {
     await Deno.remove(root, { recursive: true });
   }

@@ -1,7 +1,6 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { messageOf } from "../../../base/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { readConfigFileIfExists, readPasswordFile, readSecretFile } from "./secret_file.ts";
 
 const assertWording = wordingOf(import.meta.url);
@@ -54,7 +53,10 @@ Deno.test("readSecretFile() refuses a directory and a file that is not there", (
   withDirectory(async (directory) => {
     await Deno.mkdir(`${directory}/d`, { mode: 0o700 });
     await assertWording(t, await rejectionOf(readSecretFile, `${directory}/d`));
-    assertMatch(await rejectionOf(readSecretFile, `${directory}/missing`), SERVE.secretMissing);
+    assertMatch(
+      await rejectionOf(readSecretFile, `${directory}/missing`),
+      /^Could not read secret file FILE: No such file/,
+    );
   }));
 
 Deno.test("readConfigFileIfExists() tells a missing file from one that cannot be read", () =>

@@ -1,5 +1,4 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { HTTP_API } from "../../../tests/wording/patterns/http_api.ts";
 import { serveSocket } from "./api_socket.ts";
 
 function configOf(socket: string, socketGroup: string | null): { api: Parameters<typeof serveSocket>[0]["api"] } {
@@ -44,7 +43,11 @@ Deno.test("the socket of an agent that runs is not taken from it, and that of a 
   withDirectory(async (directory) => {
     const config = configOf(`${directory}/api.sock`, null);
     const first = await serveSocket(config, answer);
-    await assertRejects(() => serveSocket(config, answer), Error, HTTP_API.socketInUse);
+    await assertRejects(
+      () => serveSocket(config, answer),
+      Error,
+      "pgraft on node 3 (node3) is already listening on socket",
+    );
     await first.close();
     // A process that is killed leaves its socket behind.
     const killed = new Deno.Command(Deno.execPath(), {
@@ -65,20 +68,20 @@ Deno.test("a file that is not a socket is left alone", () =>
   withDirectory(async (directory) => {
     const path = `${directory}/api.sock`;
     await Deno.writeTextFile(path, "somebody's");
-    await assertRejects(() => serveSocket(configOf(path, null), answer), Error, HTTP_API.socketPathTaken);
+    await assertRejects(() => serveSocket(configOf(path, null), answer), Error, "which exists and is not a socket");
     assertEquals(await Deno.readTextFile(path), "somebody's");
   }));
 
 Deno.test("a group gets the socket if it can enter the directory", () =>
   withDirectory(async (directory) => {
     const config = configOf(`${directory}/api.sock`, "no-such-group");
-    await assertRejects(() => serveSocket(config, answer), Error, HTTP_API.socketGroupUnknown);
+    await assertRejects(() => serveSocket(config, answer), Error, "group does not exist");
     const gid = Deno.gid() ?? 0;
     const { stdout } = await new Deno.Command("id", { args: ["-gn"] }).output();
     const own = new TextDecoder().decode(stdout).trim();
     const shared = configOf(config.api.socket, own);
     await Deno.chmod(directory, 0o700);
-    await assertRejects(() => serveSocket(shared, answer), Error, HTTP_API.socketInaccessible);
+    await assertRejects(() => serveSocket(shared, answer), Error, "cannot access directory");
     await Deno.chmod(directory, 0o710);
     const server = await serveSocket(shared, answer);
     const found = await Deno.lstat(shared.api.socket);

@@ -1,5 +1,4 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
-import { HTTP_API } from "../../../tests/wording/patterns/http_api.ts";
 import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import {
   type CallDeadline,
@@ -56,6 +55,6 @@ Deno.test("clientTimeoutOf() takes whole milliseconds, and refuses what is none"
 
   assertEquals([asked(), asked("0"), asked("4750")], [Infinity, 0, 4750]);
   for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {
-    assertThrows(() => asked(value), Problem, HTTP_API.invalidTimeout);
+    assertThrows(() => asked(value), Problem, "an integer");
   }
 });

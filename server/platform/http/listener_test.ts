@@ -3,9 +3,10 @@ import { systemClock, writeAll } from "../../../base/mod.ts";
 import { waitFor } from "../../../tests/kits/base/wait.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
-import { HTTP_API } from "../../../tests/wording/patterns/http_api.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { listenHttp1 } from "./http1.ts";
+
+const cannotListenMessage = (address: string): string => `Could not listen on ${address}`;
 
 async function receivedText(url: string, client: Deno.HttpClient): Promise<string> {
   return await (await fetch(url, { client })).text();
@@ -198,7 +199,7 @@ Deno.test("a listener says which port is taken", () =>
           clock: systemClock(),
         }),
       Error,
-      HTTP_API.cannotListen(`${HOST}:${port}`),
+      cannotListenMessage(`${HOST}:${port}`),
     );
   }));
 

@@ -3,7 +3,6 @@ import * as v from "valibot";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import { HTTP_API } from "../../../tests/wording/patterns/http_api.ts";
 import { API } from "../../api/mod.ts";
 import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
@@ -319,7 +318,7 @@ Deno.test("a change that was cancelled before it arrived does not happen, and al
       const [early, done] = [`early-${checked}`, `done-${checked}`];
       assertEquals(await stateOf("DELETE", early), "cancelled");
       const refused = await send(early);
-      assertMatch(JSON.stringify(refused.body), HTTP_API.changeCancelled, route);
+      assertMatch(JSON.stringify(refused.body), /was canceled/, route);
       assertEquals((await send(done)).status, sample.status, route);
       const state = String(await stateOf("DELETE", done));
       assertMatch(state, /^(committed|started)$/, route);

@@ -1,6 +1,5 @@
 import { assert, assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { join } from "node:path";
-import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { logger } from "./logger.ts";
 import { configureLogging, type Logging, type LoggingOptions } from "./logging.ts";
 import type { LogDestination } from "./line_writer.ts";
@@ -157,7 +156,7 @@ Deno.test("configureLogging() refuses a second log, and takes one after the firs
     assertThrows(
       () => configureLogging({ level: "info", format: "text", node: { id: 1, name: "n" } }),
       Error,
-      SERVE.loggingConfiguredTwice,
+      "configured already",
     );
   });
   assertEquals(again.length, 1);

@@ -1,8 +1,9 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
-import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { NEWEST_LEVEL } from "./level.ts";
 import { markDirectory, refuseOtherFormat } from "./data_directory.ts";
+
+const FORMAT_FILE_DAMAGED = "is missing or corrupted";
 
 type Files = Readonly<Record<string, string>>;
 
@@ -20,10 +21,10 @@ async function withFiles(files: Files, run: (directory: string) => Promise<void>
 }
 
 const REFUSED: readonly [what: string, files: Files, says: string][] = [
-  ["a log without a format", { "raft/1.log": "" }, SERVE.formatFileDamaged],
-  ["an agent without a format", { "ha/agent.json": "{}" }, SERVE.formatFileDamaged],
-  ["a damaged format", { format: "" }, SERVE.formatFileDamaged],
-  ["a higher level", { format: "level 1000 since 7.1.0\n" }, SERVE.formatTooNew],
+  ["a log without a format", { "raft/1.log": "" }, FORMAT_FILE_DAMAGED],
+  ["an agent without a format", { "ha/agent.json": "{}" }, FORMAT_FILE_DAMAGED],
+  ["a damaged format", { format: "" }, FORMAT_FILE_DAMAGED],
+  ["a higher level", { format: "level 1000 since 7.1.0\n" }, "requires pgraft 7.1.0 or later"],
 ];
 
 for (const [what, files, says] of REFUSED) {

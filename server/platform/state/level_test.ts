@@ -1,11 +1,12 @@
 import { assertEquals, assertMatch, assertRejects, assertThrows } from "@std/assert";
 import type { RaftOperation, RaftServer } from "../../../raft/mod.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
-import { FEATURE_LEVEL } from "../../../tests/wording/patterns/feature_level.ts";
 import { NEWEST_LEVEL, whyUnfit } from "./level.ts";
 import { LEVEL, NodeMachine, valuePart } from "./machine.ts";
 import { MEMBER_TABLE } from "./member_table.ts";
 import { proposerOf } from "./propose.ts";
+
+const UNSUPPORTED_STATE = "requires pgraft 7.0.0";
 
 const LATER = { level: NEWEST_LEVEL.level + 1, since: "7.0.0" };
 const COUNTER = valuePart<number, number, null>({
@@ -28,8 +29,8 @@ function groupOf(machine: NodeMachine): RaftServer {
 Deno.test("a build runs at the levels of its range, and in a cluster that has none yet", () => {
   const why = (level: number): string => whyUnfit({ min: 2, max: 3 }, { level, since: "0.9.0" }) ?? "fits";
   assertEquals([0, 2, 3].map(why), ["fits", "fits", "fits"]);
-  assertMatch(why(1), FEATURE_LEVEL.tooOld);
-  assertMatch(why(4), FEATURE_LEVEL.tooNew);
+  assertMatch(why(1), /reinstall the previous version, and run pgraft ctl upgrade level/);
+  assertMatch(why(4), /requires pgraft 0\.9\.0 or later/);
 });
 
 Deno.test("a new cluster gets the founder's level, which a newer node does not raise by joining", async () => {
@@ -45,18 +46,18 @@ Deno.test("a command of a higher level is not proposed, and its refusal names th
   for (const [id, maxLevel] of [[1, LATER.level], [2, NEWEST_LEVEL.level]] as const) {
     await proposer.propose(MEMBER_TABLE, { id, name: `db${id}`, api: "", kind: "witness", version: "", maxLevel });
   }
-  await assertRejects(() => proposer.propose(COUNTER, -1), Error, FEATURE_LEVEL.nodeNeedsUpgrade);
+  await assertRejects(() => proposer.propose(COUNTER, -1), Error, "upgrade pgraft on db2, and run");
   assertEquals(machine.get(COUNTER), 0);
 });
 
 Deno.test("a build stops at a log entry or a snapshot of a higher level, and names the version", () => {
   const machine = new NodeMachine([]);
-  assertThrows(() => applyTo(machine, LEVEL, LATER), Error, FEATURE_LEVEL.unsupportedState);
+  assertThrows(() => applyTo(machine, LEVEL, LATER), Error, UNSUPPORTED_STATE);
   const [piece = new Uint8Array()] = LEVEL.snapshot(LATER, 1);
   assertThrows(
     () => machine.restoreFromSnapshot(1).piece(Uint8Array.of(LEVEL.id, ...piece)),
     Error,
-    FEATURE_LEVEL.unsupportedState,
+    UNSUPPORTED_STATE,
   );
 });
 

@@ -97,7 +97,7 @@ const OUTAGES: readonly (readonly [string, NodeBehavior | null, RegExp])[] = [
   ["the nodes have another CA", { isFromOtherCa: true }, ROUTER.unknownCa],
   ["the token was revoked", { status: 401 }, ROUTER.tokenRefused],
   ["the nodes have no quorum", { hasQuorum: false }, ROUTER.noQuorumBehindNodes],
-  ["the node cannot read its CA", { authority: "" }, ROUTER.unusableCa],
+  ["the node cannot read its CA", { authority: "" }, /has no usable CA/],
 ];
 
 for (const [outage, node, cause] of OUTAGES) {

@@ -4,7 +4,6 @@ import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 /** A database of somebody else's, on timeline 2, with a row in a tablespace; stopped in order. */
 async function makeForeign(dataDir: string): Promise<void> {
@@ -53,7 +52,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     prepare: (root) => makeForeign(join(root, "node2.pg")),
   }, async (cluster) => {
     const adopter = cluster.node(2);
-    await until(() => ADOPT.started.test(adopter.agent.output()) || null, { what: "the adoption begins" });
+    await until(() => /code=adoption_started/.test(adopter.agent.output()) || null, { what: "the adoption begins" });
     await adopter.kill();
     adopter.restart();
     const { primary } = await cluster.settled();
@@ -64,7 +63,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     const view = await cluster.view();
     assertEquals(view.primary?.timeline, 3);
     const [bootstrap] = await cluster.history();
-    assertMatch(bootstrap?.selection_reason ?? "", ADOPT.waitingForDatabase);
+    assertMatch(bootstrap?.selection_reason ?? "", /existing database was adopted/);
     assertMatch(
       await Deno.readTextFile(`${adopter.dataDir}/postgresql.conf.before-pgraft`),
       /synchronous_commit = off/,
@@ -94,7 +93,9 @@ Deno.test("of two databases none is adopted or touched", () =>
     const before = await listData();
     await until(async () => {
       const { explanations: findings } = await cluster.explain();
-      return findings.some(({ text }) => ADOPT.severalDatabases.test(text)) || null;
+      return findings.some(({ text }) =>
+        /node1, node2 each have a database.*move the other data directories away/.test(text)
+      ) || null;
     }, { what: "explain says why nothing is bootstrapped" });
     assertEquals(await listData(), before);
     await Deno.rename(second.dataDir, `${second.dataDir}.away`);

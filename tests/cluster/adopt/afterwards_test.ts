@@ -1,7 +1,6 @@
 import { assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { SourceServer } from "./source_server.ts";
-import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `printf '%s\\n' 'archive_mode = on' "archive_command = 'env >../environment'" >>postgresql.conf
 sed -i '1i local all app peer map=staff' pg_hba.conf
@@ -27,12 +26,12 @@ Deno.test("an adopted server without TLS has its rules changed, and grows", asyn
     await server.query("create table archived (); select pg_switch_wal()");
     await until(() => server.run("grep -x HOME=/ pg/environment"), { what: "archive_command runs" });
     await server.run("grep ARCHIVE_KEY pg/environment", 1);
-    assertMatch(printed, ADOPT.archiveCommandEnvironment);
+    assertMatch(printed, /environment of archive_command/);
   });
   await t.step("the dry run and health name the map by which everybody is the superuser", async () => {
     await logIn("postgres", 0);
     assertMatch(await server.run(`${ctl} health doctor || true`), /config hba remove trusted/);
-    assertMatch(printed, ADOPT.trustRuleWarning);
+    assertMatch(printed, /every OS user .* as postgres .* rule named trusted/);
   });
   await t.step("changing the rules keeps the server's own map", async () => {
     await server.run(`${ctl} config hba remove trusted --yes`);

@@ -1,6 +1,5 @@
 import { assertMatch } from "@std/assert";
 import { SourceServer } from "./source_server.ts";
-import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const SET_UP = `echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf
 printf '%s\\n' 'local all all peer' 'host all postgres all trust' 'host replication postgres all trust' >pg_hba.conf`;
@@ -19,13 +18,13 @@ Deno.test("the dry run of a move refuses what would spoil the copy", async (t) =
     const script = `mount -t tmpfs -o uid=$(id -u postgres),mode=700 none pg/disk
 pgraft adopt --dir "$ROOT/node1" ${dryRun} --postgresql-data-dir pg/disk`;
     const said = await source.run(`mkdir pg/disk; unshare --mount /bin/sh -ec "$SCRIPT"`, 1, { SCRIPT: script });
-    assertMatch(said, ADOPT.mountPoint);
+    assertMatch(said, /pg\/disk is a mount point/);
   });
   await t.step("a source whose C library tells no version, as Alpine's, is one", async () => {
     const name = "pg_database_collation_actual_version";
     await source.run(`psql -X -h ${source.host} -p ${source.port} -U postgres shop -c "$SQL"`, 0, {
       SQL: `alter function ${name} rename to former; create function pg_catalog.${name}(oid) returns text return null`,
     });
-    assertMatch(await source.adopt(dryRun, 1), ADOPT.collationVersionDiffers);
+    assertMatch(await source.adopt(dryRun, 1), /has version none on the source server but [\d.]+ on this host/);
   });
 });

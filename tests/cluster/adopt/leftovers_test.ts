@@ -66,8 +66,8 @@ Deno.test("a copy whose replay has paused for a raised limit stops the cut-over,
     what: "the copy pauses",
     ...ADOPTION_LIMITS,
   });
-  assertMatch(await source.adopt("--status"), ADOPT.node1Stopped);
-  assertMatch(await source.adopt("--cut-over", 1), ADOPT.leaveSourceRunning);
+  assertMatch(await source.adopt("--status"), /node1 has stopped/);
+  assertMatch(await source.adopt("--cut-over", 1), /Keep the source server running/);
   await source.control("stop");
   assertMatch(await source.adopt("--undo", 1), ADOPT.possiblyOnlyCopy);
   await source.control("start");

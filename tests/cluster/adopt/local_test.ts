@@ -66,7 +66,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
   await t.step("a difference that loses rows is an obstacle, and nothing is changed", async () => {
     assertMatch(
       await server.adopt(flagsOf(server), 1),
-      ADOPT.unloggedTablesBlock,
+      /postgres\.public\.cache -> empty[^]*--accept unlogged_tables[^]*Nothing was changed/,
     );
     assertEquals(await server.run("ls"), "bin\npg");
   });
@@ -77,7 +77,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
     reportPause(ledger, since);
     assertOnlyListedDiffer(before, await server.query(SETTINGS_SQL), printed);
     assertEquals(await server.query(ANSWERS), "2026-02-01|2026-03-02|7MB|t");
-    assertMatch(formerLogins, ADOPT.identMapping);
+    assertMatch(formerLogins, /nobody as app/);
     assertEquals(await logins(), formerLogins);
     const revoked =
       `host=${server.host} port=${server.port} user=app sslmode=require sslcert=pg/app.crt sslkey=pg/app.key`;

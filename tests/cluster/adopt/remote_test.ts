@@ -4,7 +4,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
 import { assertOnlyListedDiffer, KILLED, reportPause, SETTINGS_SQL, SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
 
 const PASSWORD = "s3cret:of-the-source";
 const SET_UP = `cat >>postgresql.conf <<END
@@ -60,7 +59,7 @@ Deno.test("three machines move a server in under writes, with no row lost and no
   const copied = await inodes();
 
   await t.step("the lag is shown", async () => {
-    assertMatch(await source.adopt("--status"), ADOPT.streamingProgress);
+    assertMatch(await source.adopt("--status"), /node1 is streaming, .* behind[^]*node3 is streaming/);
   });
   await t.step("the cut-over opens the cluster after a clean shutdown", async () => {
     const since = ledger.rows().length;
@@ -96,7 +95,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     );
     await source.query("create unlogged table cache ()");
     const said = await source.adopt(`${moveIn(source, 1).replace("--accept hba.rule2", "")} --dry-run`, 1);
-    for (const part of [ADOPT.libraryMissing, /--accept unlogged_tables/, /--accept hba.rule2/]) {
+    for (const part of [/library \$libdir\/missing/, /--accept unlogged_tables/, /--accept hba.rule2/]) {
       assertMatch(said, part);
     }
     assertNotMatch(said, /s3cret/);
@@ -109,7 +108,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
   await t.step("a source that crashes opens nothing", async () => {
     assertMatch(
       await cutOver(source, `${PG_CTL} stop -m immediate`, 1),
-      ADOPT.sourceShutdownUnconfirmed,
+      /Could not confirm a clean shutdown[^]*The new cluster has not started/,
     );
     assertMatch(
       await source.adopt(
@@ -127,7 +126,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
   });
   await t.step("a source that stops without a cut-over opens nothing, and its copy is not removed", async () => {
     await source.control("stop");
-    assertMatch(await source.adopt("--cut-over", 1), CTL.nothingChanged);
+    assertMatch(await source.adopt("--cut-over", 1), /Nothing was changed/);
     assertMatch(await source.adopt("--undo", 1), ADOPT.possiblyOnlyCopy);
     await source.run("test -f node1/data/pg/PG_VERSION");
     await source.control("start");
@@ -140,7 +139,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     await until(() => source.run("test ! -e /proc/$(head -1 node1/data/pg/postmaster.pid)"), {
       what: "the postmaster is reaped",
     });
-    assertMatch(await source.adopt("--finish", 1), ADOPT.sourceWalRemoved);
+    assertMatch(await source.adopt("--finish", 1), /has already removed WAL/);
   });
   await t.step("it is called off, also while it streams", async () => {
     await source.adopt("--undo");

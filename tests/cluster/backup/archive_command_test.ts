@@ -25,7 +25,6 @@ import {
 import { configurePgBackRest, REPLICATION_RULE, withRecoveredCopy } from "../../kits/postgres/pgbackrest_kit.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram, hasProgram } from "../../kits/programs.ts";
-import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 const ROWS = 5;
@@ -298,7 +297,7 @@ async function passesADuplicate(scene: Scene): Promise<void> {
   await untilWhole(scene);
   await until(async () => {
     await untilWhole(scene);
-    return ARCHIVE.formerPrimaryFileRefused.exec(scene.cluster.output());
+    return /code=archive_command_file_rejected/.exec(scene.cluster.output());
   }, { what: "the duplicate is given up", timeoutMs: BACKUP_WAIT_MS });
 }
 

@@ -22,7 +22,9 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
+
+const corruptionInHealthMessage = (nodeId: number, path: string): RegExp =>
+  new RegExp(`Needs attention.*node${nodeId}: .*${path}`, "s");
 
 const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0" };
 /** So many rounds of the archiver must pass without an upload. */
@@ -78,9 +80,9 @@ async function buildsOnNoLostPart(cluster: PgCluster, target: TestTarget): Promi
   const [first] = (await untilRestorable(cluster)).backups;
   await Deno.remove(join(await archiveOf(cluster, target), `base/${first?.id}/00000000`));
   const { backups, warnings } = await untilBackups(cluster, "a new backup is made", (now) => now.backups.length === 2);
-  assertMatch(backups[0]?.damage ?? "", BACKUP.firstPartMissing);
+  assertMatch(backups[0]?.damage ?? "", /00000000 is missing/);
   assertEquals([backups[1]?.parent, backups[1]?.damage], [null, null]);
-  assertMatch(warnings.join(), BACKUP.partlyUnrestorable);
+  assertMatch(warnings.join(), /Part of the recovery window cannot be restored/);
   await runCtl(cluster, `backup delete ${first?.id} --yes`);
   await untilBackups(cluster, "the warning ends", (now) => now.warnings.length === 0);
 }
@@ -149,9 +151,9 @@ async function marksABackupWithACorruptPage(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const file = join(primary.dataDir, path);
   await Deno.writeFile(file, (await Deno.readFile(file)).fill(7, 8000, 8004));
-  assertMatch(await runBackupCtl(cluster, "create"), BACKUP.corruptPage);
+  assertMatch(await runBackupCtl(cluster, "create"), /is complete, but contains a corrupt page/);
   assertMatch((await untilRestorable(cluster)).backups.at(-1)?.bad_page ?? "", new RegExp(path));
-  assertMatch((await tryCtl(cluster, "health")).out, BACKUP.corruptionInHealth(primary.id, path));
+  assertMatch((await tryCtl(cluster, "health")).out, corruptionInHealthMessage(primary.id, path));
 
   await runCtl(cluster, "switchover --yes");
   await runBackupCtl(cluster, "create");
@@ -201,7 +203,7 @@ Deno.test("a restore ends at a damaged WAL object only if it needs what is after
     assertEquals(await count(archive?.lsn ?? ""), "1");
     assertMatch(
       await runWithNodeFlags(flagsOfNode(node), "pgraft restore --preview --to latest", 1),
-      RESTORE.damagedWal,
+      /is corrupted.*--allow-short/,
     );
     assertEquals(await count("latest --allow-short"), "1");
   });

@@ -23,10 +23,10 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { CONTENT_QUERY, losesTheSite, makesIncrementalBackup } from "./steps.ts";
-import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { REPOSITORY } from "../../wording/patterns/repository.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
+
+const signedWithReplacedKeyMessage = (backup: string): RegExp => new RegExp(`${backup} uses the retired key .* forged`);
 
 async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(
@@ -58,16 +58,19 @@ async function refusesBadInput(cluster: PgCluster): Promise<void> {
   const flags = flagsOfNode(cluster.node(1));
   for (
     const [words, said] of [
-      ["--to latest", RESTORE.nodeHasData],
-      ["--preview --to 2020-01-01T00:00Z", RESTORE.timeOutOfRangeWithRanges],
+      ["--to latest", /Node 1 already has data/],
+      [
+        "--preview --to 2020-01-01T00:00Z",
+        /Cannot restore 2020.* Available recovery windows:\n +archive \S+: \S+Z to \S+Z/,
+      ],
       [`--preview --to latest --backup-key-file ${cluster.root}/token`, BACKUP.invalidKey],
     ] as const
   ) {
     assertMatch(await runWithNodeFlags(flags, `pgraft restore ${words}`, 1), said);
   }
-  assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, BACKUP.hasDependents);
-  assertMatch((await tryCtl(cluster, "backup create whole")).err, BACKUP.nameTaken);
-  assertMatch((await tryCtl(cluster, `backup setup ${cluster.root}/absent --yes`)).err, REPOSITORY.notMountedOnNode3);
+  assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, /depends on this backup/);
+  assertMatch((await tryCtl(cluster, "backup create whole")).err, /named whole already/);
+  assertMatch((await tryCtl(cluster, `backup setup ${cluster.root}/absent --yes`)).err, /node3: .*mount it/);
 }
 
 async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
@@ -76,10 +79,10 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
     "a test restore has ended",
     ({ jobs }) => jobs.some(({ kind, state }) => kind === "test" && /done|failed/.test(state)),
   );
-  assertMatch(jobs.at(-1)?.text ?? "", BACKUP.thousandsOfPagesVerified);
+  assertMatch(jobs.at(-1)?.text ?? "", /\d{4} page checksums were verified/);
   assertMatch(
     await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#list")),
-    BACKUP.listedAsTested,
+    /Restorable to .* ago, tested .* ago[^]* full /,
   );
 }
 
@@ -93,7 +96,7 @@ async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Pr
     await using forged = await forgeObject(cluster, target, "manifest", present(old, "a key"));
     assertMatch(
       (await tryCtl(cluster, "backup verify")).err,
-      BACKUP.signedWithReplacedKey(forged.name),
+      signedWithReplacedKeyMessage(forged.name),
     );
   }
   await untilBackups(cluster, "another backup replaces it", (now) => now.backups.length > backups.length + 1);
@@ -117,7 +120,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
     if (agent === cluster.node(1).agent) {
       assertMatch(
         await runWithNodeFlags([`--config=${agent.configFile}`], "pgraft restore --to latest", 1),
-        RESTORE.needsKey,
+        /--backup-key-file.*add --unverified/,
       );
     }
     await runWithNodeFlags([`--config=${agent.configFile}`], line);
@@ -134,7 +137,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
   assertEquals((await untilRestorable(cluster)).backup_key, key);
   const flags = flagsOfNode(cluster.node(1));
-  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), ARCHIVE.several);
+  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), /several archives/);
   assertMatch(await runWithNodeFlags(flags, "pgraft ctl backup restore --time latest --dry-run"), RESTORE.possible);
 }
 

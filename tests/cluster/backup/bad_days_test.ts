@@ -19,17 +19,21 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
-import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
+
+const abandonedTimelineMessage = (timeline: string): RegExp => new RegExp(`the abandoned timeline ${timeline} up to`);
 
 const WITNESS = 3;
 /** About 1.5 MB that do not compress. */
 const NOISE = "select gen_random_uuid() from generate_series(1, 100000)";
 
 async function verifiesByReading(cluster: PgCluster, target: string): Promise<void> {
-  assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.noSpaceForTestRestore);
+  assertMatch(
+    await runBackupCtl(cluster, "verify"),
+    /All objects were verified, but the test restore was skipped.* are free/,
+  );
   const { archive, backups: [first], health } = await untilRestorable(cluster);
-  assertMatch(health?.text ?? "", BACKUP.testedByReadingOnly);
+  assertMatch(health?.text ?? "", /^Restorable to .*, tested .* \(integrity check only\)$/);
   assertEquals([health?.problems, first?.is_tested], [[], true]);
 
   const part = join(target, `${archive?.id}/base/${first?.id}/00000001`);
@@ -44,7 +48,7 @@ async function verifiesByReading(cluster: PgCluster, target: string): Promise<vo
 async function blamesNoBackup(cluster: PgCluster): Promise<void> {
   const [first] = (await untilRestorable(cluster)).backups;
   // The test of one backup is a restore or nothing.
-  assertMatch((await tryCtl(cluster, `backup verify ${first?.id} -t 240`)).err, BACKUP.freeSpace);
+  assertMatch((await tryCtl(cluster, `backup verify ${first?.id} -t 240`)).err, /are free/);
   await runBackupCtl(cluster, "create next");
   const { backups, health, warnings } = await untilRestorable(cluster);
   assertMatch(warnings.join(), BACKUP.testInconclusive);
@@ -67,13 +71,13 @@ async function freesAFullRepository(
   await until(async () => {
     await fillDisk(ballast);
     await onPrimary(cluster, `insert into noise ${NOISE} limit 1000`);
-    assertMatch(await runCtl(cluster, "backup list"), ARCHIVE.repositoryFull);
+    assertMatch(await runCtl(cluster, "backup list"), /WAL archiving is failing.*No space left.*backup\s+delete/s);
   }, { what: "the repository is full", timeoutMs: BACKUP_WAIT_MS });
   if (hasGap) {
     await finishSegments(cluster, 12);
     await until(async () => {
       await onPrimary(cluster, "checkpoint");
-      assertMatch((await tryCtl(cluster, "health")).out, ARCHIVE.gap);
+      assertMatch((await tryCtl(cluster, "health")).out, /is missing WAL/);
     }, { what: "a gap is declared", longestPauseMs: 1000 });
   }
   // A node that starts now can neither pass its check of the repository nor write a claim.
@@ -120,12 +124,12 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): P
   const after = await note("new");
 
   const listed = await runCtl(cluster, "backup list");
-  const [, time, timeline] = [...listed.matchAll(ARCHIVE.abandonedTimelines)].at(-1) ??
+  const [, time, timeline] = [...listed.matchAll(/abandoned timeline .* --time (\S+) or --timeline (\d+)$/gm)].at(-1) ??
     [];
   assert(time && timeline, listed);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(survivor), "pgraft archive list"),
-    ARCHIVE.abandonedTimeline(timeline),
+    abandonedTimelineMessage(timeline),
   );
   for (
     const [when, words] of [

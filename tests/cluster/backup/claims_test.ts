@@ -25,6 +25,10 @@ import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { needing } from "../../kits/programs.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
+const chooseArchiveMessage = (archive: string | undefined): RegExp =>
+  new RegExp(`with --archive:[^]*archive ${archive}: `);
+const claimMessage = (archive: string | undefined): string => `ownership of archive ${archive}`;
+
 const ROWS = "3000";
 const COUNT = "select count(*) from real";
 
@@ -160,7 +164,7 @@ async function assertSeparate(cluster: PgCluster, copy: Copy): Promise<void> {
   );
   for (const to of ["latest", new Date(nowMs).toISOString()]) {
     const said = await runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft restore --preview --to ${to}`, 1);
-    for (const id of [own, other?.id]) assertMatch(said, ARCHIVE.chooseArchive(id));
+    for (const id of [own, other?.id]) assertMatch(said, chooseArchiveMessage(id));
   }
   const sql = `select count(*) || ' ' || (to_regclass('rehearsed') is not null) from real`;
   assertEquals(await restored(cluster, `--archive ${own}`, sql), `${ROWS} false`);
@@ -188,7 +192,7 @@ Deno.test(
     await untilNextClaim(target, original);
     const files = await readdir(join(target.path, original), { recursive: true });
     await copy.serve();
-    await copy.untilBackups("it warns", ({ warnings }) => warnings.join().includes(ARCHIVE.claim(original)));
+    await copy.untilBackups("it warns", ({ warnings }) => warnings.join().includes(claimMessage(original)));
     await assertSeparate(cluster, copy);
     assertEquals(await archiveId(cluster), original);
     const left = await readdir(join(target.path, original), { recursive: true });
@@ -209,7 +213,7 @@ Deno.test(
       "a full backup runs in a new archive",
       ({ archive, jobs }) => archive?.id !== original && jobs[0]?.kind === "full" && jobs[0].state === "running",
     );
-    assertMatch(`${health?.problems} ${warnings}`, ARCHIVE.claimLost);
+    assertMatch(`${health?.problems} ${warnings}`, /Waiting for the first base backup.*lost ownership/);
     assertEquals((await tryCtl(cluster, "health")).code, 1);
     await assertSeparate(cluster, copy);
   }),

@@ -12,8 +12,6 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
-import { BACKUP } from "../../wording/patterns/backup.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
 
 Deno.test("what PostgreSQL does to the files of a whole database is not lost silently", async (t) => {
   await using target = await makeTestTarget();
@@ -43,7 +41,7 @@ Deno.test("what PostgreSQL does to the files of a whole database is not lost sil
 
     await t.step("a backup fails if a database moves to another tablespace meanwhile, and back", async () => {
       const moves = ["space", "pg_default"].map((name) => `alter database shop set tablespace ${name}`);
-      assertMatch((await backUpDuring(...moves)).err, BACKUP.databaseMoved);
+      assertMatch((await backUpDuring(...moves)).err, /was moved to another tablespace/);
     });
     await t.step("a backup succeeds if a template is only copied meanwhile", async () => {
       const { code, err } = await backUpDuring(copy("first"), "create table other as select 1");
@@ -51,7 +49,7 @@ Deno.test("what PostgreSQL does to the files of a whole database is not lost sil
     });
     await t.step("a backup fails if the template of a copy is dropped meanwhile", async () => {
       const { err } = await backUpDuring(copy("second"), "drop database model");
-      assertMatch(err, BACKUP.templateChanged);
+      assertMatch(err, /template, and then changed or dropped/);
     });
     await t.step("a restore to the middle of DROP DATABASE says that the database is lost", async () => {
       // Its first step, which no rollback undoes.
@@ -59,7 +57,7 @@ Deno.test("what PostgreSQL does to the files of a whole database is not lost sil
       await untilRestorable(cluster);
       await using preview = startWithNodeFlags(flagsOfNode(primary), "pgraft restore --preview --to latest");
       await until(() => /psql -h/.exec(preview.output()), { what: "the preview is open", timeoutMs: BACKUP_WAIT_MS });
-      assertMatch(preview.output(), RESTORE.dropDatabaseInProgress);
+      assertMatch(preview.output(), /Warning: DROP DATABASE was in progress for shop/);
     });
   });
 });

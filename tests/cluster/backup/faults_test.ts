@@ -18,8 +18,9 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
-import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
+
+const wrongChecksumMessage = (file: string): RegExp => new RegExp(`Block 0 of ${file} has an invalid checksum`);
 
 const SEGMENT_BYTES = 16 << 20;
 
@@ -103,9 +104,9 @@ const STEPS: Readonly<Record<string, Step>> = {
     // The slot gives way, and checkpoints remove what it has kept.
     await until(async () => {
       await onPrimary(cluster, "checkpoint");
-      return (await runCtl(cluster, "backup list")).includes(ARCHIVE.gapListed) || null;
+      return (await runCtl(cluster, "backup list")).includes("Missing WAL after") || null;
     }, { what: "a gap is declared", longestPauseMs: 1000 });
-    assertMatch((await tryCtl(cluster, "health")).out, ARCHIVE.backlogExceeded);
+    assertMatch((await tryCtl(cluster, "health")).out, /Needs attention[^]*is missing WAL .* max_backlog/);
     await target.setBlocked(false);
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "verify");
@@ -121,7 +122,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     assertEquals(await listNames(join(folder, "catalog")), backups.map(({ id }) => id));
     assertMatch(
       (await tryCtl(cluster, `backup delete ${backups[0]?.id} --yes`)).err,
-      BACKUP.newestRestorable,
+      /Cannot delete the newest restorable backup/,
     );
   },
   "are cleared when the primary changes": (cluster, target) =>
@@ -146,11 +147,11 @@ const STEPS: Readonly<Record<string, Step>> = {
       await damage(join(node.dataDir, file));
     }
     const { id } = JSON.parse(await runBackupCtl(cluster, "create --full --json"));
-    assertMatch((await tryCtl(cluster, "backup verify")).err, BACKUP.wrongChecksum(file));
+    assertMatch((await tryCtl(cluster, "backup verify")).err, wrongChecksumMessage(file));
     await onPrimary(cluster, "drop table rotten");
     await damage(await folderOf(cluster, target, "base", id, "00000000"));
-    assertMatch((await tryCtl(cluster, "backup verify")).err, BACKUP.firstPartDamaged);
-    assertMatch((await tryCtl(cluster, "health")).out, BACKUP.testRestoreFailed);
+    assertMatch((await tryCtl(cluster, "backup verify")).err, /00000000 is corrupted/);
+    assertMatch((await tryCtl(cluster, "health")).out, /A test restore has failed/);
   },
 };
 
@@ -253,7 +254,7 @@ Deno.test("a missing preloaded library fails the restore test and health, but ma
     await Deno.remove(library);
 
     assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, /preloaded/);
-    assertMatch((await tryCtl(cluster, "health")).out, BACKUP.testRestoreFailedInHealth);
+    assertMatch((await tryCtl(cluster, "health")).out, /Needs attention[^]*A test restore has failed/);
     assertEquals((await untilRestorable(cluster)).backups.map(({ damage }) => damage), [null, null]);
 
     await install();

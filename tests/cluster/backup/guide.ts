@@ -10,7 +10,6 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
 
 /** Scripts have the guide's paths and names. A site either has those, or replaces them by its own. */
 export interface GuideSetup {
@@ -85,7 +84,7 @@ async function usesADirectory(site: GuideSetup): Promise<void> {
   );
   assertMatch(
     await site.onMember(docBlock("docs/operate/backups.md#list")),
-    BACKUP.listedWithConfirmedKey,
+    /^Restorable to [^]*is confirmed[^]*end-of-year +kept/,
   );
 }
 
@@ -140,7 +139,7 @@ async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
 async function losesEverything(site: GuideSetup): Promise<void> {
   await site.destroy();
   const unverified = docBlock("docs/runbooks/point-in-time-recovery.md#unverified", IN_DIRECTORY).trim();
-  assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), RESTORE.unverified);
+  assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), /forged objects are not detected[^]*--join/);
   await site.comeBack(docBlock("docs/runbooks/point-in-time-recovery.md#restore", IN_DIRECTORY).trim());
   await eventually("the application logs in", () => asApp(site, "select"));
   assertEquals(await asApp(site, LEDGER), "21");

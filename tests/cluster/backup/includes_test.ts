@@ -8,7 +8,6 @@ import {
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
 
 Deno.test("a restore needs no file of the former machines that postgresql.conf includes", async () => {
   await using target = await makeTestTarget();
@@ -31,6 +30,6 @@ Deno.test("a restore needs no file of the former machines that postgresql.conf i
   };
   await withPgCluster({ ...options, beforeStart, settle: false }, async (restored) => {
     assertEquals(await onPrimary(restored, "table notes"), "kept");
-    assertMatch(said, RESTORE.includeWarning);
+    assertMatch(said, /Warning: postgresql.conf includes .*memory.conf/);
   });
 });

@@ -26,7 +26,8 @@ import { type ForgedKind, forgeObject, untilKeys } from "../../kits/postgres/for
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
-import { BACKUP } from "../../wording/patterns/backup.ts";
+
+const signedWithUnknownKeyMessage = (backup: string): RegExp => new RegExp(`${backup} uses the unknown key`);
 
 /** Returns what a test restore says to a forged object. */
 async function verifyForged(cluster: PgCluster, target: TestTarget, kind: ForgedKind, key: BackupKey): Promise<string> {
@@ -41,10 +42,13 @@ async function refusesForgeries(cluster: PgCluster, target: TestTarget): Promise
   await untilRestorable(cluster);
   await finishSegments(cluster, 1);
   for (const kind of ["manifest", "00000000", "wal"] as const) {
-    assertMatch(await verifyForged(cluster, target, kind, generateBackupKey()), BACKUP.possiblyForged);
+    assertMatch(await verifyForged(cluster, target, kind, generateBackupKey()), /unknown key \w+, so it may be forged/);
   }
   const [key] = await untilKeys(cluster, 1);
-  assertMatch(await verifyForged(cluster, target, "manifest", present(key, "a key")), BACKUP.differsFromCatalog);
+  assertMatch(
+    await verifyForged(cluster, target, "manifest", present(key, "a key")),
+    /does not match the backup catalog/,
+  );
 }
 
 async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<void> {
@@ -64,12 +68,12 @@ async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<vo
   );
   await finishSegments(cluster, 1);
   for (const kind of ["00000000", "wal"] as const) {
-    assertMatch(await verifyForged(cluster, target, kind, present(old, "a key")), BACKUP.replacedKey);
+    assertMatch(await verifyForged(cluster, target, kind, present(old, "a key")), /uses the retired key/);
   }
   await untilRestorable(cluster);
   await runBackupCtl(cluster, "verify");
   const line = "pgraft ctl backup restore before";
-  assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), BACKUP.needsOldKeys);
+  assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), /add --old-keys/);
   await withPreview(cluster.node(1), `${line} --old-keys`, async (session) => {
     assertEquals((await session.query("select id from kept")).rows, [["7"]]);
   });
@@ -81,7 +85,7 @@ async function warnsUntilConfirmed(cluster: PgCluster, target: TestTarget): Prom
   assertMatch((await tryCtl(cluster, "health")).out, /backup key confirm/);
   assertMatch(
     await runBesideNode(cluster.node(1).agent, `! pgraft ctl backup key confirm ${target.keyFile} 2>&1`),
-    BACKUP.keyCopyIncomplete,
+    /is missing from the copy/,
   );
   const [key] = await untilKeys(cluster, 1);
   await runBesideNode(
@@ -133,7 +137,7 @@ async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Pro
     { what: "the primary has removed that WAL" },
   );
   standby.restart();
-  await untilLogged(standby, BACKUP.signedWithUnknownKey(forged.name));
+  await untilLogged(standby, signedWithUnknownKeyMessage(forged.name));
   await cluster.settled(BACKUP_WAIT_MS);
 }
 

@@ -21,7 +21,6 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { REPOSITORY } from "../../wording/patterns/repository.ts";
-import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
 
 const NOTES = "select string_agg(word, ' ') from notes";
 
@@ -75,7 +74,10 @@ async function repairsRecentWal(cluster: PgCluster, from: string, to: string): P
 
 async function endsOldLocation(cluster: PgCluster, old: string): Promise<void> {
   const line = `pgraft restore --preview --to latest --repository ${old}`;
-  assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), RESTORE_PLAN.archiveEnded);
+  assertMatch(
+    await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1),
+    /stopped writing to this archive .*--allow-short/,
+  );
 }
 
 async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: string): Promise<void> {
@@ -165,6 +167,6 @@ Deno.test(needing("a move warns if the old location cannot be marked as ended", 
     await untilRestorable(cluster);
     await copy(target.path, to);
     await target.setBlocked(true);
-    assertMatch(await runCtl(cluster, `backup setup ${to} --yes`), REPOSITORY.endNotRecorded);
+    assertMatch(await runCtl(cluster, `backup setup ${to} --yes`), /could not be marked as ended/);
   });
 });

@@ -20,7 +20,8 @@ import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.t
 import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { needing } from "../../kits/programs.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
+
+const OFFERS_ALLOW_SHORT = /--allow-short/;
 
 /** A date is truncated to the millisecond, and the ledger's clock is read separately. */
 const CLOCK_SLACK_MS = 5;
@@ -58,13 +59,15 @@ async function restore(
   await until(() => address() ?? process.status(), { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
   const [said, [, socketDir, port] = []] = [process.output(), address() ?? []];
   if (socketDir === undefined) {
-    assertMatch(said, RESTORE_PLAN.namesWhatIsLacking);
+    assertMatch(said, /is missing|is corrupted|no completed backup|contains no pgraft archive/);
     return { atMs: null, said };
   }
 
   using session = await connectPostgres({ place: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
   const found = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
-  const pattern = RESTORE_PLAN.offersAllowShort.test(options) ? RESTORE_PLAN.reachedTime : RESTORE_PLAN.walEndTime;
+  const pattern = OFFERS_ALLOW_SHORT.test(options)
+    ? /with (?:the last commit at|all commits up to) (\S+Z)/
+    : /with WAL up to (\S+Z)/;
   const atMs = Date.parse(present(pattern.exec(said)?.[1], "the restored time"));
   const limitMs = atMs - (Date.now() - performance.now()) - CLOCK_SLACK_MS;
   const promised = ledger.rows().filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs < limitMs);
@@ -97,7 +100,7 @@ async function restoresCompleteCopy(scene: Scene): Promise<void> {
 async function assertRestoresAtLeastShort(scene: Scene): Promise<void> {
   const first = await restore(scene);
   if (first.atMs !== null) return;
-  const older = RESTORE_PLAN.olderBackup.exec(first.said)?.[0] ?? "";
+  const older = /--from [\d-]+/.exec(first.said)?.[0] ?? "";
   const { atMs, said } = await restore(scene, `--allow-short ${older}`);
   assert(atMs !== null, said);
 }
@@ -130,7 +133,7 @@ async function namesTruncatedWal(scene: Scene): Promise<void> {
   await copy(scene);
   const folder = join(scene.vault, "backups/shop", id);
   await Deno.truncate(join(folder, present((await listWalKeys(folder)).at(-1), "a WAL object")), 10);
-  assertMatch((await restore(scene)).said, RESTORE_PLAN.offersAllowShort);
+  assertMatch((await restore(scene)).said, OFFERS_ALLOW_SHORT);
   assert((await restore(scene, "--allow-short")).atMs !== null);
   await copy(scene);
   assert((await restore(scene)).atMs !== null);

@@ -16,8 +16,6 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
-import { BACKUP } from "../../wording/patterns/backup.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
 
 /** What is left of a cluster, beside its target. */
 interface Remains {
@@ -99,13 +97,13 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
       "s3://backups/shop": target.path,
       "/media/safe/backup_keys": target.keyFile,
     });
-    assertMatch(await runWithoutNode(target, line), BACKUP.incrementalListed);
+    assertMatch(await runWithoutNode(target, line), /Recovery window:[^]* full .* whole\n.* incr .* changes\n/);
   });
   await t.step("export keeps out of a tablespace that is in use", async () => {
-    assertMatch(await runWithoutNode(target, "pgraft archive export copy", 1), RESTORE.needsTablespaceMapping);
+    assertMatch(await runWithoutNode(target, "pgraft archive export copy", 1), /add --tablespace-mapping/);
     assertMatch(
       await runWithoutNode(target, `pgraft archive export copy --from ${archive.backups[0].id} --to latest`, 1),
-      RESTORE.createsTablespace,
+      /creates a tablespace in/,
     );
   });
   await t.step("export writes what an independent reader finds", async () => {
@@ -146,9 +144,12 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
     await Deno.writeTextFile(join(target.path, archive.id, last), "rot");
     assertMatch(
       await runWithoutNode(target, `pgraft archive export copy ${mapping} --to latest`, 1),
-      RESTORE.exportFailed,
+      /Nothing was exported.* is corrupted/,
     );
     assertMatch(await startsOn("--to latest --allow-short"), /^12/);
-    assertMatch(await rowsAfter(target, `${recovery.trim()} || true`), RESTORE.replayHitsDamage);
+    assertMatch(
+      await rowsAfter(target, `${recovery.trim()} || true`),
+      /is corrupted[^]*FATAL: +could not restore file/,
+    );
   });
 });

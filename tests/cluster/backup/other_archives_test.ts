@@ -18,6 +18,9 @@ import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
 
+const unknownNewerMessage = (archive: string): RegExp => new RegExp(`contains the newer archive ${archive}, `);
+const keptInOtherArchiveMessage = (name: string): RegExp => new RegExp(`other archives[^]*kept backup ${name}`);
+
 const FINDING = /backup_unknown_archive/;
 
 Deno.test("a restored copy with the cluster's name shares its repository", async (t) => {
@@ -42,7 +45,7 @@ Deno.test("a restored copy with the cluster's name shares its repository", async
       await runSteps(t, production, [
         ["the original's health reports the newer archive, and the copy's does not report the older one", async () => {
           await until(async () => assertMatch(await health(), FINDING), { what: "the archive is reported" });
-          assertMatch(await runCtl(production, "backup list"), ARCHIVE.unknownNewer(other));
+          assertMatch(await runCtl(production, "backup list"), unknownNewerMessage(other));
           assertEquals((await untilRestorable(staging)).warnings, []);
         }],
         ["a restore says where each archive came from", async () => {
@@ -50,7 +53,7 @@ Deno.test("a restored copy with the cluster's name shares its repository", async
           assertMatch(refusal, RESTORE_PLAN.restoredOnHost(other, Deno.hostname(), own));
         }],
         ["the restored cluster lists the kept backup of the old archive", async () => {
-          assertMatch(await runCtl(staging, "backup list"), BACKUP.keptInOtherArchive("end-of-year"));
+          assertMatch(await runCtl(staging, "backup list"), keptInOtherArchiveMessage("end-of-year"));
           assertMatch(await run("pgraft archive list"), BACKUP.listedAsKept);
         }],
         ["a deletion names the kept backup first, and refuses an archive that is in use", async () => {

@@ -17,7 +17,9 @@ import {
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
+
+const UNPACKING = /Unpacking/;
+const WAITING_FOR_REPOSITORY = /Waiting up to 15 minutes for the backup repository/;
 
 const AWAY_MS = 60_000;
 const FLAGS = { "backup-interval": "0", "backup-test-interval": "0" };
@@ -54,7 +56,7 @@ Deno.test("a backup and a restore wait out a minute without S3", async () => {
       untilBackups(cluster, `the job says ${pattern}`, ({ jobs }) => pattern.test(jobs.at(-1)?.text ?? ""));
     await Promise.all([
       runBackupCtl(cluster, "create"),
-      untilJobSays(RESTORE.copying).then(() => stayAway(() => untilJobSays(RESTORE.waitingForRepository))),
+      untilJobSays(/Copying/).then(() => stayAway(() => untilJobSays(WAITING_FOR_REPOSITORY))),
     ]);
     await untilRestorable(cluster);
   });
@@ -66,8 +68,8 @@ Deno.test("a backup and a restore wait out a minute without S3", async () => {
         timeoutMs: BACKUP_WAIT_MS,
         vain: () => restore.status() && new Error(restore.output()),
       });
-    await untilSaid(RESTORE.unpacking);
-    await stayAway(() => untilSaid(RESTORE.waitingForRepository));
+    await untilSaid(UNPACKING);
+    await stayAway(() => untilSaid(WAITING_FOR_REPOSITORY));
     await until(restore.status, { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
     assertEquals((await restore.ended).code, 0, restore.output());
   };
@@ -103,7 +105,10 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
     const [first, third] = [join(folder, "00000000"), join(folder, "00000002")];
     const intact = await Deno.readFile(third);
     await Deno.truncate(third, 100);
-    assertMatch(await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1), RESTORE.filesKeptAfterDamage);
+    assertMatch(
+      await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1),
+      /The unpacked files were kept in[^]*00000002 is corrupted/,
+    );
     await Deno.writeFile(third, intact);
     // A restore that began anew would fail at it.
     await Deno.truncate(first, 100);
@@ -111,13 +116,13 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
     const segment = join(archiveDir, (await listWalKeys(archiveDir)).at(-2) ?? "");
     await Deno.chmod(segment, 0);
     const output = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1);
-    assertMatch(output, RESTORE.resumedThenDenied);
+    assertMatch(output, /Resuming the interrupted restore[^]*Replaying WAL[^]*files were kept in[^]*Permission denied/);
     assertEquals((await listNames(space)).length, 1);
     await Deno.chmod(segment, 0o600);
     await Deno.truncate(third, 100);
     const last = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND);
-    assertMatch(last, RESTORE.resumed);
-    assertNotMatch(last, RESTORE.unpacking);
+    assertMatch(last, /Resuming the interrupted restore/);
+    assertNotMatch(last, UNPACKING);
   };
   await withPgCluster({ ...options, beforeStart, settle: false }, async (cluster) => {
     await assertFilled(cluster);

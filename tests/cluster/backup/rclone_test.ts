@@ -92,7 +92,7 @@ Deno.test("an SFTP server is a backup target", async (t) => {
   await t.step("a server that is away is not an empty one", async () => {
     for (const call of ["read", "list", "remove", "create"] as const) {
       using _remote = defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}` });
-      await assertRejects(() => store[call]("top", randomObject(1)), Error, REPOSITORY.rcloneFailed);
+      await assertRejects(() => store[call]("top", randomObject(1)), Error, "rclone failed");
     }
   });
   await t.step("calls work again when the server is back, and after rclone was killed", async () => {
@@ -124,7 +124,7 @@ Deno.test("an unknown remote and a missing rclone are named", async () => {
   await using target = await makeTestTarget();
   for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(target.path, name));
   Deno.env.set("PATH", target.path);
-  await assertRejects(() => store.read("x"), Error, REPOSITORY.rcloneMissing).finally(() => Deno.env.set("PATH", path));
+  await assertRejects(() => store.read("x"), Error, "is not installed").finally(() => Deno.env.set("PATH", path));
 });
 
 Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a node that is killed", async () => {

@@ -17,6 +17,10 @@ import {
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
+const AHEAD_OF_SURVIVOR = /contains commits up to .*(is ahead of|unknown to).*pgraft restore.*--skip-archive/s;
+const severalListedMessage = (first: string | undefined, second: string | undefined): RegExp =>
+  new RegExp(`several archives.*--archive.*${first}.*${second}`, "s");
+
 const ROWS = 1000;
 const WITNESS = 3;
 const COUNT = "select count(*) from kept";
@@ -100,11 +104,11 @@ for (const failovers of [0, 2]) {
       await target.setBlocked(true);
       const refused = await command(line);
       assertEquals(refused.code, 1, refused.text);
-      assertMatch(refused.text, ARCHIVE.unreadable);
+      assertMatch(refused.text, /could not be read .*--skip-archive/);
       await target.setBlocked(false);
       const ahead = await command(line);
       assertEquals(ahead.code, 1, ahead.text);
-      assertMatch(ahead.text, ARCHIVE.aheadOfSurvivor);
+      assertMatch(ahead.text, AHEAD_OF_SURVIVOR);
       const done = await command(`${line} --skip-archive`);
       assertEquals(done.code, 0, done.text);
       survivor.restart();
@@ -114,7 +118,7 @@ for (const failovers of [0, 2]) {
       await ctlOn(cluster, survivor.id, "backup verify -t 240");
       assertMatch(
         await runWithNodeFlags(flagsOfNode(survivor), "pgraft restore --preview --to latest", 1),
-        ARCHIVE.severalListed(disaster.archive, archive?.id),
+        severalListedMessage(disaster.archive, archive?.id),
       );
 
       // A lost node knows nothing of the recovery, but finds the new archive.
@@ -136,11 +140,11 @@ for (const failovers of [0, 2]) {
       const line = `failover ${survivor.id} --allow-data-loss --yes`;
       await until(async () => {
         const { message } = await assertRejects(() => ctlOn(cluster, WITNESS, line), Error);
-        return assertMatch(message, ARCHIVE.aheadOfSurvivor) ?? true;
+        return assertMatch(message, AHEAD_OF_SURVIVOR) ?? true;
       }, { what: "the survivor reports", timeoutMs: BACKUP_WAIT_MS });
       await target.setBlocked(true);
       await assertRejects(() => ctlOn(cluster, WITNESS, line), Error, "add --skip-archive");
-      assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), ARCHIVE.anythingSkipped);
+      assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), /continues without/);
       await target.setBlocked(false);
       await ctlOn(cluster, WITNESS, `${line} --skip-archive`);
       assertEquals((await assertSkipped(cluster, disaster)).archive?.id, disaster.archive);

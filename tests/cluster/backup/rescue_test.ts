@@ -96,9 +96,9 @@ async function findsAnOddName(cluster: PgCluster): Promise<void> {
 async function saysWhyItFails(cluster: PgCluster): Promise<void> {
   for (
     const [words, said] of [
-      ["--time latest --database shpo", RESTORE.unknownDatabase],
-      ["--before-drop never --database shop", RESTORE.dropNotFound],
-      ["--time latest --dir /nowhere", RESTORE.outputUnwritable],
+      ["--time latest --database shpo", /Database shpo did not exist/],
+      ["--before-drop never --database shop", /no commit that dropped never in shop/],
+      ["--time latest --dir /nowhere", /cannot write to \/nowhere/],
     ] as const
   ) assertMatch(await rescue(cluster, words, 1), said);
 }

@@ -11,7 +11,8 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { createSkippingClock } from "../../kits/server/store/mod.ts";
-import { REPOSITORY } from "../../wording/patterns/repository.ts";
+
+const noCredentialsMessage = (source: string): string => `the ${source} provided none`;
 
 const ROLES = "/latest/meta-data/iam/security-credentials/";
 const SOURCES = ["instance role", "container role", "web identity"] as const;
@@ -106,7 +107,7 @@ for (const source of SOURCES) {
     assertEquals(await at(45), ["first", 1]);
     aws.isGarbled = true;
     assertEquals(await at(55), ["first", 1]);
-    const { message } = await assertRejects(() => at(61), Error, REPOSITORY.noCredentials(source));
+    const { message } = await assertRejects(() => at(61), Error, noCredentialsMessage(source));
     assert(!message.includes("hunter2") && !message.includes(TOKEN), message);
     aws.isGarbled = false;
     assertEquals(await at(61), ["second", 2]);

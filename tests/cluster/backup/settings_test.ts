@@ -18,7 +18,6 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
-import { BACKUP } from "../../wording/patterns/backup.ts";
 
 async function settingsOf(cluster: PgCluster): Promise<Record<string, string>> {
   return JSON.parse(await runCtl(cluster, "config show --json")).cluster;
@@ -177,7 +176,7 @@ Deno.test("setup refuses while only another node's file asks for encryption or a
     await cluster.settled();
     const setup = ["ctl", "--api", ctlSocketOf(cluster, 1), "backup", "setup", target.path];
 
-    assertMatch((await runMain(setup)).err, BACKUP.nodeSettingsDiffer);
+    assertMatch((await runMain(setup)).err, /node2 has backup.encrypt=true backup.keep_for=90d/);
     await runMain([...setup, "--encrypt", "--keep-for=90d"]);
 
     const shared = await settingsOf(cluster);

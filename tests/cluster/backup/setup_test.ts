@@ -20,7 +20,6 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { REPOSITORY } from "../../wording/patterns/repository.ts";
 
 async function assertRefused(cluster: PgCluster, line: string, said: RegExp, input = ""): Promise<void> {
   const before = await runCtl(cluster, "backup settings");
@@ -39,13 +38,13 @@ function untilSound(cluster: PgCluster, target: string): Promise<BackupsJson> {
 }
 
 async function refusesWhatCannotWork(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
-  await assertRefused(cluster, `${root}/absent`, REPOSITORY.setupRefusedUnmounted);
-  await assertRefused(cluster, `${path} --keep-for soon`, BACKUP.invalidRetention);
-  await assertRefused(cluster, "''", REPOSITORY.invalidLocation);
+  await assertRefused(cluster, `${root}/absent`, /Nothing was changed\. node1, node2: .*mount it/);
+  await assertRefused(cluster, `${path} --keep-for soon`, /Invalid value "soon" for --keep-for; allowed/);
+  await assertRefused(cluster, "''", /REPOSITORY must be/);
   await runCtl(cluster, `backup setup ${path} --dry-run`);
   assertEquals((await Array.fromAsync(Deno.readDir(path))).filter(({ isFile }) => isFile), []);
   assertEquals(await listNames(join(path, "probes")), []);
-  assertMatch(await runCtl(cluster, "backup list"), BACKUP.notSetUp);
+  assertMatch(await runCtl(cluster, "backup list"), /Backups are disabled; .*backup setup/);
 }
 
 async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
@@ -53,7 +52,7 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   await runCtl(cluster, "backup setup --test-interval 0");
   assertMatch(
     await runBesideNode(agent, docBlock("docs/operate/backups.md#setup", { "/mnt/backups/shop": path })),
-    BACKUP.setUp,
+    /Backups will be stored in/,
   );
   await untilSound(cluster, path);
   assertMatch(
@@ -63,7 +62,7 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   await untilRestorable(cluster);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl backup restore --time latest --dry-run"),
-    BACKUP.mentioned,
+    /Backup /,
   );
 }
 
@@ -71,7 +70,7 @@ async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarge
   assertMatch(await runCtl(cluster, "config history"), /\+ backup.keep_for = 30d/);
   assertMatch(
     (await tryCtl(cluster, `config set backup.repository=${root}/absent --yes`)).err,
-    REPOSITORY.notMountedOnTwoNodes,
+    /node1, node2: .*mount it/,
   );
   await runCtl(cluster, "config set backup.max_rate=100MB work_mem=8MB");
   const undone = await runCtl(cluster, "config rollback 2");
@@ -86,8 +85,8 @@ async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestTa
   await untilSound(cluster, path);
   assertMatch(await runBesideNode(node.agent, "pgraft ctl backup settings"), /^keep_for +30d/m);
   await node.kill();
-  await assertRefused(cluster, root, REPOSITORY.node3Unreachable);
-  assertMatch(await runCtl(cluster, `backup setup ${path}`), REPOSITORY.node3Down);
+  await assertRefused(cluster, root, /node3 is unreachable/);
+  assertMatch(await runCtl(cluster, `backup setup ${path}`), /node3 is down/);
 }
 
 async function mendsTheMarker(cluster: PgCluster, { path }: TestTarget): Promise<void> {
@@ -110,7 +109,7 @@ async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void>
   );
   await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
   assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
-  assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), BACKUP.gapWhileDisabled);
+  assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), /continued without backups/);
   cluster.node(3).restart();
   await cluster.settled();
 }
@@ -127,7 +126,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   await assertRefused(
     cluster,
     `${bucket} ${where} --s3-credentials -`,
-    REPOSITORY.wrongSecretKeyOnNode3,
+    /node3: .*check aws_secret_access_key/,
     withSecret("hunter2"),
   );
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
@@ -173,7 +172,8 @@ Deno.test("a directory that the members do not share is refused", async () => {
   const command = ["sh", "-c", script, target.root, Deno.execPath(), ...RUN_PGRAFT];
   await withPgCluster(
     { size: 2, flags: LONG_TIMEOUT_FLAGS, command },
-    (cluster) => assertRefused(cluster, "/proc/self/cwd", REPOSITORY.notShared),
+    (cluster) =>
+      assertRefused(cluster, "/proc/self/cwd", /node\d: A test object written by another node is not visible/),
   );
 });
 
@@ -186,7 +186,7 @@ Deno.test("the repository of the bootstrapping node reaches a node that has none
       await untilSound(cluster, target.path);
       assertMatch(
         await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
-        BACKUP.repositoryFromCluster,
+        /^repository .* cluster configuration/m,
       );
     },
   );

@@ -18,7 +18,8 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
-import { RECOVER } from "../../wording/patterns/recover.ts";
+
+const HAS_QUORUM = /still has a quorum/;
 
 // An automatic ANALYZE is a commit too.
 const LAYOUT = {
@@ -94,7 +95,7 @@ Deno.test("a site goes on with its best copy, although another member has the ne
   withPgCluster(LAYOUT, async (cluster) => {
     const { a, b, run, assertRecovered } = await addSite(cluster);
     const [best, newest] = [cluster.node(3), cluster.node(4)];
-    assertOutput(await run(3, RECOVER_COMMAND), 1, RECOVER.hasQuorum);
+    assertOutput(await run(3, RECOVER_COMMAND), 1, HAS_QUORUM);
     await newest.kill();
     await onPrimary(cluster, INSERT);
     await untilRows([best], 200);
@@ -107,12 +108,12 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     await until(async () => okValue(await newest.agent.client.put("late", "1")), { what: "it has the log" });
     await lose(a);
 
-    await until(async () => assertOutput(await run(4, RECOVER_COMMAND), 1, RECOVER.node3Unreachable) ?? true, {
+    await until(async () => assertOutput(await run(4, RECOVER_COMMAND), 1, /No response from node3/) ?? true, {
       what: "a refusal",
     });
     await start([best]);
-    assertOutput(await run(3, RECOVER_COMMAND), 1, RECOVER.runOnNode4);
-    assertOutput(await run(4, RECOVER_COMMAND), 0, RECOVER.node3WouldBePrimary);
+    assertOutput(await run(3, RECOVER_COMMAND), 1, /Run the command on node4/);
+    assertOutput(await run(4, RECOVER_COMMAND), 0, /node3 will become the primary/);
     await assertRecovered(200);
     assertEquals(okValue(await best.agent.client.get("late"))?.value, "1");
 
@@ -132,7 +133,7 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     // Without that WAL, its tables are all that is left of those commits.
     const wal = join(cluster.node(2).dataDir, "pg_wal");
     for (const name of await listNames(wal)) await Deno.remove(join(wal, name), { recursive: true });
-    assertMatch(await replace(cluster, 2, "--rewind", 400), RECOVER.keptWithoutRewind);
+    assertMatch(await replace(cluster, 2, "--rewind", 400), /instead of rewound[^]*previous data directory was moved/);
   }));
 
 Deno.test("a site that was cut off recovers once, and the old site stays out (R48)", async (t) => {
@@ -175,15 +176,15 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
       const text = outputs.map((one) => one.text).join("\n");
       assertEquals(outputs.map(({ code }) => code).sort(), [0, 1], text);
       assertMatch(text, ARCHIVE.commitsSkipped);
-      assertMatch(text, RECOVER.splitBrainWarning);
+      assertMatch(text, /keeps accepting writes unless it is powered off/);
       await assertRecovered(100);
-      for (const { id } of b) assertOutput(await run(id, RECOVER_COMMAND), 1, RECOVER.hasQuorum);
+      for (const { id } of b) assertOutput(await run(id, RECOVER_COMMAND), 1, HAS_QUORUM);
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     });
 
     await t.step("the old site cannot be recovered as well, and closes at its first contact", async () => {
       await lose(b);
-      assertOutput(await run(1, "recover --lost 2,3,4"), 1, ARCHIVE.continuedElsewhere);
+      assertOutput(await run(1, "recover --lost 2,3,4"), 1, /has continued in archive/);
       await start(a);
       await start(b);
       for (const node of a) await untilLeftWith(node, "4");
@@ -192,7 +193,7 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
 
     await t.step("init --replace brings a member back, and keeps its database", async () => {
       const text = await replace(cluster, 2, "", 200);
-      assert((await Deno.stat(`${RECOVER.keptDatabasePath.exec(text)?.[1]}/pg_wal`)).isDirectory);
+      assert((await Deno.stat(`${/data directory was moved to (\S+)/.exec(text)?.[1]}/pg_wal`)).isDirectory);
     });
     await t.step("with --rewind it keeps the WAL", () => assertRewinds(cluster, 1, 200));
   });
@@ -204,7 +205,9 @@ async function recoverWhileArchiving(node: PgNode, repository: string): Promise<
   const hidden = join(repository, "hidden");
   await Deno.rename(newest, hidden);
   await using recovery = startWithNodeFlags(flagsOfNode(node), `pgraft ${RECOVER_COMMAND} --skip-archive`);
-  await until(() => recovery.status() ?? ARCHIVE.watching.exec(recovery.output()), { what: "it reads the archive" });
+  await until(() => recovery.status() ?? /Watching the WAL archive/.exec(recovery.output()), {
+    what: "it reads the archive",
+  });
   await Deno.rename(hidden, newest);
   const { code } = await until(() => recovery.status(), { what: "recover exits", timeoutMs: BACKUP_WAIT_MS });
   return `${code}: ${recovery.output()}`;
@@ -240,7 +243,7 @@ async function replace(cluster: PgCluster, id: number, flag: string, rows: numbe
 async function assertRewinds(cluster: PgCluster, id: number, rows: number): Promise<void> {
   const { dataDir } = cluster.node(id);
   const { ino } = await Deno.stat(dataDir);
-  const aside = RECOVER.keptWalPath.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
+  const aside = /WAL was copied to (\S+)/.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
   assert((await listNames(aside)).some((name) => name.length === 24));
   // A start judges the copy by its files.
   await cluster.node(id).kill();

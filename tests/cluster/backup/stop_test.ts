@@ -12,7 +12,6 @@ import { startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { bucketFlags, startS3Server } from "../../kits/s3/mod.ts";
-import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const ROWS = "select writer || '.' || number from ledger";
 
@@ -74,7 +73,7 @@ Deno.test(
       await runCtl(cluster, "switchover --yes");
       const { primary } = await cluster.settled();
       await runWithNodeFlags(flagsOfNode(primary), "pgraft stop");
-      assertMatch(cluster.output(), ARCHIVE.lastWalNotArchived);
+      assertMatch(cluster.output(), /code=final_wal_not_archived/);
     });
   },
 );

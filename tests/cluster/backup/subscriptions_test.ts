@@ -3,7 +3,6 @@ import { makeTestTarget, onPrimary, runWithNodeFlags, untilRestorable } from "..
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
-import { RESTORE } from "../../wording/patterns/restore.ts";
 
 const TABLE = "create table orders (id int primary key)";
 
@@ -42,7 +41,7 @@ Deno.test("a copy from a backup takes no rows from the publisher of a subscripti
       };
       await withPgCluster({ ...options, beforeStart, settle: false }, async (restored) => {
         assertEquals(await onPrimary(restored, "select subenabled from pg_subscription"), "f");
-        assertMatch(said, RESTORE.subscriptionsDisabled);
+        assertMatch(said, /subscriptions are disabled.*: orders/);
       });
     });
   });

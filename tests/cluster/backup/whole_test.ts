@@ -90,8 +90,8 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
 
   await t.step("a wrong key or time leaves the machine empty", async () => {
     await Deno.writeTextFile(join(root, "wrong"), generateBackupKey().secret, { mode: 0o600 });
-    assertMatch(await restore({ backup_keys: "wrong" }, 1), BACKUP.unknownKey);
-    assertMatch(await restore({ latest: "2020-01-01T00:00Z" }, 1), RESTORE.timeOutOfRange);
+    assertMatch(await restore({ backup_keys: "wrong" }, 1), /unknown key/);
+    assertMatch(await restore({ latest: "2020-01-01T00:00Z" }, 1), /Cannot restore 2020/);
     assertEquals(await pathExists(one.directory), false);
   });
 
@@ -110,7 +110,14 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
   const printed = await restore({ latest: chosen.toISOString() });
 
   await t.step("the command says what is back, and what is not", async () => {
-    for (const said of [RESTORE.strictMode, RESTORE.tokenRevokedLater, /keys: 1$/m, RESTORE.omissions]) {
+    for (
+      const said of [
+        /with synchronous mode strict/,
+        /revoked after the recovery target.*: grafana/,
+        /keys: 1$/m,
+        /^Not restored: /m,
+      ]
+    ) {
       assertMatch(printed, said);
     }
     assertNotEquals(await run(`cat ${one.directory}/secret`), await run("cat old_secret"));

@@ -34,7 +34,7 @@ function cancelJob(cluster: PgCluster): Promise<string> {
 
 /** Each way to interrupt a job, and the reason that the job then shows. */
 const INTERRUPTIONS = {
-  "that is cancelled": [cancelJob, BACKUP.jobCanceled],
+  "that is cancelled": [cancelJob, /The job was canceled/],
   "whose workers are killed": [killWorkers, /SIGKILL/],
 } as const;
 

@@ -95,8 +95,8 @@ async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
 const STATES = [
   AGENT.synchronousStandbysSet,
   AGENT.promoted,
-  AGENT.testCommitConfirmed,
-  AGENT.acceptingConnections,
+  /code=test_commit_confirmed/,
+  /code=accepting_connections role=primary/,
 ];
 
 const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
@@ -119,9 +119,9 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
 
 /** Scenarios that kill the agent that decides the failover or follows the winner. */
 const OTHERS: readonly PgTestScenario[] = [
-  AGENT.changingPrimary,
-  AGENT.choosingPrimary,
-  AGENT.following,
+  /code=failover_started|code=primary_change_started/,
+  /code=primary_selected/,
+  /code=replication_started/,
 ].map((state) => [
   `an agent dies once it has written ${state}`,
   async (scenario) => {

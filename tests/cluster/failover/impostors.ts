@@ -6,7 +6,8 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
+
+const impostorStreamedMessage = (role: string): RegExp => new RegExp(`code=standby_impersonated role=${role}`);
 
 /** What a server says whose upstream does not have the log that comes next. */
 const HOPELESS = "could not find record while";
@@ -89,7 +90,7 @@ export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
         stderr: "null",
       }).spawn();
       try {
-        await untilLogged(primary, AGENT.impostorStreamed(POSER));
+        await untilLogged(primary, impostorStreamedMessage(POSER));
       } finally {
         sendSignal(receiver.pid, "SIGKILL");
         await receiver.status;

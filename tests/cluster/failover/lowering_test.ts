@@ -40,7 +40,7 @@ function outputOf({ agent }: PgNode): string {
 
 /** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
 const MOMENTS: readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
-  ["stops", (_, said) => said.includes(AGENT.restartDuringPromotion)],
+  ["stops", (_, said) => said.includes("code=promotion_restart")],
   ["has started without hot standby", isUnseen],
   ["has promoted", (_, said) => AGENT.promoted.test(said)],
 ];

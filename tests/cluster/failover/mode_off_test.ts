@@ -4,7 +4,6 @@ import { bothStandbys, untilFinding } from "../../kits/postgres/hardship_kit.ts"
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, post } from "../../kits/postgres/scenario_kit.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
 
 /** Above the test's `maximum_lag_on_failover`. */
 const TAIL_BYTES = 1 << 20;
@@ -58,12 +57,12 @@ Deno.test("in mode off, a lost machine needs a forced failover, which maximum_la
     }, { what: "the others have heard how far the primary is" });
     await primary.kill();
     await untilFinding(cluster, /^(failover_deferred|commits_may_be_missing)$/);
-    assertMatch((await tryCtl(cluster, "status")).out, FAILOVER.powerOffHint);
+    assertMatch((await tryCtl(cluster, "status")).out, /Power\s+it\s+off[^]*synchronous_commit/);
     assertMatch((await tryCtl(cluster, "failover --yes")).err, /--allow-data-loss/);
-    assertMatch((await tryCtl(cluster, "failover --allow-data-loss --yes")).err, FAILOVER.lagTooHigh);
+    assertMatch((await tryCtl(cluster, "failover --allow-data-loss --yes")).err, /exceeds maximum_lag_on_failover/);
     const forced = await tryCtl(cluster, "failover --allow-data-loss --ignore-lag --yes");
     assertEquals(forced.code, 0, forced.err);
-    assertMatch(forced.err, FAILOVER.needsFencing);
+    assertMatch(forced.err, /must be powered off/);
     const next = await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
     const { rows } = await next.primary.query("select id from t order by id");
     assertEquals(rows, [["1"]]);

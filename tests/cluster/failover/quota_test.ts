@@ -5,7 +5,6 @@ import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound } from "../../kits/postgres/scenario_kit.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { Pods, startBusyClients } from "./pods.ts";
 
 const CORES = 0.15;
@@ -46,7 +45,7 @@ Deno.test({
         const { findings } = okValue(await standby.agent.client.request("GET", "/v1/cluster")) as ClusterJson;
         return symptomsOf(findings).find((one) => one.code === "cpu" && one.member_id === primary.id) ?? null;
       }, { what: "the status names the cause" });
-      assertMatch(text, HEALTH.cpuLimit);
+      assertMatch(text, /CPU limit \(throttled at 0.15 cores/);
       assertEquals((await cluster.opened()).epoch, epoch);
 
       primary.freeze();

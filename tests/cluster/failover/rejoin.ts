@@ -22,7 +22,10 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
       const { hasRewind } = await findBinaries(null);
-      assertMatch(primary.agent.process().output(), hasRewind ? AGENT.rewoundToNode : AGENT.clonedFromNode);
+      assertMatch(
+        primary.agent.process().output(),
+        hasRewind ? /node ?\d+ code=rewind_completed/ : AGENT.clonedFromNode,
+      );
       const [record] = await cluster.history();
       // All nodes were down, so none can say when writes stopped.
       assertEquals(record?.downtime_ms, null);
@@ -53,7 +56,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       await runAsNodeUser(findProgram("pg_ctl"), "promote", "-D", standby.dataDir, "--no-wait");
-      await untilLogged(standby, AGENT.stoppingFormerPrimary);
+      await untilLogged(standby, /code=postgres_stopping .*is the primary/);
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
     },
@@ -69,7 +72,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const before = await show();
       await primary.queryLocally("alter system set synchronous_standby_names = ''");
       await primary.queryLocally("select pg_reload_conf()");
-      await untilLogged(primary, AGENT.synchronousStandbysCleared);
+      await untilLogged(primary, /code=parameter_change_reverted parameter=synchronous_standby_names actual=""/);
       await until(async () => await show() === before || null, { what: "the list is as it was" });
       await ledger.untilAcknowledged(ROWS);
       await cluster.settled();

@@ -5,7 +5,6 @@ import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_
 import { commandLineOf, type PgNode, processesNaming, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
 
 /** Enough data to make a rewind take a while. */
 const MUCH = "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
@@ -128,7 +127,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
       return answer.status === 0 || answer.status === 503 ? null : answer;
     }, { what: "the failover is answered" });
     assert(refused.kind !== "ok");
-    assertMatch(refused.detail, FAILOVER.dataLossRisk);
+    assertMatch(refused.detail, /could be lost/);
 
     const answer = await force(true);
     assert(answer.kind === "ok", JSON.stringify(answer));

@@ -6,7 +6,6 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 
 const WEST = [3, 4];
@@ -28,11 +27,11 @@ testOnCluster("a second site", {
 }, [
   ["confirms no commit, and status shows how far behind it is", async (cluster) => {
     assertEquals((await cluster.view()).sync?.standbys, [2]);
-    await until(async () => HEALTH.siteLag.test(await runCtl(cluster, "status")) || null, {
+    await until(async () => /Site west is at most \d+ s behind/.test(await runCtl(cluster, "status")) || null, {
       what: "it is shown",
     });
     assertMatch((await tryCtl(cluster, "switchover 3 --yes")).err, /switchover --site west/);
-    assertMatch((await tryCtl(cluster, "switchover --site east --yes")).err, FAILOVER.unknownSite);
+    assertMatch((await tryCtl(cluster, "switchover --site east --yes")).err, /Site east does not exist/);
   }],
   ...stepsUnderLoad([[
     "another member crosses the link when the first dies, and no switch begins then",

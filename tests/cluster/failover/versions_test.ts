@@ -12,7 +12,6 @@ import {
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 
 const OLDEST_BIN_DIR = Deno.env.get("TEST_OLDEST_BIN_DIR");
 /** How many transactions of the old primary nobody else gets. */
@@ -83,7 +82,7 @@ for (const major of [16, 17, 18, 19]) {
       assertMatch(rows[0]?.[0] ?? "", new RegExp(`^${major}\\.`));
       for (const standby of await cluster.standbys()) {
         const said = standby.agent.process().output();
-        assertEquals([...said.matchAll(AGENT.everyClone)].length, 1);
+        assertEquals([...said.matchAll(/code=clone_started/g)].length, 1);
       }
       const more = MORE.get(major) ?? [];
       await runScenarios(t, cluster, [...SCENARIOS, ...more]);
@@ -105,7 +104,7 @@ Deno.test({
     await runCtl(cluster, "switchover --yes");
     await cluster.settled();
     const { out } = await tryCtl(cluster, "health doctor");
-    assert(!HEALTH.measurementFailed.test(out), out);
+    assert(!/does not exist|Health data is unavailable/.test(out), out);
     await until(async () => assertEquals((await tryCtl(cluster, "health")).code, 0), { what: "health passes" });
   }));
 
@@ -116,7 +115,8 @@ Deno.test("health names a member whose collation has another version than the da
       "create database old template template0 locale_provider icu icu_locale 'en' collation_version '1'",
     );
     await until(
-      async () => assertMatch((await tryCtl(cluster, "health")).out, HEALTH.collationMismatch),
+      async () =>
+        assertMatch((await tryCtl(cluster, "health")).out, /collation of old has version 1, but node\d provides \d/),
       { what: "health names it" },
     );
   }));

@@ -3,7 +3,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import { ejectCrashedPrimary } from "../../kits/postgres/eject_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, ROWS, stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
 
@@ -40,7 +39,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       before.primary.restart();
       await cluster.settled();
       // R20: its list was empty, so the names go in only where a commit was seen to wait.
-      assertMatch(next.primary.agent.process().output().slice(said), AGENT.synchronousCommitChecked);
+      assertMatch(next.primary.agent.process().output().slice(said), /code=synchronous_commit_verified/);
     },
   ],
   [

@@ -10,8 +10,6 @@ import {
   testOnCluster,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
 
 function zoneOf(id: number): string {
   return id <= 2 ? "a" : "b";
@@ -24,18 +22,18 @@ testOnCluster("two zones of two and a witness", {
   flagsOf: (id) => ({ "node-zone": zoneOf(id) }),
 }, [
   ["status says what is missing, and what would break survive=zone is refused", async (cluster) => {
-    assertMatch(await runCtl(cluster, "status"), HEALTH.zoneLossNotTolerated);
+    assertMatch(await runCtl(cluster, "status"), /Does not survive.*survive=zone/);
     await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#survive"));
     await cluster.settled();
-    assertMatch(await runCtl(cluster, "status"), HEALTH.zoneLossTolerated);
-    assertMatch((await tryCtl(cluster, "node remove 5 --yes")).err, HEALTH.needsWitness);
-    assertMatch((await tryCtl(cluster, "config set synchronous_mode=off --yes")).err, MEMBERS.zoneLossNotTolerated);
-    assertMatch((await tryCtl(cluster, "config set preferred_zone=c --yes")).err, MEMBERS.emptyZone);
+    assertMatch(await runCtl(cluster, "status"), /Survives the loss of any one zone/);
+    assertMatch((await tryCtl(cluster, "node remove 5 --yes")).err, /2 of the 4 votes. Add a witness/);
+    assertMatch((await tryCtl(cluster, "config set synchronous_mode=off --yes")).err, /would not survive/);
+    assertMatch((await tryCtl(cluster, "config set preferred_zone=c --yes")).err, /Zone c has no database node/);
   }],
   ...stepsUnderLoad([["writes go on without the other zone, and status says so", async ({ cluster, ledger }) => {
     const lost = [3, 4].map(cluster.node);
     for (const node of lost) node.freeze();
-    await until(async () => HEALTH.commitsInOneZone.test((await tryCtl(cluster, "status")).out) || null, {
+    await until(async () => /commits are stored in only one zone/.test((await tryCtl(cluster, "status")).out) || null, {
       what: "it is shown",
       timeoutMs: CHANGE_TIMEOUT_MS,
     });
@@ -59,7 +57,7 @@ testOnCluster("two zones of two and a witness", {
     let isAcknowledged = false;
     await Promise.all([
       primary.query("create table waited ()").then(() => isAcknowledged = true),
-      until(async () => HEALTH.notWritable.test((await tryCtl(cluster, "status")).out) || null, {
+      until(async () => /clients cannot write|not writable/i.test((await tryCtl(cluster, "status")).out) || null, {
         what: "it is shown",
       })
         .then(() => {

@@ -46,5 +46,5 @@ Deno.test("R28: an isolated primary that can't get a guard is fenced all the sam
     await stopAndBarGuard(primary);
     for (const standby of standbys) await standby.kill();
     primary.agent.restart();
-    await untilLogged(primary, AGENT.rejectingConnections);
+    await untilLogged(primary, /code=rejecting_connections/);
   }));

@@ -22,9 +22,17 @@ import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/s
 import { findProgram, runTool, tryTool } from "../../kits/programs.ts";
 import { StandDisk } from "../../stand/machine.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { INSTANCE } from "../../wording/patterns/instance.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
+
+const ANY_CLONE_FAILURE = /code=operation_failed operation=clone/;
+const CLONE_ENDED = /code=clone_completed|code=operation_failed operation=clone/;
+const CLONE_FAILED = /code=operation_failed operation=clone/;
+const clonedAfterChecksumErrorMessage = (sourceId: number): RegExp =>
+  new RegExp(`checksum[^]*node ?${sourceId} code=clone_completed`);
+const CLONED_TWICE = /code=clone_completed[^]*code=clone_completed/;
+const UNREADABLE = /cannot be read/;
+const MOUNT_POINT_IN_CLONE = /is a mount point, so a clone cannot/;
 
 const MB = 1024 * 1024;
 const DISK_MB = 200;
@@ -72,10 +80,13 @@ function untilCompared(cluster: PgCluster, { id }: PgNode, bytes: number): Promi
 
 /** Waits until a node's current process has cloned, and returns how many bytes of the database were not sent. */
 async function untilCloneSaves(node: PgNode): Promise<number> {
-  const [, compared, sent] = await until(() => AGENT.clonedBytes.exec(node.agent.process().output()), {
-    what: "the clone is complete",
-    timeoutMs: LONG_STATEMENT_MS,
-  });
+  const [, compared, sent] = await until(
+    () => /code=clone_completed.* compared_bytes=(\d+) sent_bytes=(\d+)/.exec(node.agent.process().output()),
+    {
+      what: "the clone is complete",
+      timeoutMs: LONG_STATEMENT_MS,
+    },
+  );
   return Number(compared) - Number(sent);
 }
 
@@ -133,7 +144,7 @@ for (
       await runTool(["sh", "-c", `${script}; ${fill}`, standby.dataDir]);
       standby.restart();
       if (needsOperator) {
-        await untilLogged(standby, AGENT.anyCloneFailure);
+        await untilLogged(standby, ANY_CLONE_FAILURE);
         await runCtl(cluster, `node reinit ${standby.id} --discard --yes --timeout 60`);
       }
       await untilLogged(standby, AGENT.cloned);
@@ -166,7 +177,7 @@ Deno.test("a clone from a standby that hangs tries another source", () =>
     source.freeze();
     try {
       await setCloneRate(cluster, "0");
-      await untilLogged(cloned, AGENT.clonedAfterStall);
+      await untilLogged(cloned, /code=operation_stalled[^]*code=clone_completed/);
     } finally {
       source.thaw();
       await asked;
@@ -198,8 +209,8 @@ Deno.test("a pg_basebackup that has outlived its node is ended before the next c
     cloned.restart();
 
     const said = (): string => cloned.agent.process().output();
-    await until(() => AGENT.cloneEnded.exec(said()), { what: "the next clone ends" });
-    assertNotMatch(said(), AGENT.cloneFailed);
+    await until(() => CLONE_ENDED.exec(said()), { what: "the next clone ends" });
+    assertNotMatch(said(), CLONE_FAILED);
     assertEquals(orphans.filter((pid) => readCommandLine(pid).join("") !== ""), []);
     await cluster.settled();
   }));
@@ -214,7 +225,7 @@ Deno.test("a clone continues after its node is killed and its source is no longe
     await Deno.remove(cloned.dataDir, { recursive: true });
     cloned.restart();
     await untilCompared(cluster, cloned, 60 * MB);
-    assertMatch((await tryCtl(cluster, "status")).out, AGENT.cloneProgress);
+    assertMatch((await tryCtl(cluster, "status")).out, /cloning \d+ % from \S+, [\d.]+ .?B compared, [\d.]+ .?B sent/);
 
     await cloned.kill();
     await setCloneRate(cluster, "0");
@@ -263,9 +274,9 @@ test("a discard is rejected while pg_wal is a mount point, and the data is kept"
 
     const { err } = await tryCtl(cluster, `node reinit ${standby.id} --discard --yes --timeout 20`);
 
-    assertMatch(err.replace(/\s+/g, " "), INSTANCE.mountPointInClone);
+    assertMatch(err.replace(/\s+/g, " "), MOUNT_POINT_IN_CLONE);
     await cluster.settled();
-    assertNotMatch(standby.agent.process().output(), AGENT.clonedTwice);
+    assertNotMatch(standby.agent.process().output(), CLONED_TWICE);
   }));
 
 test("a mounted pg_stat_tmp prevents neither the clone of a half-rewound node nor a discard", () =>
@@ -276,9 +287,9 @@ test("a mounted pg_stat_tmp prevents neither the clone of a half-rewound node no
 
     await Deno.writeTextFile(rewindMarker(standby.dataDir), "");
     standby.restart();
-    await until(() => AGENT.cloneEnded.exec(standby.agent.process().output()), { what: "the clone ends" });
+    await until(() => CLONE_ENDED.exec(standby.agent.process().output()), { what: "the clone ends" });
 
-    assertNotMatch(standby.agent.process().output(), AGENT.anyCloneFailure);
+    assertNotMatch(standby.agent.process().output(), ANY_CLONE_FAILURE);
     await cluster.settled();
     await runCtl(cluster, `node reinit ${standby.id} --discard --yes --timeout 40`);
   }));
@@ -292,7 +303,7 @@ test("a node is cloned again after a clone has replaced data with a mounted pg_w
     await until(() => AGENT.replacedDataDeleted.exec(standby.agent.output()), { what: "the old data is deleted" });
 
     await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 40`);
-    assertMatch(standby.agent.output(), AGENT.oldDataNotRemoved);
+    assertMatch(standby.agent.output(), /code=old_data_not_removed/);
   }));
 
 test("a snapshot that is mounted as the staging directory is rejected before it is changed", () =>
@@ -304,9 +315,9 @@ test("a snapshot that is mounted as the staging directory is rejected before it 
     await using mount = await makeMountPoint(standby, staging);
 
     standby.restart();
-    await until(() => AGENT.anyCloneFailure.exec(standby.agent.process().output()), { what: "the clone fails" });
+    await until(() => ANY_CLONE_FAILURE.exec(standby.agent.process().output()), { what: "the clone fails" });
 
-    assertMatch(standby.agent.process().output(), INSTANCE.mountPointInClone);
+    assertMatch(standby.agent.process().output(), MOUNT_POINT_IN_CLONE);
     assert(await pathExists(join(staging, "global/pg_control")));
     await mount[Symbol.asyncDispose]();
     await cluster.settled();
@@ -489,7 +500,7 @@ testUnderLoad(
     await damaged.query("checkpoint");
     await Deno.writeFile(path, (await Deno.readFile(path)).fill(0xff, 4000, 4100));
     await runCtl(cluster, `node reinit ${cloned.id} --yes --timeout 40`);
-    assertMatch(cloned.agent.output(), AGENT.clonedAfterChecksumError(primary.id));
+    assertMatch(cloned.agent.output(), clonedAfterChecksumErrorMessage(primary.id));
     await cluster.settled();
   },
 );
@@ -531,15 +542,15 @@ test("R29: a restart tries a standby again that has kept dying, and whose clone 
     await primary.query("drop tablespace gone");
     await Deno.remove(location, { recursive: true });
     await tryCtl(cluster, `node start ${standby.id} --timeout 1`);
-    await untilTrouble(cluster, standby, HEALTH.repeatedFailure);
+    await untilTrouble(cluster, standby, /keeps failing/);
     await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
-    await untilLogged(standby, AGENT.cloneFailed);
+    await untilLogged(standby, CLONE_FAILED);
 
     await makeLocation();
     await runCtl(cluster, `restart ${standby.id} --yes --timeout 30`);
 
     await cluster.settled();
-    assertNotMatch(standby.agent.process().output(), AGENT.clonedTwice);
+    assertNotMatch(standby.agent.process().output(), CLONED_TWICE);
   }));
 
 Deno.test("R29: a standby with wrong permissions is reported, and rejoins without a clone", () =>
@@ -548,8 +559,8 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
     for (
       const [path, mode, error] of [
         [standby.dataDir, 0o777, /invalid permissions[^]*node reinit/],
-        [join(standby.dataDir, "global"), 0, HEALTH.unreadable],
-        [standby.dataDir, 0, HEALTH.unreadable],
+        [join(standby.dataDir, "global"), 0, UNREADABLE],
+        [standby.dataDir, 0, UNREADABLE],
       ] as const
     ) {
       const { length } = standby.agent.output();
@@ -572,7 +583,7 @@ Deno.test("R29: a standby that stops and becomes unreadable between two observat
     await Deno.chmod(standby.dataDir, 0);
     standby.thaw();
 
-    await untilTrouble(cluster, standby, HEALTH.unreadable);
+    await untilTrouble(cluster, standby, UNREADABLE);
     await Deno.chmod(standby.dataDir, 0o700);
     await cluster.settled();
   }));
@@ -587,7 +598,7 @@ Deno.test("R21: reinit replaces a standby that fails to start while the promoted
       standby.killPostmaster();
       await untilTrouble(cluster, standby, /pg_notify[^]*node reinit/);
       primary.killPostmaster();
-      await untilLogged(primary, AGENT.promotedTwice);
+      await untilLogged(primary, /code=promotion_completed[^]*code=promotion_completed/);
 
       await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 60`);
 

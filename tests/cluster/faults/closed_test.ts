@@ -8,8 +8,10 @@ import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
+
+const CANNOT_ACCEPT_CONNECTIONS =
+  /could not start accepting connections: .*(not permitted to log in|not currently accepting)/;
 
 /** Runs a statement over the local socket, as pgraft's OS user. Returns whether it succeeded. */
 async function runLocally({ agent, port }: PgNode, role: string, sql: string): Promise<boolean> {
@@ -55,19 +57,19 @@ for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[
     await session.query("create role admin superuser login");
     await untilRoleSeen(cluster, "admin");
     await session.query(cause);
-    assert((await untilTrouble(cluster, primary, HEALTH.loginFails)).endsWith(cure));
+    assert((await untilTrouble(cluster, primary, /cannot log in/)).endsWith(cure));
     assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
 
     primary.killPostmaster();
     let held = await untilHeld(cluster, epoch);
     assert(held.epoch <= epoch + size, `epoch ${held.epoch}`);
     const { explanations: findings } = await cluster.explain();
-    assertMatch(findings[0]?.text ?? "", HEALTH.cannotAcceptConnections);
+    assertMatch(findings[0]?.text ?? "", CANNOT_ACCEPT_CONNECTIONS);
     await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: held.winner.port, user: "app" } }));
     await untilBlockShows(
       held.winner,
       docBlock("docs/runbooks/no-primary.md#login-diagnose"),
-      HEALTH.cannotAcceptConnections,
+      CANNOT_ACCEPT_CONNECTIONS,
     );
 
     if (size > 1) {

@@ -17,8 +17,12 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { damageWal } from "../../stand/machine.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
+
+const startNodeMessage = (nodeId: number): string => `Start node${nodeId}`;
+const walLostMessage = (nodeId: number): RegExp =>
+  new RegExp(`Corruption \\(primary change at \\S+\\): The disk of node${nodeId} has lost WAL`);
+const walPositionMessage = (nodeId: number): string => `node${nodeId} has WAL up to`;
 
 /** Returns a position, after which so many more rows are acknowledged. */
 async function positionBeforeRows({ ledger, before: { primary } }: FaultUnderLoad): Promise<number> {
@@ -59,14 +63,14 @@ testUnderLoad(
     await cluster.settled();
     assertMatch(
       await runCtl(cluster, "history"),
-      FAILOVER.walLost(primary.id),
+      walLostMessage(primary.id),
     );
     // Its tables may have changes that its WAL no longer describes.
     assertMatch(primary.agent.process().output(), AGENT.cloned);
     await untilBlockShows(
       primary,
       docBlock("docs/runbooks/disk-failures.md#wal-diagnose"),
-      FAILOVER.walLost(primary.id),
+      walLostMessage(primary.id),
     );
     await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/disk-failures.md#wal-verify"));
   },
@@ -88,14 +92,14 @@ testUnderLoad(
     // Until the other standby has started, the finding names both.
     const text = await until(async () => {
       const text = await untilFinding(cluster, /^wal_lost$/);
-      return text.includes(FAILOVER.startNode(good.id)) ? text : null;
+      return text.includes(startNodeMessage(good.id)) ? text : null;
     }, { what: "only the good copy is missing" });
-    assertStringIncludes(text, FAILOVER.walPosition(primary.id));
+    assertStringIncludes(text, walPositionMessage(primary.id));
     assertStringIncludes(text, "pgraft ctl failover --allow-data-loss");
     await untilBlockShows(
       behind,
       docBlock("docs/runbooks/no-primary.md#diagnose"),
-      new RegExp(FAILOVER.startNode(good.id)),
+      new RegExp(startNodeMessage(good.id)),
     );
     good.restart();
     assertEquals((await cluster.opened(epoch)).primary, good);
@@ -126,15 +130,15 @@ Deno.test("R38: a standby that has what its primary lost is kept, and can be mad
     behind.restart();
     assertEquals(await valueOn((await cluster.opened(epoch)).primary, count), "0");
     good.restart();
-    await untilTrouble(cluster, good, FAILOVER.possiblyOnlyCopy);
+    await untilTrouble(cluster, good, /may exist only here.*pgraft ctl node reinit/);
     assertEquals(await valueOn(good, count), "1000");
     assertEquals((await tryCtl(cluster, "health")).code, 1);
-    assertMatch((await tryCtl(cluster, `failover ${good.id} --yes`)).err, FAILOVER.wouldLoseAllCommits);
+    assertMatch((await tryCtl(cluster, `failover ${good.id} --yes`)).err, /would discard all commits/);
     await runCtl(cluster, `failover ${good.id} --allow-data-loss --yes`);
     await streaming();
     assertEquals((await cluster.opened()).primary, good);
     assertEquals(await valueOn(good, count), "1000");
-    assertMatch(await runCtl(cluster, "history"), FAILOVER.possiblyLostInHistory);
+    assertMatch(await runCtl(cluster, "history"), /Possibly lost \(primary change at/);
   }));
 
 for (const who of ["primary", "standby"]) {
@@ -170,7 +174,7 @@ testUnderLoad("R38: WAL that a failover discards is no loss, and no warning", {}
   primary.restart();
   await cluster.settled();
   const history = await runCtl(cluster, "history");
-  assertMatch(history, FAILOVER.unacknowledgedDiscarded);
-  assertNotMatch(history, FAILOVER.possiblyLost);
-  assertNotMatch(primary.agent.process().output(), FAILOVER.discardWarning);
+  assertMatch(history, /Unacknowledged WAL discarded/);
+  assertNotMatch(history, /Possibly lost/);
+  assertNotMatch(primary.agent.process().output(), /code=commits_possibly_lost/);
 });

@@ -5,6 +5,9 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
 
+const databaseUnavailableOnMessage = (nodeId: number): RegExp =>
+  new RegExp(`database shop cannot be opened on node${nodeId}`);
+
 Deno.test("status claims no fault tolerance while a database cannot be opened on some node", (t) =>
   withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
@@ -14,7 +17,7 @@ Deno.test("status claims no fault tolerance while a database cannot be opened on
       until(async () => {
         const { out } = await tryCtl(cluster, "health");
         assertMatch(out, pattern);
-        assertNotMatch(out, HEALTH.unknown);
+        assertNotMatch(out, /is unknown/);
         assertEquals((await cluster.view()).service?.spare_nodes, spareNodes);
       }, { what: `health reports ${pattern}`, timeoutMs: CHANGE_TIMEOUT_MS });
     await primary.query("create database shop oid 50000");
@@ -24,15 +27,15 @@ Deno.test("status claims no fault tolerance while a database cannot be opened on
     await t.step("a file is missing on one standby, and is then restored", async () => {
       const path = `${standby.dataDir}/base/50000/PG_VERSION`;
       await Deno.rename(path, `${path}.moved`);
-      await untilHealth(HEALTH.databaseUnavailableOn(standby.id), 0);
-      assertNotMatch((await tryCtl(cluster, "status")).out, HEALTH.faultTolerant);
+      await untilHealth(databaseUnavailableOnMessage(standby.id), 0);
+      assertNotMatch((await tryCtl(cluster, "status")).out, /Survives/);
       await Deno.rename(`${path}.moved`, path);
       await untilHealth(HEALTH.healthy, 1);
     });
     await t.step("the database postgres is damaged on one standby", async () => {
       const path = `${standby.dataDir}/base/5/PG_VERSION`;
       await Deno.rename(path, `${path}.moved`);
-      await until(async () => assertMatch((await cluster.view()).service?.text ?? "", HEALTH.databaseUnavailable), {
+      await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /cannot be opened/), {
         what: "status reports it",
         timeoutMs: CHANGE_TIMEOUT_MS,
       });

@@ -11,7 +11,8 @@ import {
   untilTrouble,
 } from "../../kits/postgres/hardship_kit.ts";
 import type { PgNode, WireConnection } from "../../kits/postgres/mod.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
+
+const CATALOG_LOCKED = /lock on a system catalog/;
 
 /** The catalogs that a login or a first statement reads, beside the shared ones. */
 const LOGIN_CATALOGS = [
@@ -50,7 +51,7 @@ async function holdLock(primary: PgNode, statement: string, database = "postgres
 
 testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, async ({ cluster, before }) => {
   using session = await holdLock(before.primary, "reindex table pg_authid");
-  await untilTrouble(cluster, before.primary, HEALTH.catalogLocked);
+  await untilTrouble(cluster, before.primary, CATALOG_LOCKED);
   const processCount = before.primary.processes().length;
   await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
   // Logins that wait for the lock must not use up the connection slots.
@@ -120,7 +121,7 @@ testUnderLoad(
     using session = await primary.connect();
     await session.query("select pg_logical_emit_message(true, 'test', repeat('x', 40 << 20))", LONG_STATEMENT_MS);
     await session.query("begin; lock table pg_authid; select pg_switch_wal()");
-    await untilTrouble(cluster, source, HEALTH.catalogLocked);
+    await untilTrouble(cluster, source, CATALOG_LOCKED);
     await primary.kill();
     assertEquals(await cluster.opened(epoch), { primary: target, epoch: epoch + 1 });
     primary.restart();
@@ -147,7 +148,7 @@ testUnderLoad("R6, R37: a commit that holds a catalog's lock does not wait for e
 }, async ({ cluster, before }) => {
   const standby = present((await cluster.standbys())[0], "a standby");
   using session = await holdLock(before.primary, "reindex table pg_authid");
-  await untilTrouble(cluster, before.primary, HEALTH.catalogLocked);
+  await untilTrouble(cluster, before.primary, CATALOG_LOCKED);
   await standby.kill();
   await session.query("commit");
   standby.restart();

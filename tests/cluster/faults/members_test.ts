@@ -10,7 +10,8 @@ import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
+
+const WRITES_WOULD_STOP = /Writes would stop/;
 
 /** Kills a node, and starts it on the empty directory below a mount point. Returns how to boot it with its volume. */
 async function bootWithout(node: PgNode, directory: string): Promise<() => Promise<void>> {
@@ -47,8 +48,8 @@ testUnderLoad("R34: the only current copy boots without its volume, and then wit
   const epoch = await degradeToSecond(scenario);
   const mount = await bootWithout(current, current.agent.directory);
   behind.restart();
-  await untilLogged(current, MEMBERS.joinAcceptedOrUnmounted);
-  assertNotMatch(current.agent.process().output(), MEMBERS.joinAccepted);
+  await untilLogged(current, /Join accepted|mount it/);
+  assertNotMatch(current.agent.process().output(), /Join accepted/);
   await mount();
   assertEquals((await cluster.opened(epoch)).primary, current);
   await cluster.settled();
@@ -63,8 +64,8 @@ testUnderLoad(
     const epoch = await degradeToSecond(scenario);
     const mount = await bootWithout(current, current.dataDir);
     behind.restart();
-    await untilTrouble(cluster, current, AGENT.noDataOrStopped);
-    await untilLogged(behind, AGENT.startingPostgres);
+    await untilTrouble(cluster, current, /No valid data|has stopped/);
+    await untilLogged(behind, /code=postgres_starting/);
     await mount();
     assertEquals((await cluster.opened(epoch)).primary, current);
     await cluster.settled();
@@ -108,7 +109,10 @@ testUnderLoad(
       witness.signal("SIGCONT");
     }
     await cluster.settled();
-    assertNotMatch(primary.agent.output().slice(before), HEALTH.noSynchronousStandby);
+    assertNotMatch(
+      primary.agent.output().slice(before),
+      /code=synchronous_standbys_changed standbys="no standby"|there is no synchronous standby/,
+    );
   },
 );
 
@@ -117,7 +121,7 @@ testUnderLoad("Mode strict is refused while it would stop writes", PAIR, async (
   await cluster.settled();
   await cluster.node(2).kill();
   await ledger.untilAcknowledged(ROWS);
-  assertMatch((await tryCtl(cluster, "config set synchronous_mode=strict")).err, MEMBERS.writesWouldStop);
+  assertMatch((await tryCtl(cluster, "config set synchronous_mode=strict")).err, WRITES_WOULD_STOP);
   cluster.node(2).restart();
   await cluster.settled();
   await runCtl(cluster, "config set synchronous_mode=strict");
@@ -159,7 +163,7 @@ testUnderLoad(
     const lines = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
       .flatMap((line) => [`${line} --dry-run`, `${line} --yes`]);
     for (const line of [...lines, `tags ${live.id} nosync=true`]) {
-      assertMatch((await tryCtl(cluster, `node ${line}`)).err, MEMBERS.writesWouldStop, line);
+      assertMatch((await tryCtl(cluster, `node ${line}`)).err, WRITES_WOULD_STOP, line);
     }
     await runCtl(cluster, `node reinit ${live.id} --allow-downtime --yes`);
     dead.restart();
@@ -175,7 +179,7 @@ testUnderLoad("A removal that a later step refuses is taken back", { flags: LONG
   // The leader still counts on the frozen node when the command begins, and no longer when the sync rule has changed.
   // That change takes failover_timeout, which is as long as the default timeout of ctl.
   other.freeze();
-  assertMatch((await tryCtl(cluster, `node remove ${removed.id} --yes --timeout 60`)).err, MEMBERS.tooFewVoters);
+  assertMatch((await tryCtl(cluster, `node remove ${removed.id} --yes --timeout 60`)).err, /too few voting nodes/);
   assertEquals(await secretOf(primary.agent), secret);
   other.thaw();
   await cluster.settled();
@@ -193,7 +197,7 @@ Deno.test("recover refuses a survivor that has lost its copy, and says so", () =
       await lose();
       const { code, text } = await run(`recover --lost ${primary.id}`);
       assertEquals(code, 1, text);
-      assertMatch(text, MEMBERS.hasNoDatabase);
+      assertMatch(text, /has no usable data directory/);
       await removeIfExists(rewindMarker(dataDir));
     }
   }));

@@ -10,7 +10,8 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
+
+const DISK_NOT_MOUNTED = /mount its disk/;
 
 async function pgCtl({ dataDir }: PgNode, ...args: string[]): Promise<void> {
   const options = { args: ["-D", dataDir, "-l", "/dev/null", ...args], cwd: "/", ...nodeAccount() };
@@ -116,9 +117,9 @@ Deno.test("neither a start nor an ejection replays into the mount point of a tab
     await Deno.rename(location, volume);
     await Deno.mkdir(location);
     await giveToNodes(location);
-    assertMatch((await run("eject --dry-run")).text, HEALTH.diskNotMounted);
+    assertMatch((await run("eject --dry-run")).text, DISK_NOT_MOUNTED);
     primary.restart();
-    await untilTrouble(cluster, primary, HEALTH.diskNotMounted);
+    await untilTrouble(cluster, primary, DISK_NOT_MOUNTED);
     await Deno.rename(volume, location);
     await cluster.opened(epoch);
     assertEquals(await valueOf(primary, "select count(*) from spaced"), "100");
@@ -133,7 +134,7 @@ Deno.test("R23: a data directory that has moved behind a link starts only after 
     await Deno.rename(dataDir, `${dataDir}-big`);
     await Deno.symlink(`${dataDir}-big`, dataDir);
     primary.agent.process().signal("SIGCONT");
-    await untilTrouble(cluster, primary, HEALTH.moved);
+    await untilTrouble(cluster, primary, /has moved to/);
     await primary.killAgent();
     primary.restart();
     await cluster.opened(epoch);
@@ -157,7 +158,7 @@ Deno.test("a standby that has lost a tablespace waits until an operator has it r
       await Deno.remove(await Deno.realPath(join(links, name)), { recursive: true });
     }
     standby.restart();
-    await untilTrouble(cluster, standby, HEALTH.diskNotMounted);
+    await untilTrouble(cluster, standby, DISK_NOT_MOUNTED);
     await runCtl(cluster, "node reinit 2 --yes --timeout 60");
     await cluster.settled();
     assertEquals((await standby.queryLocally("select * from spaced")).rows, [["0"]]);

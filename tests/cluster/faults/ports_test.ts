@@ -17,10 +17,11 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { INSTANCE } from "../../wording/patterns/instance.ts";
 import { PortProxies } from "./port_proxies.ts";
+
+const NODE_LOSS_TOLERATED = /Survives the loss of one node/;
+const POSTGRES_UNREACHABLE = /Could not connect to PostgreSQL on node/;
 
 function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
   Deno.test(name, async () => {
@@ -78,8 +79,8 @@ testWithProxies(
     await runCtl(cluster, "failover pause");
     const [, target] = await bothStandbys(cluster);
     proxies.cut(before.primary);
-    await untilTrouble(cluster, target, HEALTH.postgresUnreachable);
-    assertMatch(await runCtl(cluster, "failover status"), HEALTH.postgresUnreachable);
+    await untilTrouble(cluster, target, POSTGRES_UNREACHABLE);
+    assertMatch(await runCtl(cluster, "failover status"), POSTGRES_UNREACHABLE);
     await runCtl(cluster, `failover ${target.id} --yes`);
     assertEquals((await cluster.opened(before.epoch)).primary, target);
     await runCtl(cluster, "failover resume");
@@ -92,7 +93,7 @@ testUnderLoad("R32: a target that can't win is refused before anything stops", {
   for (const flags of ["", "--allow-data-loss"]) {
     const { code, err } = await tryCtl(cluster, `failover ${target.id} --yes ${flags}`);
     assertNotEquals(code, 0);
-    assertMatch(err, FAILOVER.targetInMaintenance);
+    assertMatch(err, /is in maintenance/);
   }
   assertEquals(await cluster.settled(), before);
 });
@@ -244,16 +245,16 @@ testWithProxies("a streaming standby that the others can't reach is no spare", a
   const [standby] = await bothStandbys(cluster);
   const untilStatus = (text: RegExp): Promise<void> =>
     until(async () => assertMatch((await tryCtl(cluster, "status")).out, text), { what: `status says ${text}` });
-  await untilStatus(HEALTH.nodeLossTolerated);
+  await untilStatus(NODE_LOSS_TOLERATED);
   proxies.cut(standby);
   const cutAtMs = performance.now();
-  await untilStatus(HEALTH.faultToleranceInDoubt);
+  await untilStatus(/Fault tolerance is unknown|Writes may stop if a node is lost/);
   // deno-lint-ignore no-console
   console.log(`"Survives" was claimed for ${Math.round(performance.now() - cutAtMs)} ms after the port was blocked`);
-  await untilStatus(HEALTH.writesAtRiskFromBlockedPort);
-  assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, HEALTH.cannotConnect);
+  await untilStatus(/Writes may stop if a node is lost[^]*cannot connect to PostgreSQL on node/);
+  assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, /cannot connect to PostgreSQL on node/);
   proxies.heal();
-  await untilStatus(HEALTH.nodeLossTolerated);
+  await untilStatus(NODE_LOSS_TOLERATED);
 });
 
 /** How far into its segment the timeline forks. */

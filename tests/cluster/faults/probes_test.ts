@@ -21,7 +21,6 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { readOrEmpty } from "../../kits/postgres/processes.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 
 const asRoot = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
@@ -141,9 +140,9 @@ Deno.test("R9: a system error on all nodes causes no failover, even when a stand
     const [standby] = await bothStandbys(cluster);
     using session = await before.primary.connect();
     for (const node of cluster.nodes) await limitProcesses(node, "1");
-    assertMatch(await untilFinding(cluster, /^failover_deferred$/), HEALTH.forkFailsWithoutCandidate);
+    assertMatch(await untilFinding(cluster, /^failover_deferred$/), /could not fork.*no standby can be promoted/);
     const { out } = await tryCtl(cluster, "status");
-    assertMatch(out, HEALTH.systemError);
+    assertMatch(out, /system error/);
     assertNotMatch(out, /hba/);
     await standby.killAgent();
     standby.restart();

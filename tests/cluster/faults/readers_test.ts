@@ -4,7 +4,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const UNLIMITED_STANDBY_DELAY = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
@@ -68,7 +67,7 @@ testUnderLoad(
     await before.primary.query(
       `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${roleName(first.id)}'`,
     );
-    await untilTrouble(cluster, first, HEALTH.replayBlocked);
+    await untilTrouble(cluster, first, /Queries on this standby are blocking WAL replay/);
     await ledger.untilAcknowledged(20);
     for (const standby of standbys) {
       assertEquals(await valueOn(standby, readers), "1");

@@ -5,7 +5,6 @@ import { reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/post
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 
 for (const how of ["stopped", "killed"]) {
   testUnderLoad(
@@ -59,7 +58,7 @@ Deno.test("a majority that is silent is reported as lost, with the way to recove
     for (const id of [2, 3]) cluster.node(id).freeze();
     await until(async () => {
       const { out } = await tryCtl(cluster, "status");
-      return HEALTH.noQuorumWithHint.test(out) || null;
+      return /1 of 3 nodes are reachable[^]*pgraft\s+recover/.test(out) || null;
     }, { what: "node 1 names the missing majority" });
     const { out } = await tryCtl(cluster, "node list --json");
     assertEquals(JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active), [true, false, false]);
@@ -72,13 +71,13 @@ Deno.test("T40: health fails on a subscription that would lose rows in a failove
       "create subscription orders connection 'host=127.0.0.1 port=1' publication orders with (connect = false)",
     );
     await primary.query("alter subscription orders enable");
-    await untilTrouble(cluster, primary, HEALTH.ordersSubscription);
+    await untilTrouble(cluster, primary, /subscription "orders"/);
     const { code, out } = await tryCtl(cluster, "health");
     assertEquals(code, 1);
     await runCtl(cluster, present(/pgraft ctl (sql query .*)/.exec(out)?.[1], "a command"));
     await until(async () => {
       const { findings } = await cluster.view();
-      return String(findings.map(({ title }) => title)) === HEALTH.ordersSubscriptionFails || null;
+      return String(findings.map(({ title }) => title)) === "the subscription orders is failing" || null;
     }, { what: "all that is left is that its publisher does not answer", timeoutMs: CHANGE_TIMEOUT_MS });
     await primary.query("alter subscription orders disable");
     await runCtl(cluster, "health --wait");

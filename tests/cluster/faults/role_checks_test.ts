@@ -5,7 +5,8 @@ import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, freezeTitled, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
+
+const STALLED = /is stalled/;
 
 async function ask({ agent }: PgNode, path: string): Promise<{ status: number; text: string }> {
   const response = await agent.client.fetch(path);
@@ -35,7 +36,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
 
     await t.step("its WAL receiver stands still", () =>
       whileReceiverIsFrozen(standby, async () => {
-        await untilTrouble(cluster, standby, HEALTH.stalled);
+        await untilTrouble(cluster, standby, STALLED);
         assertEquals((await ask(primary, `/v1/restart?node=${other.id}`)).status, 409);
         await untilStatus(standby, "/replica", 503);
         assertEquals((await ask(standby, "/readiness")).status, 503);
@@ -56,7 +57,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
       await standby.queryLocally("checkpoint");
       await standby.kill();
       standby.restart();
-      await untilTrouble(cluster, standby, HEALTH.rejectsSessions);
+      await untilTrouble(cluster, standby, /PostgreSQL is not accepting connections/);
       await assertRejects(() => standby.query("select"));
       assertEquals((await ask(standby, "/replica")).status, 503);
       assertEquals(JSON.parse((await ask(standby, `/api/v1/nodes/${standby.id}`)).text).data.is_healthy, false);
@@ -70,7 +71,7 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
         (await cluster.view()).members.some(({ upstream_id }) => upstream_id === standby.id) || null;
       await until(cascades, { what: "one standby streams from the other" });
       await whileReceiverIsFrozen(other, async () => {
-        await untilTrouble(cluster, other, HEALTH.stalled);
+        await untilTrouble(cluster, other, STALLED);
         await untilStatus(other, "/replica", 503);
       });
     });

@@ -7,7 +7,8 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
+
+const writableOnMessage = (nodeId: number): RegExp => new RegExp(`Writable on node${nodeId}`);
 
 /** Repeats a read-only block until its output matches, because one node's view can lag behind another's. */
 export async function untilBlockShows(node: PgNode, block: string, expected: RegExp): Promise<void> {
@@ -22,7 +23,7 @@ export async function untilBlockShowsRecovery(cluster: PgCluster, block: string)
   const { primary } = await cluster.settled();
   await until(async () => {
     const output = await runBesideNode(primary.agent, block);
-    assertMatch(output, HEALTH.writableOn(primary.id));
+    assertMatch(output, writableOnMessage(primary.id));
     assertEquals([...output.matchAll(/ {2}streaming\b/g)].length, cluster.nodes.length - 1, output);
     return true;
   }, { what: "the runbook's verification shows a recovered cluster" });

@@ -14,7 +14,8 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
+
+const CONNECTIONS_HANG = /not responded to new connections/;
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {
@@ -95,7 +96,7 @@ Deno.test("R33: what a pause holds up is refused, with the way out", () =>
     await Deno.remove(`${primary.dataDir}/pg_notify`, { recursive: true });
     primary.killPostmaster();
     await untilFinding(cluster, /^restart$/);
-    await untilTrouble(cluster, primary, HEALTH.startFailed);
+    await untilTrouble(cluster, primary, /did not start/);
     assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl failover resume/);
     await runCtl(cluster, "failover resume");
     await cluster.opened(epoch);
@@ -161,11 +162,11 @@ Deno.test("R9: a standby with a frozen postmaster gets no readers, and is restar
     const before = await cluster.settled();
     const [frozen, other] = await bothStandbys(cluster);
     const pid = freezePostmaster(frozen);
-    await untilTrouble(cluster, frozen, HEALTH.connectionsHang);
+    await untilTrouble(cluster, frozen, CONNECTIONS_HANG);
     const response = await frozen.agent.client.fetchUnauthenticated("/replica");
     await response.body?.cancel();
     assertEquals(response.status, 503);
-    assertMatch((await tryCtl(cluster, "health")).out, HEALTH.connectionsHang);
+    assertMatch((await tryCtl(cluster, "health")).out, CONNECTIONS_HANG);
     for (const _ of [1, 2]) assertEquals((await routedTo(readersOf(frozen))).port, other.port);
     await untilReplaced(cluster, frozen, pid);
     assertEquals(await cluster.settled(), before);

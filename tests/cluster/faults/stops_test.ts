@@ -8,7 +8,6 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PrimaryEpoch, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
 
 Deno.test("a reload that has failed is not reported as done", () =>
   withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
@@ -32,7 +31,7 @@ Deno.test("a stop ends although a read of the node's directory never returns", (
     agent.restart();
     await agent.ready();
     assertEquals(await agent.terminate(45_000), 1);
-    assertMatch(agent.process().output(), AGENT.stopTimedOut);
+    assertMatch(agent.process().output(), /Shutdown timed out after/);
   }));
 
 const MODE_OFF = {

@@ -6,7 +6,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 import { runTool } from "../../kits/programs.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
 
 testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   size: 1,
@@ -17,7 +16,7 @@ testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   const pipe = join(primary.dataDir, "pg_wal/archive_status", `${historyFileName(timeline)}.ready`);
   await runTool(["mkfifo", "-m", "666", pipe]);
   primary.killPostmaster();
-  await untilLogged(primary, AGENT.promotionTimedOut);
+  await untilLogged(primary, /was not promoted within/);
   await Deno.readFile(pipe);
   assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
 });

@@ -10,7 +10,6 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 
 const DISK_MB = 512;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -71,7 +70,7 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
           await runTool(["umount", "--lazy", disk]);
           await Deno.chmod(disk, 0o777);
           old.restart();
-          await untilSaid(cluster, HEALTH.walDiskNotMounted);
+          await untilSaid(cluster, /No separate file system is mounted/);
           assertEquals(await listNames(disk), []);
           await runTool(["mount", "--bind", aside, disk]);
         } finally {

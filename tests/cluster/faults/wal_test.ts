@@ -17,7 +17,8 @@ import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { ARCHIVE } from "../../wording/patterns/archive.ts";
+
+const WAL_FETCHED = /code=archive_fetch_started/;
 
 /** Only slots keep WAL. */
 const LITTLE_WAL = { wal_keep_size: "0", max_wal_size: "128MB" };
@@ -66,7 +67,10 @@ testUnderLoad("R41: an old primary that returns after 3 GB of WAL is rewound, no
 Deno.test("R41: without room on disk, the old primary gets those 3 GB from the archive", () =>
   withArchive(async (scenario) => {
     await returnLate(scenario, 3072, () => moveWalToArchive(scenario.cluster, scenario.before.primary));
-    assertMatch(scenario.before.primary.agent.process().output(), ARCHIVE.walFetchedAfterRewind);
+    assertMatch(
+      scenario.before.primary.agent.process().output(),
+      /code=rewind_completed[^]*code=archive_fetch_started/,
+    );
     assertEquals(countClones(scenario.before.primary), 0);
   }));
 
@@ -84,7 +88,7 @@ Deno.test("R41: a standby that has missed a failover and much WAL catches up fro
     await moveWalToArchive(cluster, absent);
     absent.restart();
     await cluster.settled(SETTLE_MS);
-    assertMatch(absent.agent.process().output(), ARCHIVE.walFetched);
+    assertMatch(absent.agent.process().output(), WAL_FETCHED);
     assertEquals(countClones(absent), 0);
   }));
 
@@ -100,7 +104,7 @@ Deno.test("R41: a second site that was away for long catches up from the archive
     for (const node of west) await moveWalToArchive(cluster, node);
     for (const node of west) node.restart();
     await cluster.settled(SETTLE_MS);
-    assertMatch(cluster.output(), ARCHIVE.walFetched);
+    assertMatch(cluster.output(), WAL_FETCHED);
     assertEquals(west.map(countClones), [0, 0]);
   });
 });

@@ -14,7 +14,6 @@ import {
   untilTrue,
   withSubscriber,
 } from "../../kits/postgres/subscriber_kit.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 
 async function mendsPlainSlot(primary: PgNode): Promise<void> {
   await primary.query("select pg_create_logical_replication_slot('plain', 'pgoutput')", CHANGE_TIMEOUT_MS);
@@ -22,7 +21,7 @@ async function mendsPlainSlot(primary: PgNode): Promise<void> {
     const answer = await primary.agent.client.request("GET", "/v1/doctor");
     if (answer.kind !== "ok") return null;
     return (answer.value as DoctorJson).checks.flatMap(({ findings }) => findings).find(({ text }) =>
-      text.includes(HEALTH.slotLacksFailover)
+      text.includes("plain does not have failover")
     ) ?? null;
   }, { what: "the doctor names the slot", timeoutMs: CHANGE_TIMEOUT_MS });
   await new Deno.Command("sh", { args: ["-c", command], env: { PGPASSWORD: TEST_PASSWORD } }).output();

@@ -7,7 +7,6 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { sendSignal } from "../../../base/mod.ts";
 import { pidsInDirectory } from "../../kits/postgres/processes.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
 
 export type Victim = "the server" | "the agent" | "both";
 
@@ -43,7 +42,15 @@ if (file !== null) {
   const write = stderr.write.bind(stderr);
   stderr.write = (bytes) => {
     const text = new TextDecoder().decode(bytes);
-    for (const [what] of text.matchAll(AGENT.steps)) {
+    for (
+      const [what] of text.matchAll(
+        new RegExp(
+          "code=step_completed step=\\w+|code=promotion_completed|code=test_commit_confirmed|code=rewind_started|" +
+            "code=diverged_wal_discarded|code=rewind_completed|code=clone_started|code=clone_completed",
+          "g",
+        ),
+      )
+    ) {
       countStep(file, what, ({ name }) => text.includes(` ${name} postgresql: `));
     }
     return write(bytes);

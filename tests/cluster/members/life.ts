@@ -10,8 +10,6 @@ import {
   ROWS,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
-import { AGENT } from "../../wording/patterns/agent.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 async function put({ agent }: PgNode, path: string, body: unknown): Promise<void> {
   const options = { timeoutMs: CHANGE_TIMEOUT_MS };
@@ -50,7 +48,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     ({ before: { primary } }) => {
       const { agent, dataDir } = primary;
       const nice = niceOf(agent.process().pid);
-      const isTold = SERVE.priorityDenied.test(agent.output());
+      const isTold = /code=priority_not_raised/.test(agent.output());
       assertEquals([nice, isTold], isTold ? [0, true] : [-19, false]);
       const named = processesNaming(dataDir).filter((pid) => pid !== agent.process().pid);
       assert(named.length > 0);
@@ -86,7 +84,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     for (const node of cluster.nodes) {
       const answer = await post(node, `/v1/nodes/${node.id}/reload`, {});
       assert(answer.kind === "ok", JSON.stringify(answer));
-      await until(() => AGENT.reloadRequested.test(node.agent.output()) || null, {
+      await until(() => /code=operator_task_started task=reload/.test(node.agent.output()) || null, {
         what: `node ${node.id} is reloaded`,
       });
     }

@@ -15,7 +15,6 @@ import {
 } from "../../kits/postgres/scenario_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { RECOVER } from "../../wording/patterns/recover.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
 async function passwordOf({ agent }: PgNode): Promise<{ user: string; password: string }> {
@@ -49,8 +48,8 @@ async function isThere(path: string): Promise<boolean> {
 /** Has a removed node that runs join again, and checks that its data is kept. */
 async function rejoin(node: PgNode, secret: string): Promise<void> {
   const { text } = await (await localCommandOf(node.agent))("rejoin", secret);
-  assertMatch(text, MEMBERS.joined);
-  const [, aside] = RECOVER.keptDatabaseLine.exec(text) ?? [];
+  assertMatch(text, /has joined/);
+  const [, aside] = /data directory was moved to (.*)/.exec(text) ?? [];
   assert(await isThere(`${aside}/global/pg_control`), text);
 }
 
@@ -96,7 +95,7 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     assert(standby);
     const run = await localCommandOf(standby.agent);
     assertMatch((await run("wipe --yes")).text, RECOVER.nothingDeleted);
-    assertMatch((await run("rejoin --force")).text, RECOVER.clusterWorks);
+    assertMatch((await run("rejoin --force")).text, /member of a working cluster/);
     await standby.kill();
     await remove(primary, standby);
     standby.restart();
@@ -104,14 +103,14 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     // It has started PostgreSQL, closed, before it heard of a leader (R15).
     await standby.stopped();
 
-    assertMatch((await run("wipe --yes")).text, RECOVER.dataDeleted);
+    assertMatch((await run("wipe --yes")).text, /The data of \S+ was deleted/);
     assertEquals(await isThere(standby.dataDir), false);
     await standby.agent.process().ended;
     standby.restart();
-    await untilLogged(standby, RECOVER.wiped);
+    await untilLogged(standby, /was wiped/);
     await standby.agent.process().ended;
     await handOutSecret(primary.agent, standby.agent);
-    assertMatch((await run("rejoin")).text, RECOVER.startNode);
+    assertMatch((await run("rejoin")).text, /Start node/);
     standby.restart();
     await cluster.settled();
   },
@@ -122,7 +121,7 @@ const STOPPED: PgTestScenario = [
   async (scenario) => {
     const { cluster, before: { primary } } = scenario;
     const run = await localCommandOf(primary.agent);
-    assertMatch((await run("stop --postgres")).text, SERVE.stopped);
+    assertMatch((await run("stop --postgres")).text, /has stopped/);
     assertEquals(primary.processes(), []);
     assertEquals((await primary.agent.process().ended).code, 0);
     await untilFailedOver(scenario);
@@ -163,7 +162,7 @@ const PASSWORDS: readonly PgTestScenario[] = [
 ];
 
 function countSuspensions({ agent }: PgNode): number {
-  return agent.output().split(RECOVER.waitingForLocalCommand).length - 1;
+  return agent.output().split("code=node_stopping request=suspend").length - 1;
 }
 
 async function countKept(node: PgNode): Promise<unknown> {
@@ -179,7 +178,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   assert(survivor && other);
   await until(async () => `${await countKept(survivor)}` === "50" || null, { what: "the survivor has all rows" });
   const run = await localCommandOf(survivor.agent);
-  assertMatch((await run("recover --dry-run")).text, RECOVER.clusterHasQuorum);
+  assertMatch((await run("recover --dry-run")).text, /The cluster still has a quorum/);
 
   // Killing a node takes so long that the other two could fail over meanwhile.
   for (const { agent } of [primary, other]) agent.freeze();
@@ -195,11 +194,11 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
     const early = await run(`recover --lost ${both}`);
     assertEquals(early.code, 1, early.text);
     assertEquals(countSuspensions(survivor), suspensions);
-    assertMatch(early.text, RECOVER.lostNodeResponds);
+    assertMatch(early.text, /Other nodes are still reachable: node ?\d/);
   }
   const asked = await run(`recover --lost=${other.id}`);
   assertEquals(asked.code, 1, asked.text);
-  assertMatch(asked.text, RECOVER.dataLossWarning);
+  assertMatch(asked.text, /Acknowledged commits may be missing/);
   const done = await run(`recover --lost ${both}`);
   assertEquals(done.code, 0, done.text);
 

@@ -5,8 +5,6 @@ import { okValue, until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** A request that returns too early loses the race against the new primary's reload in about two of three rounds. */
 const DIRECT_CONNECTION_ROUNDS = 3;
@@ -46,7 +44,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(await target.agent.terminate(), 0);
     // This is the cluster's first step, so the logs hold a start, two switchovers and a stop.
     const logs = cluster.nodes.map(({ agent }) => agent.output()).join("\n");
-    assertEquals(logs.match(HEALTH.alarmingLogLines), null);
+    assertEquals(logs.match(/^.*(?: WARNING | ERROR |code=cluster_health status=critical).*$/gm), null);
     target.restart();
     await target.agent.ready();
     await cluster.settled();
@@ -102,7 +100,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       assert(standby && other);
       const to = (target: number): Promise<string> => refusal(primary, "/v1/switchover", { target });
       assertMatch(await to(primary.id), FAILOVER.isPrimary);
-      assertMatch(await to(9), MEMBERS.unknown);
+      assertMatch(await to(9), /is not a database node/);
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: true });
       assertMatch(await to(standby.id), /nofailover/);
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: false });
@@ -116,7 +114,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
           const seen = members.find(({ id }) => id === other.id);
           return seen?.state !== "streaming" || null;
         }, { what: `node ${other.id} is missed` });
-        assertMatch(await to(other.id), FAILOVER.targetUnavailable);
+        assertMatch(await to(other.id), /is not responding|is not streaming/);
       } finally {
         other.thaw();
       }

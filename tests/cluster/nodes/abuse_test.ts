@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type HostPort, parseHostPort, present } from "../../../base/mod.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** How long a server may take to answer or hang up, before a test stops to look. */
 const TIMEOUT_MS = 2000;
@@ -161,7 +160,7 @@ Deno.test("a body over the limit is refused whether or not it says how long it i
     const sized = await node.client.put("a", "x".repeat(500_000));
     assert(sized.kind === "refused", JSON.stringify(sized));
     assertEquals([sized.status, sized.code], [413, "too_large"]);
-    assertMatch(sized.detail, SERVE.bodyTooLarge);
+    assertMatch(sized.detail, /exceeds \d+ bytes/);
 
     const response = await node.client.fetch("/v1/kv/a", {
       method: "PUT",

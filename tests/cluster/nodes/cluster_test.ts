@@ -205,7 +205,7 @@ Deno.test("a second signal ends a node at once", () =>
     for (const node of cluster.nodes) if (node !== leader) node.freeze();
 
     leader.process().signal("SIGTERM");
-    await untilWritten(leader, SERVE.stopping);
+    await untilWritten(leader, /code=node_stopping/);
     leader.process().signal("SIGTERM");
 
     const { code } = await leader.process().ended;

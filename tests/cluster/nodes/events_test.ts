@@ -3,8 +3,9 @@ import { join } from "node:path";
 import { readEvents } from "../../../base/mod.ts";
 import { type ClusterNode, okValue, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
 import { untilWritten } from "../../kits/nodes/node_kit.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
+
+const leaderEventMessage = (nodeId: number): string => `node${nodeId} is the Raft leader`;
+const leaderEventWithTermMessage = (nodeId: number): string => `leader node${nodeId} is the Raft leader in term`;
 
 /** Everything that a node remembers, as `kind text`. */
 async function remembered({ client }: ClusterNode): Promise<string[]> {
@@ -25,12 +26,12 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
     for (const node of cluster.up()) {
       await until(async () => {
         const events = await remembered(node);
-        const at = [FAILOVER.leaderEventWithTerm(first.id), FAILOVER.leaderEventWithTerm(next.id)].map((text) =>
+        const at = [leaderEventWithTermMessage(first.id), leaderEventWithTermMessage(next.id)].map((text) =>
           // The first leader is elected before it has published its name.
           events.findIndex((one) => one.replace("node ", "node").startsWith(text))
         );
         const isTold = at.every((place, i) => place > (at[i - 1] ?? -1));
-        const isPaused = events.includes(FAILOVER.pausedEvent);
+        const isPaused = events.includes("paused Automatic failover is paused");
         return isTold && isPaused || null;
       }, { what: `node ${node.id} tells of both leaders, and of the pause` });
     }
@@ -38,13 +39,13 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
     await first.ready();
     const told = await until(async () => {
       const events = await remembered(first);
-      return events.some((one) => one.replace("node ", "node").includes(FAILOVER.leaderEvent(next.id))) ? events : null;
+      return events.some((one) => one.replace("node ", "node").includes(leaderEventMessage(next.id))) ? events : null;
     }, { what: "the node that came back tells who leads" });
     assertEquals(told.filter((one) => one.startsWith("paused")), []);
     // What is committed before it has caught up is nothing new to it: a read of its own comes after that.
     okValue(await first.client.request("GET", "/v1/kv?limit=0"));
     okValue(await next.client.request("POST", "/v1/resume", {}));
-    await until(async () => (await remembered(first)).includes(FAILOVER.resumedEvent) || null, {
+    await until(async () => (await remembered(first)).includes("paused Automatic failover has resumed") || null, {
       what: "it tells of what is new",
     });
   }));
@@ -99,7 +100,7 @@ Deno.test("changes are audited in a node's log with their author, and without se
     const node = cluster.node(1);
     await untilWritten(
       node,
-      SERVE.pauseAuditedForTokenFile,
+      /audit: .*code=audit_write caller="token token_file" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
     );
     await untilWritten(node, /call="POST \/v1\/config" request="?parameters=\(primary_conninfo\)"? outcome=\w+/);
     assertEquals(node.output().includes(secret), false);

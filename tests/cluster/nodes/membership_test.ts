@@ -16,7 +16,6 @@ import { getMembers, getStatus, unreadyReason, untilWritten } from "../../kits/n
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { RECOVER } from "../../wording/patterns/recover.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 async function untilMember(
   at: ClusterNode,
@@ -76,8 +75,8 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     await until(async () => (await getStatus(fourth)).state === "removed" || null, {
       what: "the node knows that it was removed",
     });
-    assertMatch(await unreadyReason(fourth), MEMBERS.removedFromCluster);
-    assertMatch((await getStatus(fourth)).waiting_for ?? "", MEMBERS.removedWithHint);
+    assertMatch(await unreadyReason(fourth), /The node was removed from the cluster/);
+    assertMatch((await getStatus(fourth)).waiting_for ?? "", /was removed.*pgraft rejoin/);
     assertMatch(fourth.output(), MEMBERS.nodeRemoved);
     const put = await fourth.client.put("a", "3", { timeoutMs: 10_000 });
     assert(put.kind === "refused", JSON.stringify(put));
@@ -87,7 +86,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
     await untilWritten(fourth, MEMBERS.servingAfterRemoval);
-    assertMatch(await unreadyReason(fourth), MEMBERS.removalMentioned);
+    assertMatch(await unreadyReason(fourth), /removed/);
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
 
@@ -114,9 +113,13 @@ Deno.test(
         [
           "secret",
           { "cluster-secret-file": secret },
-          MEMBERS.joinWithWrongSecret,
+          /Requesting to join through \S+: .*the cluster secrets do not match/,
         ],
-        ["name", { "cluster-name": "another" }, MEMBERS.joinToOtherCluster],
+        [
+          "name",
+          { "cluster-name": "another" },
+          /Requesting to join through \S+: .*the peer belongs to another cluster/,
+        ],
       ];
       for (const [at, [what, flags, pattern]] of cases.entries()) {
         const joiner = cluster.add(10 + at, { "cluster-join": peers, ...flags });
@@ -137,7 +140,10 @@ Deno.test(
         "node-data-dir": `${two.directory}-fresh`,
         "raft-listen": two.raft,
       });
-      await untilWritten(firstNode, MEMBERS.bootstrapWithWrongSecret);
+      await untilWritten(
+        firstNode,
+        /Waiting for node 1, 3 to bootstrap the cluster; .*the cluster secrets do not match/,
+      );
       assertEquals((await getStatus(firstNode)).state, "bootstrapping");
       assertEquals(await firstNode.terminate(), 0);
 
@@ -151,7 +157,7 @@ Deno.test(
       assertEquals(await pathExists(`${two.directory}/${AUTO_TLS_DIRECTORY}`), false, "it made no certificate there");
       assertMatch(
         foreign.output(),
-        MEMBERS.dataOfOtherCluster,
+        /belongs to node 2 of cluster \\?"pgraft_cluster\\?", not to node 2 of cluster \\?"another\\?"/,
       );
 
       two.restart();
@@ -179,7 +185,10 @@ Deno.test("initial members without a secret refuse to start, also on one machine
     });
 
     assertEquals((await process.ended).code, 2);
-    assertMatch(process.output(), SERVE.secretEmpty);
+    assertMatch(
+      process.output(),
+      /cluster\.secret_file is empty .*openssl rand -hex 32, saved in a file with mode 600/,
+    );
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

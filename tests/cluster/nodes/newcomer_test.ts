@@ -4,7 +4,6 @@ import { allocatePorts } from "../../kits/base/ports.ts";
 import { canSetClocks, withClocks } from "../../kits/nodes/clock_kit.ts";
 import { withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
 
 Deno.test({
   name: "a taken name or a clock far off (needs libfaketime)",
@@ -14,8 +13,8 @@ Deno.test({
       withCluster({ command, size: 1 }, async (cluster) => {
         const joins = { "cluster-join": cluster.node(1).raft };
         const twin = { ...joins, "node-name": "node1" };
-        const takenName = MEMBERS.defaultNameTaken;
-        const wrongClock = MEMBERS.clockAhead;
+        const takenName = /Node name node1 is already used by node 1\. Set a different name/;
+        const wrongClock = /clock is \S+ ahead of that of node ?1\. Run/;
 
         await t.step("keeps a new node out until it is corrected", async () => {
           await untilWritten(cluster.add(2, twin), takenName);
@@ -45,7 +44,7 @@ Deno.test({
             cluster.add(at + 3, { "cluster-members": members, "raft-listen": address, "node-name": "db" })
           );
           for (const node of initialMembers) {
-            await untilWritten(node, MEMBERS.nameTaken);
+            await untilWritten(node, /Node name db is already used/);
             assertEquals((await getStatus(node)).state, "bootstrapping");
           }
         });

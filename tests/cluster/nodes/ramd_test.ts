@@ -7,7 +7,6 @@ import { openInitShell } from "../../kits/nodes/init_kit.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** Makes `pgraft` the packages' launcher. Its `deno` runs the program under test in place of the bundle. */
 async function installLauncher(root: string): Promise<void> {
@@ -40,8 +39,8 @@ novelty = 1
   );
 
   await t.step("a link named ramd reads ramd's keys, and warns of others", async () => {
-    assertMatch(await run(docBlock("docs/start/migrate.md#link")), SERVE.unknownKeyIgnored);
-    assertMatch(await run("ramd -c ramd.conf --novelty", 1), SERVE.unknownFlag);
+    assertMatch(await run(docBlock("docs/start/migrate.md#link")), /Ignoring novelty/);
+    assertMatch(await run("ramd -c ramd.conf --novelty", 1), /Unknown option/);
   });
 
   await t.step("ramd -D leaves one node in the background, which its PID file stops", async () => {
@@ -49,7 +48,7 @@ novelty = 1
     cleanup.defer(() => processesNaming(root).forEach((pid) => sendSignal(pid, "SIGKILL")));
     const start = `ramd start -Dc ${root}/ramd.conf -l notice -L ${root}/data/log`;
     await run(start);
-    assertMatch(await run(start, 1), SERVE.alreadyRunning);
+    assertMatch(await run(start, 1), /already running/);
     const response = await until(() => fetch(`http://127.0.0.1:${api}/livez`), { what: "the node answers" });
     assertEquals(response.status, 200, await response.text());
     await run(`grep novelty data/log; kill $(cat ${pidFile})`);

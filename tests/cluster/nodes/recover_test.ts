@@ -4,7 +4,10 @@ import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
-import { RECOVER } from "../../wording/patterns/recover.ts";
+
+const planMessage = (survivorId: number, lostNodes: readonly number[]): string =>
+  `node${survivorId} will continue without node${lostNodes.join(", node")}`;
+const startNodesMessage = (nodes: readonly number[]): string => `Start node${nodes.join(", node")}, `;
 
 Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>
   withCluster({}, async (cluster) => {
@@ -23,7 +26,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
       const { service, findings } = okValue(answer) as ClusterJson;
       return service?.code === "no_quorum" ? findings[0]?.text ?? null : null;
     }, { what: "the missing majority is named" });
-    assertStringIncludes(next, RECOVER.startNodes(ids));
+    assertStringIncludes(next, startNodesMessage(ids));
     assertStringIncludes(next, "pgraft recover");
 
     await until(async () => {
@@ -38,8 +41,8 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     await survivor.terminate();
     const { code, text } = await run(`recover --lost=${ids}`);
     assertEquals(code, 0, text);
-    assertStringIncludes(text, RECOVER.plan(survivor.id, ids));
-    assertStringIncludes(text, RECOVER.removingLostNodes);
+    assertStringIncludes(text, planMessage(survivor.id, ids));
+    assertStringIncludes(text, "Removing the lost nodes from the cluster (reason: an operator ran pgraft recover");
     assertNotMatch(text, /[0-9a-f]{32}/, "no secret is printed");
     survivor.restart();
     await survivor.ready();
@@ -60,7 +63,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
       await untilWritten(node, written);
       const put = await node.client.put("kept", "3");
       assert(put.kind === "refused", JSON.stringify(put));
-      assertMatch(put.detail, MEMBERS.removed);
+      assertMatch(put.detail, /was removed/);
       const { state, raft } = await getStatus(node);
       assertEquals([state, raft?.leader_id], ["removed", 0]);
     }

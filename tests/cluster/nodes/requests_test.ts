@@ -172,5 +172,5 @@ Deno.test("a request that the leader dies with has an unknown outcome", () =>
     const refused = await answer;
     assert(refused.kind === "unknown", JSON.stringify(refused));
     assertEquals(refused.code, "outcome_unknown");
-    assertMatch(refused.detail, SERVE.leaderDidNotRespond);
+    assertMatch(refused.detail, /did not respond: .*Check \/v1\/nodes/);
   }));

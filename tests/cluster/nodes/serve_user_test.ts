@@ -5,6 +5,10 @@ import { giveToNodes, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
+const directoryInaccessibleMessage = (path: string): RegExp =>
+  new RegExp(`cannot access directory ${path}: chown .* chmod 750`);
+const grantReadAccessMessage = (user: string | undefined): RegExp => new RegExp(`grant the user ${user} read`);
+
 const IS_ROOT = Deno.uid() === 0;
 const LOW_PORT = 623;
 
@@ -60,18 +64,19 @@ Deno.test({
       const { root, secret } = place;
       const refused = await check(place);
       assertEquals(refused.code, 2, refused.said);
-      const [, command = ""] = SERVE.fileUnreadable.exec(refused.said) ?? [];
+      const [, command = ""] = /has no read permission: (chown root:\S+ \S+ && chmod 640 [^\s"]+)/.exec(refused.said) ??
+        [];
       assertEquals((await run(["sh", "-c", command])).code, 0, refused.said);
       const taken = await check(place);
       assertEquals(taken.code, 0, taken.said);
 
       await Deno.chmod(secret, 0o644);
-      assertMatch((await check(place)).said, SERVE.fileModeTooOpen);
+      assertMatch((await check(place)).said, /mode 644.*run chmod 640/);
       await Deno.chmod(secret, 0o640);
 
       await Deno.chmod(root, 0o700);
       const closed = await check(place);
-      assertMatch(closed.said, SERVE.directoryInaccessible(root));
+      assertMatch(closed.said, directoryInaccessibleMessage(root));
       const left = await Array.fromAsync(Deno.readDir(root));
       assertEquals(left.map(({ name }) => name).sort(), ["pgraft.conf", "secret"]);
     }),
@@ -89,7 +94,7 @@ Deno.test({
       await Deno.chmod(config, 0o666);
       const open = await check(place);
       assertEquals(open.code, 1, open.said);
-      assertMatch(open.said, SERVE.configWritableByOthers);
+      assertMatch(open.said, /other users can modify .*pgraft\.conf\. Run chown root/);
       await Deno.chmod(config, 0o644);
 
       // Whose directory it is puts another file there.
@@ -97,7 +102,7 @@ Deno.test({
       assertEquals((await check(place)).code, 0);
       const named = await check(place, "--postgresql-os-user=daemon");
       assertEquals(named.code, 1, named.said);
-      assertMatch(named.said, SERVE.pathWritableByOthers);
+      assertMatch(named.said, /other users can modify \/.*\. Run chown root/);
     }),
 });
 
@@ -132,7 +137,7 @@ Deno.test({
     inPlace(async (place) => {
       const none = await check(place, "--postgresql-os-user=no-such-user");
       assertEquals(none.code, 1);
-      assertMatch(none.said, SERVE.unknownUser);
+      assertMatch(none.said, /OS user no-such-user does not exist.*useradd/);
       const root = await check(place, "--postgresql-os-user=root");
       assertEquals(root.code, 1);
       assertMatch(root.said, SERVE.rootRefused);
@@ -151,12 +156,12 @@ Deno.test({
       assertEquals(own.code, 0, own.said);
       const other = await run([...[...as, ...words, "--config", place.config], "--postgresql-os-user=daemon"]);
       assertEquals(other.code, 2);
-      assertMatch(other.said, SERVE.wrongUser);
+      assertMatch(other.said, /os_user is daemon, but pgraft is running as \w+\. Start pgraft as daemon or root/);
       const first = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
       if (Number(first) <= LOW_PORT) return;
       const low = `--api-listen=127.0.0.1:${LOW_PORT}`;
       const closed = await run([...[...as, ...words, "--config", place.config], low]);
-      assertMatch(closed.said, SERVE.privilegedPort);
+      assertMatch(closed.said, /api\.listen uses a privileged port.*CAP_NET_BIND_SERVICE/);
       await giveToNodes(place.secret);
       assertEquals((await check(place, low)).code, 0);
     }),
@@ -175,7 +180,7 @@ Deno.test({
       await giveToNodes(theirs);
       const { said } = await check({ ...place, config });
       assertEquals(said.includes("hunter2"), false, said);
-      assertMatch(said, SERVE.symlinkRefused);
+      assertMatch(said, /links in it are not followed as root/);
     }),
 });
 
@@ -190,8 +195,8 @@ Deno.test({
       const list = (): ReturnType<typeof run> =>
         run([Deno.execPath(), ...RUN_PGRAFT, "archive", "list", "--unverified", "--config", config]);
       // The node's directory is missing, and only root may read the target.
-      assertMatch((await list()).said, SERVE.grantReadAccess(nodeAccount()?.name));
+      assertMatch((await list()).said, grantReadAccessMessage(nodeAccount()?.name));
       await Deno.writeTextFile(config, "[raft]\nelection_timeout = soon\n", { append: true });
-      assertMatch((await list()).said, SERVE.untrustedConfigAsRoot);
+      assertMatch((await list()).said, /Could not switch from root to the node's OS user.*election_timeout/s);
     }),
 });

@@ -4,6 +4,8 @@ import { setTimeout as delay } from "node:timers/promises";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
+const RELOADED_UNCHANGED = /code=config_reloaded changes=0/;
+
 /** Deno starts to listen for SIGUSR1 this long after the program has started. */
 const DEBUGGER_SIGNAL_DELAY_MS = 500;
 
@@ -25,17 +27,17 @@ Deno.test("M2: SIGHUP has a node read its configuration again and say what chang
     const node = cluster.node(1);
     const hangUp = (): void => node.process().signal("SIGHUP");
     hangUp();
-    await writes(node, SERVE.reloadedUnchanged);
+    await writes(node, RELOADED_UNCHANGED);
 
     await configure("[log]", "level = debug", "[node]", "nice = -3");
     hangUp();
-    await writes(node, SERVE.reloadedWithChanges);
+    await writes(node, /code=config_reloaded .*applied=log\.level.*needs_restart=node\.nice/);
     const level = okValue(await node.client.request("GET", "/v1/log-level"));
     assertEquals(level, { level: "debug", configured: "debug" });
 
     await configure("[log]", "level = loud");
     hangUp();
-    await writes(node, SERVE.reloadRejected);
+    await writes(node, /code=config_invalid .*log\.level/);
     assert(node.isUp());
     await node.ready();
   });
@@ -47,7 +49,7 @@ Deno.test("SIGHUP has a node open its log file again after a rotation", () =>
     const path = `${node.directory}.log`;
     await Deno.rename(path, `${path}.1`);
     node.process().signal("SIGHUP");
-    await until(async () => (await Deno.readTextFile(path)).includes(SERVE.reloaded) || null, {
+    await until(async () => (await Deno.readTextFile(path)).includes("code=config_reloaded") || null, {
       what: "the new file gets lines",
     });
     assert(SERVE.apiReady.test(await Deno.readTextFile(`${path}.1`)));
@@ -60,6 +62,6 @@ Deno.test("SIGUSR1 does not open a debugger port", () =>
     node.process().signal("SIGUSR1");
     await node.ready();
     node.process().signal("SIGHUP");
-    await writes(node, SERVE.reloadedUnchanged);
+    await writes(node, RELOADED_UNCHANGED);
     assertEquals(node.output().match(/.*(debugger|inspector).*/i), null);
   }));

@@ -5,8 +5,6 @@ import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { makeAuthority, replaceFiles, withCertificates } from "../../kits/certificates/mod.ts";
 import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
 
 interface ApiNode {
   readonly api: string;
@@ -195,11 +193,11 @@ async function assertCtlSpeaksTls({ api }: ApiNode, ca: string, tokenFile: strin
   const port = api.split(":")[1];
   const quick = ["--timeout", "1", "status"];
   const failures: [words: string[], says: RegExp][] = [
-    [["--api", api], TLS.needsCaFile],
-    [["--api", `https://${api}`], TLS.unknownAuthority],
+    [["--api", api], /requires HTTPS; specify --ca-file/],
+    [["--api", `https://${api}`], /the server certificate is not signed by a trusted CA; check --ca-file/],
     [
       ["--ca-file", ca, "--api", `localhost:${port}`],
-      TLS.hostnameMismatch,
+      /the server certificate does not match the host name/,
     ],
   ];
   for (const [words, says] of failures) {
@@ -242,10 +240,10 @@ Deno.test("an API that verifies its callers serves members of its authority only
       const untrusting = await ctl([...place, "--timeout", "1", "status"]);
       assertEquals(untrusting.code, 1);
       // An alert, an end or a reset, whichever is there first.
-      assertMatch(untrusting.err, CTL.noNodeReachable);
+      assertMatch(untrusting.err, /Could not connect to pgraft at/);
       const half = await ctl([...place, ...shown.slice(0, 2), "status"]);
       assertEquals(half.code, 2);
-      assertMatch(half.err, TLS.needsBothFiles);
+      assertMatch(half.err, /must be specified together/);
     });
   }));
 
@@ -266,7 +264,7 @@ Deno.test("serve and serve --check say what is wrong with certificates, and noth
         .output();
       const text = new TextDecoder().decode(said.stdout) + new TextDecoder().decode(said.stderr);
       assertEquals(said.code, code, text);
-      assertMatch(text, TLS.wrongDnsName);
+      assertMatch(text, /raft\.tls_cert: the certificate in .* is for DNS:a/);
     }
     assert(await Deno.stat(data).then(() => false, () => true));
   }));

@@ -12,7 +12,8 @@ import {
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 import { runTool } from "../../kits/programs.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
+
+const UNTRUSTED = "not trusted";
 
 const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isClientCertificate: true };
 const HOUR_MS = 3_600_000;
@@ -35,17 +36,17 @@ const CASES: readonly Case[] = [
   {
     what: "a file that is not there",
     files: ({ good }) => Promise.resolve({ ...good, cert: "/nowhere/a.pem" }),
-    says: TLS.fileUnreadable,
+    says: /^raft\.tls_cert: the file \/nowhere\/a\.pem could not be read \(.*\); check the path/,
   },
   {
     what: "a key in place of a certificate",
     files: ({ good }) => Promise.resolve({ ...good, cert: good.key }),
-    says: TLS.notCertificate,
+    says: /^raft\.tls_cert: the file .* contains no PEM certificate; specify a file/,
   },
   {
     what: "a certificate in place of a key",
     files: ({ good }) => Promise.resolve({ ...good, key: `${good.cert}.640` }),
-    says: TLS.notPrivateKey,
+    says: /^raft\.tls_key: the file .* contains no PEM private key; specify the key/,
   },
   {
     what: "a torn certificate",
@@ -55,7 +56,7 @@ const CASES: readonly Case[] = [
       await Deno.writeTextFile(cert, text.replace(/\n.{20}/, "\n"));
       return { ...good, cert };
     },
-    says: TLS.certificateTruncated,
+    says: /^raft\.tls_cert: could not parse the certificate in .*; provide a complete/,
   },
   {
     what: "a key that everybody can read",
@@ -65,7 +66,7 @@ const CASES: readonly Case[] = [
       await Deno.chmod(key, 0o644);
       return { ...good, key };
     },
-    says: TLS.keyModeTooOpen,
+    says: /^raft\.tls_key: the key .* has mode 644, .*; run chmod 640/,
   },
   {
     what: "a key under a passphrase",
@@ -74,42 +75,45 @@ const CASES: readonly Case[] = [
       await runTool(["openssl", ...["pkey", "-in", good.key, "-aes256", "-passout", "pass:secret"], ...["-out", key]]);
       return { ...good, key };
     },
-    says: TLS.keyEncrypted,
+    says: /^raft\.tls_key: the key in .* is protected by a passphrase.*openssl pkey/,
   },
   {
     what: "the key of another certificate",
     files: async ({ ours, good }) => ({ ...good, key: (await ours.issue("other")).key }),
-    says: TLS.keyMismatch,
+    says: /^raft\.tls_key: the key in .* does not match the first certificate in/,
   },
   {
     what: "an expired certificate",
     files: ({ ours }) => ours.issue("old", { lifeMs: -HOUR_MS }),
-    says: TLS.expired,
+    says:
+      /^raft\.tls_cert: the certificate of CN=old in .* expired on \d{4}-\d\d-\d\d \d\d:\d\d UTC; renew the certificate/,
   },
   {
     what: "a certificate of tomorrow",
     files: ({ ours }) => ours.issue("early", { fromMs: HOUR_MS, lifeMs: 2 * HOUR_MS }),
-    says: TLS.notYetValid,
+    says: /CN=early in .* is not valid before .*; check the system clock/,
   },
   {
     what: "a foreign certificate",
     files: ({ theirs }) => theirs.issue("foreign"),
-    says: TLS.untrustedIssuer,
+    says:
+      /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which contains CN=ours; use a certificate/,
   },
   {
     what: "a certificate for another address",
     files: ({ ours }) => ours.issue("elsewhere", { names: "IP:10.0.0.1,DNS:node1" }),
-    says: TLS.wrongAddress,
+    says:
+      /is for IP:10\.0\.0\.1, DNS:node1, but this node's advertised address is 127\.0\.0\.1 \(raft\.advertise\); issue one for IP:127\.0\.0\.1, or correct/,
   },
   {
     what: "a certificate that names nobody",
     files: ({ ours }) => ours.issue("127.0.0.1", { names: "" }),
-    says: TLS.noAlternativeNames,
+    says: /has no subject alternative names, but this node's/,
   },
   {
     what: "a certificate for servers only",
     files: ({ ours }) => ours.issue("server", { purposes: "serverAuth" }),
-    says: TLS.noClientAuth,
+    says: /is not valid for clientAuth; issue one/,
   },
 ];
 
@@ -150,7 +154,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
     const { directory, ours } = ground;
     const middle = await issueAuthority(directory, ours);
     const leaf = await middle.issue("leaf");
-    await assertRejects(() => check(filesOf(ground, leaf)), TlsError, TLS.untrusted);
+    await assertRejects(() => check(filesOf(ground, leaf)), TlsError, UNTRUSTED);
 
     const [own, between, root] = await Promise.all(
       [leaf.cert, middle.ca, ours.ca].map((path) => Deno.readTextFile(path)),
@@ -165,7 +169,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
 
     const forPostgres = (ca: string) => check({ ...filesOf(ground, { ...leaf, ca }), section: "postgresql" });
     await forPostgres(both);
-    await assertRejects(() => forPostgres(middle.ca), TlsError, TLS.untrusted);
+    await assertRejects(() => forPostgres(middle.ca), TlsError, UNTRUSTED);
   }));
 
 /** An authority whose certificate another one has signed. */
@@ -240,7 +244,10 @@ Deno.test("a store loads usable certificates, and otherwise keeps its current on
       await store.poll();
       assertEquals(changes, 1);
       assertEquals(store.current().cert, await Deno.readTextFile(good.cert));
-      assertEquals(lines().at(-1), TLS.reloadedLogLine);
+      assertEquals(
+        lines().at(-1),
+        'info Reloaded certificates code=certificates_reloaded listener=peers subject="CN=next"',
+      );
     });
   }));
 
@@ -248,7 +255,7 @@ Deno.test("a store opens with an expired certificate, and logs an error", () =>
   withGround(async (ground) => {
     await withStore(ground, await ground.ours.issue("old", { lifeMs: -HOUR_MS }), async ({ lines, store }) => {
       await store.poll();
-      assertMatch(lines().join("\n"), TLS.startingExpired);
+      assertMatch(lines().join("\n"), /^error .* code=certificate_not_valid .* expired on .*$/);
     });
   }));
 

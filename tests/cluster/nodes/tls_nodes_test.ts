@@ -10,7 +10,6 @@ import {
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 import { type ClusterOptions, okValue, RUN_PGRAFT, until, withCluster } from "../../kits/nodes/mod.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
 
 /** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
 function peersOverTls(directory: string): ClusterOptions {
@@ -96,9 +95,12 @@ Deno.test("a node trusts the default CAs for a webhook, but not for a peer", () 
         paths.push(new URL(request.url).pathname);
         return new Response(null, { status: 204 });
       });
-      await until(() => paths.length > 0 || TLS.peerNotTrusted.test(cluster.node(1).output()) || null, {
-        what: "node 1 has connected to the impostor",
-      });
+      await until(
+        () => paths.length > 0 || /not signed by a CA that this node trusts/.test(cluster.node(1).output()) || null,
+        {
+          what: "node 1 has connected to the impostor",
+        },
+      );
       assertEquals(paths, []);
 
       await until(async () => okValue(await cluster.node(1).client.put("a", "1")), { what: "there is a leader" });
@@ -124,7 +126,7 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
       const restarted = cluster.node(3);
       await restarted.terminate();
       restarted.restart();
-      await until(() => assertMatch(restarted.process().output(), TLS.servingDespiteExpiry), {
+      await until(() => assertMatch(restarted.process().output(), /expired on[^]*code=api_listening/), {
         what: "a node starts with its expired certificate",
       });
       assert((await restarted.client.put("a", "rejected")).kind !== "ok");
@@ -134,7 +136,7 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
         await replaceFiles(files, present(short[at], "what it renews"));
       }
       for (const node of cluster.nodes) {
-        await until(() => TLS.reloaded.test(node.output()) || null, {
+        await until(() => /code=certificates_reloaded listener=peers/.test(node.output()) || null, {
           what: `node ${node.id} uses its renewed certificate`,
         });
       }

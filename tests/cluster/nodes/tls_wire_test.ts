@@ -6,7 +6,6 @@ import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { type Authority, makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
 
 const HOST = "127.0.0.1";
 const FEED_BYTES = 8 << 20;
@@ -144,7 +143,7 @@ Deno.test("a peer without TLS is told that the other's port expects it", () =>
             timeoutMs: CALL_TIMEOUT_MS,
           }),
         HandshakeRefusedError,
-        TLS.required,
+        "that port expects TLS",
       );
     });
   }));

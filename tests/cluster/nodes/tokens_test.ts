@@ -1,7 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { type ClusterNode, NodeClient, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { untilWritten } from "../../kits/nodes/node_kit.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** Waits until a node answers whoever shows a token so. */
 async function untilAnswered({ id, api }: ClusterNode, token: string, status: number): Promise<void> {
@@ -28,7 +27,7 @@ Deno.test("a token that one node makes counts on all, through restarts, until it
     okValue(await client.request("POST", "/v1/pause", {}));
     await untilWritten(
       other,
-      SERVE.pauseAuditedForDeployToken,
+      /audit: .*code=audit_write caller="token deploy" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
     );
     assertEquals((await client.request("GET", "/v1/tokens")).status, 403);
 

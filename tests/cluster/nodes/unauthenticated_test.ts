@@ -2,7 +2,6 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { type ClusterNode, okValue, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
 
 /** What an unauthenticated client on the same machine says about itself: all but a proof. */
 const CLAIM: Readonly<Record<string, string>> = {
@@ -36,7 +35,7 @@ Deno.test("a node that bootstraps alone makes a secret, and is open to nobody on
     const [node] = cluster.nodes;
     if (!node) throw new Error("There is no node");
     const secret = join(node.directory, "secret");
-    assertMatch(node.output(), SERVE.secretCreated);
+    assertMatch(node.output(), /code=cluster_secret_created/);
     assertEquals(((await Deno.stat(secret)).mode ?? 0) & 0o777, 0o600);
 
     const challenge = await askUnauthenticated(node, "GET /raft/v1/challenge", {});

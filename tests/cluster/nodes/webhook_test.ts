@@ -5,7 +5,8 @@ import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
-import { WEBHOOK } from "../../wording/patterns/webhook.ts";
+
+const SWITCHOVER = /after a switchover/;
 
 interface Received {
   readonly headers: Headers;
@@ -72,7 +73,7 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
       ! pgraft ctl config webhook set http://127.0.0.1:${allocatePorts(1)[0]}/hidden-key
       pgraft ctl config webhook show`,
     );
-    assertMatch(refusals, WEBHOOK.setupErrors);
+    assertMatch(refusals, /must begin with https.*Connection refused.*Nothing was changed.*No webhook is configured/s);
     const set = await at(
       one,
       docBlock("docs/operate/monitoring.md#set", { "https://chat.example.com/hooks/KEY": url }),
@@ -80,15 +81,15 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
     secret = /whsec_\S+/.exec(set)?.[0] ?? "";
     await add(three, "cedar");
     const tested = await at(three, docBlock("docs/operate/monitoring.md#test"));
-    await told(WEBHOOK.test);
+    await told(/^\[shop\] this is a test from cedar/);
     assert(!/hidden-key/.test(refusals + set + tested) && !tested.includes(secret));
   });
 
   await t.step("a webhook that hangs holds up no switchover, and is a finding", async () => {
     status = "hang";
     await at(one, "pgraft ctl switchover birch --yes");
-    await told(WEBHOOK.switchoverToBirch, "hang");
-    await until(async () => assertMatch(await at(one, "pgraft ctl status || true"), WEBHOOK.failing), {
+    await told(/birch is the primary after a switchover from ash/, "hang");
+    await until(async () => assertMatch(await at(one, "pgraft ctl status || true"), /the webhook is failing/), {
       what: "the finding is shown",
       longestPauseMs: 5000,
     });
@@ -98,22 +99,22 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
     await Promise.all([one, two, three].map(kill));
     status = 200;
     start(three);
-    await told(WEBHOOK.noLeader);
+    await told(/problem: cedar has no Raft leader/);
   });
 
   await t.step("a message outlasts the restart of all nodes, with its ID", async () => {
     start(one);
-    const [first, again] = [await told(WEBHOOK.switchover, "hang"), await told(WEBHOOK.switchover)];
+    const [first, again] = [await told(SWITCHOVER, "hang"), await told(SWITCHOVER)];
     assertEquals([again.body, again.headers.get("webhook-id")], [first.body, first.message.id]);
-    await told(WEBHOOK.noLeaderResolved);
+    await told(/resolved: cedar has no Raft leader/);
   });
 
   await t.step("a failover is told, and a dead node until it is back", async () => {
-    await told(WEBHOOK.nodeUnreachable);
+    await told(/pgraft on birch is unreachable\. Check/);
     await at(two, "pgraft stop --postgres");
-    await told(WEBHOOK.failover);
+    await told(/is the primary after a failover from birch/);
     start(two);
-    await told(WEBHOOK.nodeUnreachableResolved);
+    await told(/resolved: pgraft on birch is unreachable/);
   });
 
   await t.step("messages, ctl and the log use names, also for a member that was removed", async () => {
@@ -122,9 +123,9 @@ Deno.test("docs/operate/monitoring.md holds on a cluster made by init", async (t
       one,
       "pgraft ctl node remove birch --yes; pgraft ctl failover status; pgraft ctl history --wide",
     );
-    assertMatch(said, WEBHOOK.namesInHistory);
+    assertMatch(said, /birch was removed from the cluster.*cedar.*switchover +ash +birch/s);
     for (const text of [said, ...received.map(({ message }) => message.text)]) assert(!/nodes? \d/i.test(text), text);
-    assertMatch(running.get(three)?.output() ?? "", WEBHOOK.leaderName);
+    assertMatch(running.get(three)?.output() ?? "", /code=raft_role_changed .*leader=(ash|cedar) /);
   });
 
   await t.step("all was signed, no secret was logged, and off forgets it", async () => {

@@ -7,9 +7,10 @@ import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type ClusterStep, stepsUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+
+const postgresOnMessage = (nodeId: number): RegExp => new RegExp(`PostgreSQL on node${nodeId} `);
 
 const WORK_TIMEOUT_MS = 120_000;
 
@@ -58,11 +59,11 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
       "maintenance primary on",
     ]
   ) {
-    assertMatch(await runCtl(cluster, `--dry-run ${line} --yes`), CTL.nothingChangedClause);
-    await refuses(cluster, line, CTL.notTerminal);
+    assertMatch(await runCtl(cluster, `--dry-run ${line} --yes`), /nothing was changed/);
+    await refuses(cluster, line, /not a terminal/);
   }
   await refuses(cluster, "switchover primary --dry-run", FAILOVER.isPrimary);
-  await refuses(cluster, "--cluster-name other switchover --yes", CTL.otherCluster);
+  await refuses(cluster, "--cluster-name other switchover --yes", /another cluster/);
   assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
 }
 
@@ -99,8 +100,8 @@ async function makesUsers(cluster: PgCluster): Promise<void> {
   assertMatch(await runCtl(cluster, "database user list"), /\nbob +no +no +yes/);
   assertMatch(await runCtl(cluster, "database list"), /\na"; b +bob/);
   await refuses(cluster, "database user create bob", /already exists/);
-  await refuses(cluster, "database user password pgraft_1 --yes", CTL.managedRole);
-  await refuses(cluster, "sql query 'select pg_terminate_backend(pg_backend_pid())'", CTL.outcomeUnknown);
+  await refuses(cluster, "database user password pgraft_1 --yes", /managed by pgraft/);
+  await refuses(cluster, "sql query 'select pg_terminate_backend(pg_backend_pid())'", /not known whether/);
   assert(cluster.nodes.every((node) => !node.serverLog().includes("SCRAM-SHA-256$")));
 }
 
@@ -133,10 +134,10 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
     { directory: cluster.root, env: { PGRAFT_API: ctlSocketOf(cluster) } },
   );
   const dialogue = [
-    [CTL.sessionsEndPrompt, "n"],
-    [CTL.declinedThenPasswordPrompt, "hidden"],
-    [CTL.repeatPasswordPrompt, "hidden"],
-    [CTL.passwordPrompt, "hidden"],
+    [/other sessions will be terminated. *\nContinue/, "n"],
+    [/Canceled; nothing was changed *\nNew password:/, "hidden"],
+    [/Repeat password:/, "hidden"],
+    [/Password for user ann:/, "hidden"],
     [/postgres=>$/, "selec 1; "],
     [/syntax error.*\npostgres=>$/, "select user, length('; "],
     [/postgres->$/, "'); "],
@@ -151,9 +152,9 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
 
 async function schedules(cluster: PgCluster): Promise<void> {
   const after = (seconds: number): string => new Date(Date.now() + seconds * 1000).toISOString();
-  await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", CTL.scheduleTooFar);
+  await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", /within the next year/);
   await runCtl(cluster, `restart --at ${after(3600)} --force`);
-  assertMatch(await runCtl(cluster, "restart cancel"), CTL.jobCancelled);
+  assertMatch(await runCtl(cluster, "restart cancel"), /Canceled before/);
   const { id } = await aStandby(cluster);
   const job = JSON.parse(await runCtl(cluster, `switchover ${id} --at ${after(5)} --wait --yes --json`));
   const { history: [record] } = JSON.parse(await runCtl(cluster, "history --json"));
@@ -171,13 +172,13 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
       what: `the job is ${text}`,
       timeoutMs: WORK_TIMEOUT_MS,
     });
-  await shows(CTL.jobRunning);
+  await shows(/immediate +running/);
   interrupt();
-  await refuses(cluster, "restart --all --yes", CTL.jobInProgress);
+  await refuses(cluster, "restart --all --yes", /is in progress/);
   assertEquals((await first).code, 130);
   await runCtl(cluster, "raft transfer");
-  await shows(CTL.jobEnded);
-  assertMatch(await runCtl(cluster, "restart jobs"), CTL.jobDone);
+  await shows(/immediate +(done|failed)/);
+  assertMatch(await runCtl(cluster, "restart jobs"), /immediate +done/);
   for (const node of cluster.nodes) {
     await until(async () => assertEquals((await node.query("show max_connections")).rows, [["61"]]), {
       what: "the lower limit applies",
@@ -186,12 +187,12 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
 }
 
 async function stopsAndStarts(cluster: PgCluster): Promise<void> {
-  assertMatch(await runCtl(cluster, "restart --role standby --force"), CTL.standbysRestarted);
+  assertMatch(await runCtl(cluster, "restart --role standby --force"), /^Restarted node\d, node\d\n$/);
   await runCtl(cluster, "health --wait -t 60");
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");
   await assertRejects(() => primary.query("select"));
-  await refuses(cluster, "stop primary --yes", CTL.postgresOn(primary.id));
+  await refuses(cluster, "stop primary --yes", postgresOnMessage(primary.id));
   await refuses(cluster, `restart ${primary.id} --yes`, /ctl node start/);
   await runCtl(cluster, "sql query 'create table meanwhile ()'");
   assertEquals(primary.postmaster(), null);
@@ -202,7 +203,7 @@ async function pauses(cluster: PgCluster): Promise<void> {
   const { epoch } = await cluster.settled();
   await runCtl(cluster, "failover pause --wait");
   const { primary } = await cluster.settled();
-  await refuses(cluster, `node remove ${primary.id % 3 + 1} --yes`, CTL.paused);
+  await refuses(cluster, `node remove ${primary.id % 3 + 1} --yes`, /while failover is paused/);
   await primary.kill();
   const api = ctlSocketOf(cluster, primary.id % 3 + 1);
   await until(async () => assertMatch((await runMain(["ctl", "--api", api, "health"])).out, HEALTH.unreachable), {

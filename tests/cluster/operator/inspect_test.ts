@@ -19,10 +19,10 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
-import { SERVE } from "../../wording/patterns/serve.ts";
+
+const queryHiddenMessage = (pid: number): RegExp => new RegExp(`${pid} .*permission denied`);
+const nodeUnreachableMessage = (nodeId: number): string => `node${nodeId} is unreachable`;
+const apiReadyAtMessage = (address: string): string => `code=api_listening.*${address}`;
 
 /** The operator sits at `near`, a standby, so all that concerns the primary crosses the peer connection. */
 interface Scene {
@@ -71,10 +71,10 @@ async function start(client: WireConnection, sql: string): Promise<{ pid: number
 async function readsLogs(scene: Scene): Promise<void> {
   const { primary } = scene;
   const log = (text: string): Promise<unknown> => primary.query(`do $$ begin raise log '%', ${text}; end $$`);
-  await shows(scene, "logs -n 1000", SERVE.apiReadyAt(scene.near.agent.api));
-  await shows(scene, `logs node${primary.id} -n 1000`, SERVE.apiReadyAt(primary.agent.api));
+  await shows(scene, "logs -n 1000", apiReadyAtMessage(scene.near.agent.api));
+  await shows(scene, `logs node${primary.id} -n 1000`, apiReadyAtMessage(primary.agent.api));
   assertEquals(JSON.parse(await shows(scene, "logs 2 -n 3 --json", /exit 0$/)).lines.length, 3);
-  await shows(scene, "logs 9", MEMBERS.node9Unknown, /exit 1$/);
+  await shows(scene, "logs 9", /Node 9 is not a member/, /exit 1$/);
   await log("'first' || chr(27)");
   let out = "";
   let interrupt = (): void => {};
@@ -117,11 +117,16 @@ async function resolvesLock(scene: Scene): Promise<void> {
       headers: { "content-type": "application/json" },
       body: JSON.stringify({ pid, start: "1.5" }),
     });
-    assertMatch(await stale.text(), CTL.sessionGone);
-    await shows(scene, `database session ${kind} ${primary.id} ${pid}`, CTL.needsYes, /exit 2$/);
+    assertMatch(await stale.text(), /has ended or started another statement/);
+    await shows(scene, `database session ${kind} ${primary.id} ${pid}`, /use --yes/, /exit 2$/);
     await shows(scene, `database session ${kind} ${primary.id} ${pid} --dry-run`, /select pg_advisory_lock/, /exit 0$/);
   }
-  await shows(scene, `database session cancel ${primary.id} ${held.pid} --yes`, CTL.sessionIdle, /exit 1$/);
+  await shows(
+    scene,
+    `database session cancel ${primary.id} ${held.pid} --yes`,
+    /is not running a statement/,
+    /exit 1$/,
+  );
   assertEquals(
     JSON.parse((await tryCtl(scene, `database session cancel ${primary.id} ${pid} --yes --json`)).out).pid,
     pid,
@@ -134,7 +139,7 @@ async function resolvesLock(scene: Scene): Promise<void> {
   await waiter.query("select pg_advisory_lock(1)");
   const own = await primary.query("select pid from pg_stat_activity where application_name like 'pgraft%'");
   for (const [pid] of own.rows) {
-    await shows(scene, `database session terminate ${primary.id} ${pid} --yes`, CTL.unknownSession);
+    await shows(scene, `database session terminate ${primary.id} ${pid} --yes`, /No session with PID/);
   }
 }
 
@@ -162,9 +167,9 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
     const { pid, outcome } = await start(client, "create table waits ()");
     await shows(scene, "database session list --view waiting", `${pid} .* wait standbys`);
     const refused = await tryCtl(scene, `database session cancel ${primary.id} ${pid} --yes`);
-    assertMatch(refused.err, CTL.cancelRefusedDuringCommit);
+    assertMatch(refused.err, /is waiting for synchronous standbys/);
     const { out } = await tryCtl(scene, `database session terminate ${primary.id} ${pid} --yes`);
-    assertMatch(out, CTL.commitNotRolledBack);
+    assertMatch(out, /The commit is not rolled back/);
     assertMatch(await outcome, /^failed/);
     await until(() => primary.query("table waits"), { what: "others read the commit" });
   } finally {
@@ -182,7 +187,7 @@ async function sparesCommittingLoop(scene: Scene): Promise<void> {
   const refusal = (await tryCtl(scene, `database session cancel ${primary.id} ${pid} --yes`)).err;
   await primary.query(`select pg_terminate_backend(${pid})`);
   await outcome;
-  assertMatch(refusal, CTL.sessionMayCommit);
+  assertMatch(refusal, /may be about to commit/);
 }
 
 async function keepsRights(scene: Scene): Promise<void> {
@@ -199,7 +204,7 @@ async function keepsRights(scene: Scene): Promise<void> {
       files: { [ca]: Deno.readTextFileSync(ca) },
     });
   await until(async () => {
-    assertMatch((await asReader("database session list")).out, CTL.queryHidden(pid));
+    assertMatch((await asReader("database session list")).out, queryHiddenMessage(pid));
     assertEquals((await asReader("database session list --json")).out.match(/private/), null);
     for (
       const line of [
@@ -254,8 +259,8 @@ async function findsReadOnlyDefault(scene: Scene): Promise<void> {
   const { primary } = scene;
   const mend = async (): Promise<void> => {
     const [finding] = await untilProblems(scene, `read_only ${primary.id}`);
-    await shows(scene, "status", HEALTH.readOnlySummary);
-    await shows(scene, "failover status", HEALTH.writesRefused);
+    await shows(scene, "status", /^The primary node\d is read-only and rejects writes/);
+    await shows(scene, "failover status", /rejects writes/);
     await untilResponse(scene.near, "/api/v1/cluster/status", v.object({ status: v.literal("degraded") }), () => {});
     await runWithoutPassword(primary, present(finding, "a finding").command);
     await untilProblems(scene);
@@ -279,7 +284,7 @@ async function namesHiddenWarnings(scene: Scene): Promise<void> {
       assertEquals(named.map(({ title }) => title.split(" from ")[1]), expected);
       return named;
     }, { what: `health names ${expected}`, ...POLLING });
-  const findings = await untilNamed(HEALTH.allSessions, '"Quiet"', 'all in database "template1"');
+  const findings = await untilNamed("all sessions", '"Quiet"', 'all in database "template1"');
   for (const { command } of findings) await runWithoutPassword(primary, command);
   await untilNamed();
 }
@@ -290,7 +295,7 @@ async function namesFrozenReceiver(scene: Scene): Promise<void> {
   Deno.kill(pid, "SIGSTOP");
   try {
     await untilProblems(scene, `server ${far.id}`);
-    await shows(scene, "status", `node${far.id} +\\S+ +standby +running`, HEALTH.commitsUnconfirmed);
+    await shows(scene, "status", `node${far.id} +\\S+ +standby +running`, /is not confirming WAL/);
   } finally {
     Deno.kill(pid, "SIGCONT");
   }
@@ -323,7 +328,7 @@ async function reportsWithoutSecrets(scene: Scene): Promise<void> {
   );
   await runBesideNode(near.agent, docBlock("docs/runbooks/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
-  await shows(scene, `health report ${file}`, CTL.notCreatedYet, /exit 1$/);
+  await shows(scene, `health report ${file}`, /does not exist yet/, /exit 1$/);
   const text = await until(async () => {
     await Deno.remove(file);
     assertEquals(JSON.parse((await tryCtl(scene, `health report ${file} --json`)).out), { file, missing: [] });
@@ -356,7 +361,7 @@ async function blamesDeadPrimary(scene: Scene): Promise<void> {
     const [silent] = await untilProblems(scene, `node_unreachable ${primary.id}`, "paused null");
     assertEquals(silent?.consequences.map(({ code }) => code), ["not_writable", "server", "server"]);
   }, { what: "the dead primary has its consequences" });
-  await shows(scene, "status", HEALTH.primaryUnreachable);
+  await shows(scene, "status", /is unreachable.*Consequences: clients cannot write/);
   await shows(
     scene,
     "metrics",
@@ -388,7 +393,7 @@ async function measuresBeforeAnswering(scene: Scene): Promise<void> {
 async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
-  const sentence = HEALTH.nodeUnreachable(far.id);
+  const sentence = nodeUnreachableMessage(far.id);
   for (
     const line of [
       `logs ${far.id}`,
@@ -401,7 +406,7 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
     await shows(scene, line, sentence, /exit 1$/);
   }
   await primary.kill();
-  await shows(scene, "health doctor", HEALTH.noQuorum, /clocks +incomplete/);
+  await shows(scene, "health doctor", /no quorum/, /clocks +incomplete/);
   await untilProblems(scene, "no_quorum null", "paused null");
   await shows(scene, "database session list", sentence, /exit 1$/);
   const file = join(scene.cluster.root, "alone.json");

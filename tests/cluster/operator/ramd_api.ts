@@ -11,7 +11,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import { curlNode, healthyPair, untilMetricLines, untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { checkExposition } from "../../kits/server/observe/exposition.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
 
 /** The names that the queries of RAM's two dashboards use, without `ramd_`. */
@@ -142,7 +141,7 @@ async function feedsDashboards(cluster: PgCluster): Promise<void> {
 
 async function refusesBootstrap(cluster: PgCluster): Promise<void> {
   const { error } = await ask(cluster.node(1), "POST bootstrap/primary", 409, {});
-  assertMatch(String(error), CTL.alreadyBootstrapped);
+  assertMatch(String(error), /is already bootstrapped/);
 }
 
 async function reloadsFile(cluster: PgCluster): Promise<void> {

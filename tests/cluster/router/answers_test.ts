@@ -61,7 +61,7 @@ async function ignoresEndedSessions(cluster: PgCluster): Promise<void> {
   using idle = await connectPostgres({ place: writersOf(primary) });
   const { rows } = await idle.query("select pg_backend_pid()");
   await primary.query(`select pg_terminate_backend(${rows[0]?.[0]}, 10000)`);
-  assertNotMatch(await runCtl(cluster, "switchover --dry-run"), ROUTER.openTransaction);
+  assertNotMatch(await runCtl(cluster, "switchover --dry-run"), /does not finish its transaction/);
 }
 
 async function outlivesAllAgents(cluster: PgCluster): Promise<void> {

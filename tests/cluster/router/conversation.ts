@@ -232,7 +232,7 @@ export class Conversation {
       `Ended after ${rest.length} messages: ${shown(ending)}`,
     );
     this.#outcomes.push(await this.#contents(this.reference));
-    if (!exchange.unblock && !ROUTER.safeToRetryHint.test(ending)) {
+    if (!exchange.unblock && !/\0H(?:No statement was running|None of its statements were executed)/.test(ending)) {
       const requests = exchange.requests.slice(answered, answered + 1);
       const { whole: [expected = []] } = await this.#play(this.reference, { ...exchange, requests });
       const begun = this.#comparable(rest);

@@ -3,7 +3,6 @@ import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
-import { ROUTER } from "../../wording/patterns/router.ts";
 
 const PTRACE = { seize: 0x4206, interrupt: 0x4207, detach: 17 };
 /** How Deno names the thread of a worker. The router has the only ones in this test. */
@@ -48,7 +47,7 @@ Deno.test("a router thread that hangs is reported and fails the router's check, 
       using _frozen = freezeRouterThread(agent.process().pid);
       await untilReported(true);
       assertEquals(await Promise.all(["/readyz/router", "/livez", "/primary"].map(statusOf)), [503, 200, 200]);
-      assertStringIncludes(agent.output(), ROUTER.threadHangs);
+      assertStringIncludes(agent.output(), "code=router_thread_hung");
       await primary.query("create table written ()");
     }
     await untilReported(false);

@@ -213,7 +213,7 @@ async function looksAtDeferrableSession(cluster: PgCluster): Promise<void> {
   await using writer = await open(cluster);
   await reader.value("set session characteristics as transaction isolation level serializable, read only, deferrable");
   await writer.client.query("begin isolation level serializable; create table serial_rows as select 1");
-  assertMatch((await tryCtl(cluster, "switchover --dry-run")).out, ROUTER.oneMovesOneEnds);
+  assertMatch((await tryCtl(cluster, "switchover --dry-run")).out, /1 would be moved and 1 would be terminated/);
   await writer.value("commit");
   await switchOverAndSettle(cluster);
   assertEquals(await reader.value("show transaction_deferrable"), "on");
@@ -245,7 +245,7 @@ async function looksWithoutHarm(cluster: PgCluster): Promise<void> {
       const beganMs = performance.now();
       const { out, err } = await tryCtl(cluster, command);
       const tookMs = Math.round(performance.now() - beganMs);
-      const said = ROUTER.sessionSummary.exec(out)?.[0];
+      const said = /^(?:Router sessions|sessions ).*(?:\n .*)*/m.exec(out)?.[0];
       print(`${command} with ${what}, ${tookMs} ms:\n${said}`);
       assert(said, out + err);
       for (const session of sessions) await assertOnPrimary(cluster, session);

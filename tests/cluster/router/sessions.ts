@@ -15,7 +15,6 @@ import {
   underPgbench,
 } from "../../kits/postgres/session_kit.ts";
 import { movesOrEndsAsDocumented } from "./states.ts";
-import { ROUTER } from "../../wording/patterns/router.ts";
 
 const SERVER = "select inet_server_port()";
 const TWICE = { name: "twice", text: "select 2 * $1::int", values: [21] };
@@ -148,7 +147,7 @@ async function showsClientAddresses(cluster: PgCluster): Promise<void> {
   const { client, router } = present(sessions.find(({ application }) => application === "afar"), "the session");
   assertEquals([client, router], ["127.0.0.77", "127.0.0.1"]);
   await assertRejects(() => openTestSession(through.router.readWrite, { ...options, password: "wrong" }));
-  await until(() => ROUTER.loginFailed.test(through.agent.output()) || null, {
+  await until(() => /code=router_login_failed.*127\.0\.0\.77/.test(through.agent.output()) || null, {
     what: "the failure is logged",
   });
 }
@@ -164,11 +163,11 @@ async function survivesDryRuns(cluster: PgCluster): Promise<void> {
   await large.value({ name: "large", text: `select 1 -- ${"x".repeat(17e6)}` });
   await migration.client.query("begin; lock table columns");
   const dryRun = (): Promise<string> => runCtl(cluster, "switchover --dry-run");
-  assertStringIncludes(await dryRun(), ROUTER.oneMoves);
+  assertStringIncludes(await dryRun(), "1 would be moved");
   await migration.client.query("commit");
   assertEquals(await idle.value(read), "1");
   assertEquals(await large.value("show lock_timeout"), "0");
-  assertStringIncludes(await dryRun(), ROUTER.oneWithTooMuchState);
+  assertStringIncludes(await dryRun(), "1 × a session that has too many parameters or prepared statements");
 }
 
 async function keepsCancelKeys(cluster: PgCluster): Promise<void> {
@@ -223,7 +222,7 @@ async function endsInFailover(cluster: PgCluster): Promise<void> {
   await using session = await openTestSession((await anyStandby(cluster)).router.readWrite);
   await session.value("begin");
   primary.freeze();
-  await assertRejects(() => session.value("commit"), Error, ROUTER.serverConnectionLost);
+  await assertRejects(() => session.value("commit"), Error, "the connection to the server was lost");
   primary.thaw();
 }
 

@@ -14,7 +14,6 @@ import {
   underPgbench,
   withSessionCluster,
 } from "../../kits/postgres/session_kit.ts";
-import { ROUTER } from "../../wording/patterns/router.ts";
 
 const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
 /** Three pools, two frameworks and pgbench's six make more than 200 sessions. */
@@ -110,7 +109,7 @@ async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
     await long.client.query("begin; insert into turns values ('never committed', 1)");
     assertStringIncludes(
       await runCtl(cluster, "switchover --dry-run"),
-      ROUTER.oneWithOpenTransaction,
+      "1 × a session that does not finish its transaction",
     );
     await switchOverAndSettle(cluster);
     assertMatch(await long.ended(), OPEN_TRANSACTION_END);

@@ -159,7 +159,7 @@ async function followsItsFiles(cluster: PgCluster): Promise<void> {
   await mount();
   const files = [`--ca-file=${link}/ca.crt`, `--tls-cert=${link}/router.crt`, `--tls-key=${link}/router.key`];
   await using router = await spawnStandaloneRouter(cluster, "renewed", ...files);
-  await until(() => ROUTER.waitingOnBadCertificate.test(router.log()) || null, {
+  await until(() => /code=router_waiting_for_routes url=https:.*certificate/.test(router.log()) || null, {
     what: "it says why it waits",
   });
   assertEquals(await router.isReady(), false);
@@ -215,7 +215,7 @@ async function checksEarlyClients(cluster: PgCluster): Promise<void> {
   await writeAll(client, startup("postgres", "postgres"));
   await repairOnceWaiting(1);
 
-  assertMatch(await new Response(client.readable).text(), ROUTER.superuserNeedsOwnRule);
+  assertMatch(await new Response(client.readable).text(), /an explicit role name and address is required/);
   await runCtl(cluster, "config set --unset hba.anyone");
 }
 

@@ -6,7 +6,6 @@ import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, OVER_TLS } from "../../kits/postgres/session_kit.ts";
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { servesWithoutMajority } from "./tls.ts";
-import { ROUTER } from "../../wording/patterns/router.ts";
 
 async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "beside");
@@ -15,7 +14,7 @@ async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
   for (const session of [writer, reader]) {
     await session.value("set app.tenant = 'b'");
   }
-  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), ROUTER.oneMovesNoneEnds);
+  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "1 would be moved and 0 would be terminated");
   const { primary } = await cluster.settled();
   for (const node of [primary, ...await cluster.standbys()]) {
     await node.agent.terminate();

@@ -15,7 +15,12 @@ import {
   type TestSession,
 } from "../../kits/postgres/session_kit.ts";
 import { ROUTER } from "../../wording/patterns/router.ts";
-import { SESSION_MOVE } from "../../wording/patterns/session_move.ts";
+
+const COMPUTED_NAME = /computed name/;
+const COMPUTED_NAME_IN_ENTER = /computed name.*function public.enter/;
+const DISABLED = /move_sessions off/;
+const MOVED = "has moved to another server";
+const PREPARED_DAY = /prepared statement.*day/;
 
 interface StateCase {
   /** Set up by the superuser. With it the case has a database of its own, and only the long run has time for most. */
@@ -113,45 +118,45 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     {
       database: HELPER,
       session: ["select set_context('unit', 'b')"],
-      ends: SESSION_MOVE.computedNameInSetContext,
+      ends: /computed name.*function public.set_context/,
     },
-    { session: ["select set_config('ctx.' || 'unit', 'b', false)"], ends: SESSION_MOVE.computedName },
+    { session: ["select set_config('ctx.' || 'unit', 'b', false)"], ends: COMPUTED_NAME },
     {
       session: [{ text: "select set_config($1, $2, true)", values: ["app.bound", "b"] }],
-      ends: SESSION_MOVE.computedName,
+      ends: COMPUTED_NAME,
     },
     {
       database:
         "create function enter(k text) returns void language plpgsql as $$ begin EXECUTE E'\\nSET ctx.' || k || ' = 1'; end $$",
       session: [],
-      ends: SESSION_MOVE.computedNameInEnter,
+      ends: COMPUTED_NAME_IN_ENTER,
     },
     {
       database:
         "create function enter(k text) returns void language plpgsql as $$ begin execute 'set local.' || k; end $$",
       session: [],
-      ends: SESSION_MOVE.computedNameInEnter,
+      ends: COMPUTED_NAME_IN_ENTER,
     },
     {
       database: "create function run(q text) returns void language plpgsql as $$ begin execute q || ';'; end $$",
       session: ["select run('set ctx.unit = 1')"],
-      ends: SESSION_MOVE.computedNameInRun,
+      ends: /computed name.*function public.run/,
     },
   ],
   "Changed defaults": [
-    { session: [], later: "alter role % set search_path = a", ends: SESSION_MOVE.searchPathDefault },
+    { session: [], later: "alter role % set search_path = a", ends: /different parameter defaults.*search_path/ },
     {
       session: ["set role first_name"],
       later: "alter role first_name rename to other_name; create role first_name role %",
-      ends: SESSION_MOVE.roleDefault,
+      ends: /different parameter defaults.*role/,
     },
     {
       database: `create extension pg_trgm; ${declare("similarity_threshold", "0.2").replace("pgraft", "pg_trgm")}`,
       session: ["select 'hello' % 'help'"],
       later: "alter role % set pg_trgm.similarity_threshold = 0.9",
-      ends: SESSION_MOVE.extensionDefault,
+      ends: /different parameter defaults.*similarity_threshold/,
     },
-    { session: [], later: "alter role % set ctx.unit = 'a'", ends: SESSION_MOVE.customDefault },
+    { session: [], later: "alter role % set ctx.unit = 'a'", ends: /different parameter defaults.*ctx.unit/ },
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
@@ -167,11 +172,11 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "`PREPARE` among other statements": [{
     session: ["prepare plus (int) as select $1 + 1; insert into marks values (1)"],
-    ends: SESSION_MOVE.preparedPlus,
+    ends: /prepared statement.*plus/,
   }],
   "A prepared `FETCH`": [{
     session: [CURSOR, { name: "next", text: "/* a page */ FETCH 5 from c" }, "commit"],
-    ends: SESSION_MOVE.preparedNext,
+    ends: /prepared statement.*next/,
   }],
   "Stale prepared statements": [
     { session: [STALE, "alter table wide add m int"], fails: [STALE, REPLAN] },
@@ -180,17 +185,17 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "Constants that would be read differently": [
     {
       session: ["prepare day as select '01/02/2026'::date", "set datestyle = dmy"],
-      ends: SESSION_MOVE.preparedDay,
+      ends: PREPARED_DAY,
     },
-    { session: ["prepare moment as select 'now'::timestamptz"], ends: SESSION_MOVE.preparedMoment },
-    { session: ["prepare span as select $$[now,)$$::tstzrange"], ends: SESSION_MOVE.preparedSpan },
+    { session: ["prepare moment as select 'now'::timestamptz"], ends: /prepared statement.*moment/ },
+    { session: ["prepare span as select $$[now,)$$::tstzrange"], ends: /prepared statement.*span/ },
     {
       session: ["set datestyle = dmy; prepare day as select '01/02/2026'::date; reset datestyle"],
-      ends: SESSION_MOVE.preparedDay,
+      ends: PREPARED_DAY,
     },
     {
       session: ["set transform_null_equals = on", "prepare nothing as select null::int = null", "reset all"],
-      ends: SESSION_MOVE.preparedNothing,
+      ends: /prepared statement.*nothing/,
     },
   ],
   "Known extensions": [
@@ -212,7 +217,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "Other extensions and languages": [{
     database: "create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
     session: [],
-    ends: SESSION_MOVE.backendState,
+    ends: /backend state.*public.own/,
   }],
   "Unreadable state in the backend": [
     { session: ["select setseed(0.5)"], ends: /setseed/ },
@@ -225,38 +230,38 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     {
       database: "create function plans() returns void language plpgsql as $$ begin load 'auto_explain'; end $$",
       session: [],
-      ends: SESSION_MOVE.loadInFunction,
+      ends: /LOAD in function public.plans/,
     },
   ],
   "Too much state": [
     {
       session: ["select length(set_config('app.large', repeat('x', 20000000), false))"],
-      ends: SESSION_MOVE.tooMuchState,
+      ends: /too many parameters or prepared/,
     },
   ],
   "Temporary objects, held cursors, advisory locks": [
-    { session: ["create temp table t (n int)"], ends: SESSION_MOVE.temporaryTable },
+    { session: ["create temp table t (n int)"], ends: /temporary table/ },
     {
       isSuperuser: true,
       session: ["select pg_create_physical_replication_slot('mine', true, true)"],
-      ends: SESSION_MOVE.temporaryObject,
+      ends: /temporary object/,
     },
-    { session: ["declare c cursor with hold for select 1"], ends: SESSION_MOVE.holdCursorOrShutdown },
-    { session: ["select pg_advisory_lock(7)"], ends: SESSION_MOVE.advisoryLock },
+    { session: ["declare c cursor with hold for select 1"], ends: /WITH HOLD cursor|administrator command/ },
+    { session: ["select pg_advisory_lock(7)"], ends: /advisory lock/ },
   ],
-  "`LISTEN`": [{ session: ["listen news"], ends: SESSION_MOVE.listening }],
+  "`LISTEN`": [{ session: ["listen news"], ends: /listens for notifications/ }],
   "Unlogged relations with content": [
-    { database: OWN_STAGING, session: [], ends: SESSION_MOVE.unloggedTable },
+    { database: OWN_STAGING, session: [], ends: /unlogged relation.*public.staging/ },
     {
       database: `create table parent (n int primary key); insert into parent values (1); grant all on parent to app;
         create unlogged table child (n int references parent); insert into child values (1)`,
       session: [],
-      ends: SESSION_MOVE.unloggedChild,
+      ends: /unlogged relation.*public.child/,
     },
     {
       database: "create unlogged sequence ids; grant all on ids to app",
       session: ["select nextval('ids')"],
-      ends: SESSION_MOVE.unloggedSequence,
+      ends: /unlogged relation.*public.ids/,
     },
   ],
   "Empty, cached or inaccessible unlogged relations": [
@@ -270,12 +275,12 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "`currval` and `lastval`": [
     {
       session: ["select nextval('numbers'), lastval()"],
-      fails: ["select lastval()", SESSION_MOVE.moved],
+      fails: ["select lastval()", MOVED],
     },
     {
       database: "create sequence s; create view last as select currval('s'); grant all on s, last to app",
       session: ["select nextval('s')"],
-      fails: ["table last", SESSION_MOVE.moved],
+      fails: ["table last", MOVED],
     },
     {
       session: ["select nextval('numbers'), lastval()", "discard all"],
@@ -286,18 +291,18 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     database: `create sequence s; grant all on s to app; create function last_id() returns bigint language plpgsql
       as $$ begin return lastval(); exception when others then return null; end $$`,
     session: ["select nextval('s')"],
-    ends: SESSION_MOVE.currvalInFunction,
+    ends: /currval.*function public.last_id/,
   }],
   "Migration disabled": [
-    { session: ["set pgraft.move_sessions = off"], ends: SESSION_MOVE.disabled },
-    { session: [], later: "alter role % set pgraft.move_sessions = off", ends: SESSION_MOVE.disabled },
+    { session: ["set pgraft.move_sessions = off"], ends: DISABLED },
+    { session: [], later: "alter role % set pgraft.move_sessions = off", ends: DISABLED },
   ],
   "A changed login": [
-    { session: [], later: "drop role %", ends: SESSION_MOVE.plannedStop },
+    { session: [], later: "drop role %", ends: /shut down for a planned operation/ },
     { session: [], later: "alter role % password 'other'", ends: /password authentication failed/ },
     { session: [], later: "alter role % nologin", ends: /not permitted to log in/ },
   ],
-  "An open transaction": [{ session: ["begin"], ends: SESSION_MOVE.openTransactionOrShutdown }],
+  "An open transaction": [{ session: ["begin"], ends: /does not finish its transaction|administrator command/ }],
 };
 
 async function documentedRows(): Promise<string[][]> {
@@ -346,7 +351,7 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
     opened.push({ ...one, session, before: one.same ? await session.value(one.same) : "1" });
   }
   const dryRun = await runCtl(cluster, "switchover --dry-run");
-  assertMatch(dryRun, SESSION_MOVE.unloggedTableCount);
+  assertMatch(dryRun, /public.staging in state_\d+: \d/);
   for (const { ends, later } of opened) {
     if (ends && !later) assertMatch(dryRun, ends);
   }

@@ -6,7 +6,6 @@ import { type PgCluster, startup, TEST_PASSWORD } from "../../kits/postgres/mod.
 import { connectByDirectTls, routerOf } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, OVER_TLS, switchOverAndSettle } from "../../kits/postgres/session_kit.ts";
-import { ROUTER } from "../../wording/patterns/router.ts";
 
 const PASSED_THROUGH = { ssl: { rejectUnauthorized: false, servername: "passthrough.db" }, host: "127.0.0.1" };
 
@@ -25,13 +24,14 @@ async function hardensWithoutSurprises(cluster: PgCluster): Promise<void> {
       (error) => `${error} ${error.hint}`,
     );
   await until(
-    async () => ROUTER.needsPassthrough.test(await refusalOf({ ...OVER_TLS, user: "by_certificate" })) || null,
+    async () =>
+      /client certificate.*passthrough/.test(await refusalOf({ ...OVER_TLS, user: "by_certificate" })) || null,
     { what: "a client without a certificate is told how to pass one on" },
   );
   await assertRejects(() => openTestSession(readWrite, { ssl: { rejectUnauthorized: false, maxVersion: "TLSv1.2" } }));
   await using ended = await openTestSession(readWrite, OVER_TLS);
   await using passed = await openTestSession(readWrite, PASSED_THROUGH);
-  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), ROUTER.oneEncrypted);
+  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "1 × a session that is encrypted");
   await switchOverAndSettle(cluster);
   for (const moved of [ended, unchosen]) assertEquals(await moved.value("select 1"), "1");
   await passed.ended();

@@ -59,7 +59,7 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   await movable.client.query("RESET ALL;CLOSE ALL; set work_mem = '9MB'");
   await primary.query(WRITE_30_MB);
 
-  assertMatch(await unmovable.ended(), ROUTER.drainedWithAdvisoryLock);
+  assertMatch(await unmovable.ended(), /no longer accepts read-only sessions.*advisory lock/);
   await untilMoved(movable, lagging);
   assertEquals(await movable.value("show work_mem"), "9MB");
   assertEquals(await busy.value(SERVER), `${lagging.port}`);

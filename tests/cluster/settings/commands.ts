@@ -6,8 +6,6 @@ import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
 import { answersRoleChecks, failsOverBehindHaproxy } from "./haproxy.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
-import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 async function showsMembers(cluster: PgCluster): Promise<void> {
   await until(async () => {
@@ -50,7 +48,7 @@ async function replacesConfig(cluster: PgCluster): Promise<void> {
   const longer = `${exported}more = host a b all md5\n[postgresql.parameters]\nDateStyle = ISO, DMY\n`;
   assertEquals((await tryCtl(cluster, "config edit --replace - --force", "")).code, 2);
   assertMatch(await runCtl(cluster, "config edit --replace - --dry-run", longer), /\+ datestyle = ISO, DMY/);
-  assertMatch(await runCtl(cluster, "config edit --replace - --force", longer), SETTINGS.applied);
+  assertMatch(await runCtl(cluster, "config edit --replace - --force", longer), /is applied/);
   await runCtl(cluster, "config edit --replace - --force", exported);
   assertEquals(await runCtl(cluster, "config export"), exported);
 }
@@ -64,15 +62,15 @@ async function editsInTerminal(cluster: PgCluster): Promise<void> {
   const edit = async (): Promise<void> => {
     await shows(/editing$/);
     await type("[postgresql.parameters]", "Enter", "lock_timeout = 77s", "Enter");
-    await shows(SETTINGS.editPrompt);
+    await shows(/\+ lock_timeout = 77s *\nContinue\? \[y\/N\]$/);
   };
   await edit();
   await runCtl(cluster, "config set work_mem=5MB");
   await type("y", "Enter");
-  await shows(SETTINGS.editKept);
+  await shows(/Your edits are saved in/);
   await edit();
   await type("y", "Enter");
-  await shows(SETTINGS.editApplied);
+  await shows(/is applied *\n\+ lock_timeout/);
   assertEquals(
     await runCtl(cluster, "config get lock_timeout") + await runCtl(cluster, "config get work_mem"),
     "77s\n5MB\n",
@@ -83,9 +81,9 @@ async function demotesOnlyThePrimary(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const standby = present((await cluster.standbys())[0], "a standby");
   for (const line of ["demote", "switchover --leader"]) {
-    assertMatch((await tryCtl(cluster, `${line} node${standby.id} --force`)).err, FAILOVER.otherPrimary);
+    assertMatch((await tryCtl(cluster, `${line} node${standby.id} --force`)).err, /is the primary, not node/);
   }
-  assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), FAILOVER.primaryChanged);
+  assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), /is the primary now/);
 }
 
 /** Everyday commands and health checks. */

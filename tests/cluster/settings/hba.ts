@@ -58,13 +58,13 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
     "the last rule can't be removed, and logins that fail otherwise are reported without a failover",
     async ({ cluster, before: { primary, epoch } }) => {
       const last = await post(primary, "/v1/config", { hba: { clients1: null } });
-      assertMatch(JSON.stringify(last), SETTINGS.wouldLockOut);
+      assertMatch(JSON.stringify(last), /No client could log in/);
       const typo = await post(primary, "/v1/config", { hba: { clients1: "hostssl postgrse all all scram-sha-256" } });
-      assertMatch(JSON.stringify(typo), SETTINGS.postgresSuggestion);
+      assertMatch(JSON.stringify(typo), /did you mean postgres/);
 
       // Only a real login finds this: the rules are right, and superusers get in.
       await primary.query("alter role pgraft_login_check connection limit 0");
-      await untilShown(primary, "/v1/explain", SETTINGS.lockedOut);
+      await untilShown(primary, "/v1/explain", /New clients cannot log in/);
       await primary.query("alter role pgraft_login_check connection limit -1");
       assertEquals((await cluster.settled()).epoch, epoch);
     },
@@ -80,12 +80,12 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
         await Deno.writeTextFile(join(node.dataDir, "office"), address);
       }
       await change(primary, { hba: { office: "host shop app @office scram-sha-256" } });
-      await untilShown(primary, "/v1/config", SETTINGS.invalidCidr);
+      await untilShown(primary, "/v1/config", /is invalid: invalid CIDR mask/);
 
       await Deno.writeTextFile(standby.agent.configFile, `[postgresql.hba]\noffice = ${WRONG}\n`, { append: true });
       await standby.agent.terminate();
       standby.agent.restart();
-      await untilLogged(standby, SETTINGS.hbaDiffers);
+      await untilLogged(standby, /code=local_hba_ignored/);
       await cluster.settled();
       await until(async () => {
         // On a slow machine the other standby may be ahead, and win.
@@ -95,7 +95,7 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       await ledger.untilAcknowledged(ROWS);
 
       await Deno.writeTextFile(join(standby.dataDir, "office"), "10.0.0.0/8");
-      await untilShown(standby, "/v1/config", SETTINGS.noInvalidRule);
+      await untilShown(standby, "/v1/config", /^(?![^]*is invalid)/);
     },
   ],
 ];

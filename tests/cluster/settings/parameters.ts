@@ -12,9 +12,7 @@ import {
   post,
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
-import { ROUTER } from "../../wording/patterns/router.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 async function set(node: PgNode, parameters: Readonly<Record<string, string | null>>): Promise<number> {
@@ -80,7 +78,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await runCtl(cluster, "config set kv_quota=1MB");
       assertMatch(await put(1, "first"), /"ok"/);
       for (const { id } of cluster.nodes) {
-        assertMatch(await put(id, "second"), CTL.kvStoreFull);
+        assertMatch(await put(id, "second"), /store is full/);
       }
       await runCtl(cluster, "config set kv_quota=64MB");
       assertMatch(await put(2, "second"), /"ok"/);
@@ -105,7 +103,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   [
     "what can change while a server runs counts at once, everywhere",
     async ({ cluster }) => {
-      assertMatch(await runCtl(cluster, "config set work_mem=7MB"), SETTINGS.versionApplied);
+      assertMatch(await runCtl(cluster, "config set work_mem=7MB"), /^Version \d+ is applied\n[^\n]*\n$/);
       for (const node of cluster.nodes) {
         assertEquals(await settingOf(node, "work_mem"), "7MB");
         await until(async () => {
@@ -123,22 +121,22 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const before = await config(primary);
       for (
         const [parameters, why] of [
-          [{ fsync: "off" }, SETTINGS.dataLossWarning],
+          [{ fsync: "off" }, /lose data/],
           [{ synchronous_commit: "off" }, /synchronous_mode/],
           [{ work_mem: "many" }, /invalid value for parameter "work_mem"/],
           [{ nosuch: "1" }, /unrecognized configuration parameter "nosuch"/],
           [{ work_men: "1MB" }, SETTINGS.parameterSuggestion],
-          [{ session_preload_libraries: "auto_explan" }, SETTINGS.autoExplainSuggestion],
-          [{ shared_preload_libraries: "pg_stat_statement" }, SETTINGS.statStatementsSuggestion],
+          [{ session_preload_libraries: "auto_explan" }, /"auto_explan".*did you mean auto_explain/],
+          [{ shared_preload_libraries: "pg_stat_statement" }, /did you mean pg_stat_statements/],
           [{ shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" }, /invalid value/],
           [{ shared_preload_libraries: '"auto_explain,pg_stat_statements"' }, /could not access file/],
           [{ local_preload_libraries: "auto_explain" }, /plugins.auto_explain/],
           [{ client_encoding: "MULE_INTERNAL" }, /invalid value for parameter "client_encoding"/],
           [{ default_tablespace: "nosuch" }, /nosuch/],
-          [{ shared_buffers: "4TB" }, SETTINGS.wouldNotStart],
+          [{ shared_buffers: "4TB" }, /would not start/],
           [{ max_connections: "4" }, /must be less than "?max_connections/],
-          [{ "router.max_lagg": "1MB" }, SETTINGS.settingSuggestion],
-          [{ "work mem": "1MB" }, SETTINGS.invalidParameterName],
+          [{ "router.max_lagg": "1MB" }, /did you mean router.max_lag/],
+          [{ "work mem": "1MB" }, /not a valid parameter name/],
         ] as const
       ) {
         const answer = await post(primary, "/v1/config", { parameters });
@@ -148,7 +146,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const stale = { parameters: { work_mem: "9MB" }, expected_version: 1 };
       const late = await post(primary, "/v1/config", stale);
       assert(late.kind !== "ok");
-      assertMatch(late.detail, SETTINGS.versionConflict);
+      assertMatch(late.detail, /review the changes and try again/);
       assertEquals((await config(primary)).version, before.version);
     },
   ],
@@ -171,8 +169,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       for (
         const [given, why] of [
           [{ synchronous_mode: "sync" }, /quorum, strict, off/],
-          [{ maximum_lag_on_failover: "much" }, SETTINGS.sizeOutOfRange],
-          [{ agent_grace: "1s" }, SETTINGS.notClusterSetting],
+          [{ maximum_lag_on_failover: "much" }, /a size from/],
+          [{ agent_grace: "1s" }, /Unknown cluster setting/],
         ] as const
       ) {
         const answer = await post(primary, "/v1/config", { cluster: given });
@@ -181,7 +179,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       }
       const misplaced = await post(primary, "/v1/config", { parameters: settled });
       assert(misplaced.kind !== "ok");
-      assertMatch(misplaced.detail, SETTINGS.notPostgresParameter);
+      assertMatch(misplaced.detail, /a pgraft setting/);
       const both = await post(primary, "/v1/config", {
         parameters: { work_mem: "5MB" },
         cluster: { maximum_lag_on_failover: 4096 },
@@ -224,7 +222,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         assertMatch(await (await node.agent.client.fetchUnauthenticated("/metrics", {})).text(), /^patroni_/m);
         assertEquals(await settingOf(node, "app.tenant"), "7");
       }
-      await assertRejects(() => routedTo(place), Error, ROUTER.sessionLimit);
+      await assertRejects(() => routedTo(place), Error, "too many connections (limit 1)");
       assertMatch(await runCtl(cluster, "config export"), /^\[router\]\nmax_connections = 1$/m);
       await runCtl(cluster, "config set --unset api.metrics_aliases --unset router.max_connections --unset app.tenant");
       await routedTo(place);
@@ -237,7 +235,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await primary.query("alter system set temp_buffers = '9MB'");
       await standby.query("alter system set temp_buffers = '10MB'");
       await standby.query("alter system set geqo_effort = 7");
-      assertMatch((await tryCtl(cluster, "health doctor")).out, SETTINGS.alterSystemUsed);
+      assertMatch((await tryCtl(cluster, "health doctor")).out, /ALTER\s+SYSTEM\s+was\s+used[^]*config adopt/);
       await runCtl(cluster, "config set geqo_effort=6");
       await runCtl(cluster, "config adopt --yes");
       for (const node of cluster.nodes) {
@@ -313,9 +311,9 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.error ?? "";
-      assertMatch(fault, SETTINGS.startFails);
+      assertMatch(fault, /failed to start with configuration/);
       const later = await tryCtl(cluster, "config set work_mem=6MB");
-      assertMatch(later.out, SETTINGS.refusedAfterStartFailure);
+      assertMatch(later.out, /rejected the change: PostgreSQL failed to start/);
       const back = await post(primary, "/v1/config/rollback", { version: good });
       assert(back.kind === "ok", JSON.stringify(back));
       const { version } = back.value as { version: number };
@@ -332,7 +330,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     const [record] = await cluster.history();
     assertEquals(record?.kind, "switchover");
     // A server that was stopped on purpose is no failure, and nothing more is asked of it.
-    assert(!SETTINGS.noPostgresRunning.test(cluster.output()));
+    assert(!/PostgreSQL is not running in/.test(cluster.output()));
   }],
   [
     "a standby takes a new copy of the data when asked to, the primary never",

@@ -4,7 +4,6 @@ import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { type InitMachine, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
 
 Deno.test("nodes that share only a secret use TLS:", async (t) => {
   await using shell = await openInitShell();
@@ -43,7 +42,7 @@ END`);
 
   await t.step("a node with a wrong secret is told so", async () => {
     const node = shell.serve(two);
-    await eventually(node.output, TLS.notSignedBySecret);
+    await eventually(node.output, /not signed by .* secret/);
     await run(`pgraft stop --config ${two.config}`);
   });
 
@@ -78,6 +77,6 @@ END`);
 
   await t.step("a removal names what the machine still knows", async () => {
     const printed = await ctl(one, "node remove 2 --yes");
-    assertMatch(printed, TLS.rotationCaveats);
+    assertMatch(printed, /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s);
   });
 });

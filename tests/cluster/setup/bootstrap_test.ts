@@ -21,8 +21,8 @@ function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
 
 for (
   const [when, pattern] of [
-    ["makes the database", AGENT.creatingDatabase],
-    ["has made the database", AGENT.databaseCreated],
+    ["makes the database", /code=initdb_started/],
+    ["has made the database", /code=database_created/],
     ["promotes it", AGENT.promoted],
   ] as const
 ) {
@@ -126,7 +126,7 @@ Deno.test({
         await primary.kill();
         await cluster.opened(epoch);
         primary.restart();
-        await untilLogged(primary, AGENT.followingOrStarting);
+        await untilLogged(primary, /code=replication_started|code=postgres_starting/);
         await cluster.settled();
       });
     } finally {

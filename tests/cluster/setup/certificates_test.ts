@@ -4,7 +4,6 @@ import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
 
 const WITNESS = "--postgresql-managed false";
 const NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";
@@ -45,7 +44,10 @@ Deno.test("pgraft init with networks, a domain and a certificate for the API:", 
 
   await t.step("a node outside of them does not use its token up", async () => {
     const init = `pgraft init ${two.flags} ${WITNESS} --join ${token}`;
-    assertMatch(await run(`${init} --raft-advertise 10.0.1.1:7400`, 1), TLS.addressNotPermitted);
+    assertMatch(
+      await run(`${init} --raft-advertise 10.0.1.1:7400`, 1),
+      /not permitted to issue a certificate for 10.0.1.1/,
+    );
     await run(init);
   });
 

@@ -17,8 +17,8 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
-import { TLS } from "../../wording/patterns/tls.ts";
+
+const dropApiAddressMessage = (address: string): RegExp => new RegExp(`Remove ${address} from --api`);
 
 const HOUR_MS = 3_600_000;
 const CERTIFICATE_LIFE_MS = 3650 * 24 * HOUR_MS;
@@ -142,7 +142,7 @@ const KINDS: readonly Kind[] = [
       const link = signLink(secret, lifeMs);
       return {
         isAccepted: async () => await scene.openLink(link) !== undefined,
-        revoke: async () => assertMatch(await scene.ctl("token secret rotate"), TLS.caKept),
+        revoke: async () => assertMatch(await scene.ctl("token secret rotate"), /The CA was not replaced/),
       };
     },
   },
@@ -296,7 +296,7 @@ for (const isSupplied of [false, true]) {
     const second = await scene.join("second", flags);
     let third = await scene.join("third", flags);
     await scene.untilFaultTolerant();
-    const aboutSecret = isSupplied ? TLS.oldSecretStillValid : TLS.oldSecretInvalid;
+    const aboutSecret = isSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
 
     for (const kind of isSupplied ? [] : KINDS) {
       await t.step(`expiry and revocation of ${kind.name}`, () => checkExpiryAndRevocation(scene, kind));
@@ -306,7 +306,7 @@ for (const isSupplied of [false, true]) {
       checkDeparture(scene, isSupplied, async () => {
         const output = await scene.ctl("node remove 3 --yes", third);
         assertMatch(output, aboutSecret);
-        assertMatch(output, TLS.dropApiAddress(third.api));
+        assertMatch(output, dropApiAddressMessage(third.api));
         await scene.stop(third);
         third = await scene.join("fourth", flags);
         scene.leavingId = 4;
@@ -365,7 +365,7 @@ for (const isSupplied of [false, true]) {
         const { service } = await scene.call<ClusterJson>("/v1/cluster");
         assertEquals([service?.spare_nodes, service?.text], [
           0,
-          HEALTH.certificateExpired,
+          "Writable on node1, but a certificate of node2 has expired",
         ]);
       });
       assertMatch(await scene.curl("/livez", "", second.api), /000$/);

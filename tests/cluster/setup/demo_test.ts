@@ -7,8 +7,8 @@ import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { commandLineOf, processesNaming } from "../../kits/postgres/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { DEMO } from "../../wording/patterns/demo.ts";
-import { WEB_UI } from "../../wording/patterns/web_ui.ts";
+
+const NO_ROWS_LOST = /N rows .*, none lost$/;
 
 const DEMO_COMMAND = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
 const WAIT_MS = 60_000;
@@ -81,13 +81,13 @@ Deno.test("demo --check finds all as promised without a PostgreSQL, also beside 
     const json = /^\{\n[^]*^\}\n/m.exec(one.output())?.[0] ?? "{}";
     const report = JSON.parse(json);
     if (bare === "unshare") {
-      assertMatch(one.output(), DEMO.runsAsNobody);
+      assertMatch(one.output(), /user postgres does not exist; running PostgreSQL as nobody, in \//);
     }
-    assertMatch(report.postgresql, DEMO.postgresSourceLine);
+    assertMatch(report.postgresql, /^PostgreSQL \d+\.\d+ from npm$/);
     assertEquals([report.ok, report.rows_lost, report.rows_twice, report.problems], [true, 0, 0, []]);
     assert(report.rows_acknowledged >= 200 && report.epoch === 2);
     assert(report.primary !== report.killed);
-    assertMatch(other.output(), DEMO.checkPassed);
+    assertMatch(other.output(), /Check passed: node\d is the primary/);
   }));
 
 function outputOf(...processes: { output(): string }[]): string {
@@ -114,8 +114,8 @@ function plain(line: string): string {
   return line.replaceAll(/\/\S*pgraft-demo-[0-9a-f]+/g, "DIR").replaceAll(/127\.0\.0\.1:\d+/g, "HOST").replaceAll(
     /demo:[0-9a-f]+@/g,
     "demo:PASSWORD@",
-  ).replaceAll(DEMO.rowCounts, "N rows").replaceAll(/\d+\.\d\d s\b/g, "T").replaceAll(
-    DEMO.postgresSources,
+  ).replaceAll(/\d+ rows/g, "N rows").replaceAll(/\d+\.\d\d s\b/g, "T").replaceAll(
+    /PostgreSQL \d+\.\d+ from \S+/g,
     "PostgreSQL VERSION",
   ).trimEnd();
 }
@@ -197,14 +197,14 @@ const PROMISED = [
   /^2 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
   /^3 +running +(primary|standby) +(running|streaming) +(leader|follower) +\d +(-|\S+ \S+) +HOST$/,
   "",
-  DEMO.clientProgress,
+  "Test client: N rows acknowledged, none lost",
   "",
-  DEMO.keys,
+  "Keys: k kill primary, f freeze primary, t thaw, b bring back killed nodes, s switch over, q quit",
   "",
-  DEMO.openWebUi,
+  "Open the web UI in a browser for the same controls:",
   /^ {2}http:\/\/HOST\/#demo&token=[0-9a-f]{32}$/,
   "",
-  DEMO.tryCommands,
+  "Try, in another terminal:",
   "  psql 'postgresql://demo:PASSWORD@HOST,HOST,HOST/postgres?connect_timeout=5'",
   "  curl -s --unix-socket DIR/node1/api.sock http://localhost/v1/explain",
   "  tail -f DIR/node1.log",
@@ -225,53 +225,53 @@ Deno.test({
     inDirectory((root) =>
       inTerminal(root, async (screen) => {
         const wait = (what: string, rows: string[], event: RegExp | null) => untilShown(screen, what, rows, event);
-        assertPromised(await wait("a healthy cluster", HEALTHY, DEMO.noRowsLost));
+        assertPromised(await wait("a healthy cluster", HEALTHY, NO_ROWS_LOST));
 
         const left = HEALTHY.slice(0, 2);
         await screen.press("k");
         await wait(
           "a killed primary and its successor",
           ["killed - -", ...left],
-          DEMO.killed,
+          /^ {2}node\d was killed: T without writes; node\d is now the primary$/,
         );
 
         await screen.press("b");
         await wait(
           "that it is back",
           HEALTHY,
-          DEMO.restarted,
+          /^ {2}node\d was restarted: T without writes; node\d is still the primary$/,
         );
 
         await screen.press("f");
         await wait(
           "a frozen primary and its successor",
           ["frozen - -", ...left],
-          DEMO.frozen,
+          /^ {2}node\d was frozen: T without writes; node\d is now the primary$/,
         );
 
         await screen.press("t");
         await wait(
           "that it goes on, as a standby",
           HEALTHY,
-          DEMO.thawed,
+          /^ {2}node\d was thawed: T without writes; node\d is still the primary$/,
         );
 
         await screen.press("s");
         await wait(
           "another primary",
           HEALTHY,
-          DEMO.switchedOver,
+          /^ {2}switchover kept an open session: T without writes; node\d is now the primary$/,
         );
-        await wait("that no row was lost", HEALTHY, DEMO.noRowsLost);
+        await wait("that no row was lost", HEALTHY, NO_ROWS_LOST);
         assertEquals(await currentEpoch(root), 4, "kill, freeze and switchover each change the primary exactly once");
 
         await screen.press("t");
-        await wait("why not", HEALTHY, DEMO.nothingFrozen);
+        await wait("why not", HEALTHY, /^No node is frozen$/);
 
         await screen.press("C-c");
         await until(async () => {
           const text = (await screen.read()).join("\n");
-          return DEMO.cleanedUp.test(text) || null;
+          return /removed the demo's files\s+ended with 130/.test(text) || null;
         }, { what: "the demo has ended", timeoutMs: WAIT_MS });
       })
     ),
@@ -311,10 +311,13 @@ Deno.test({
         await unauthenticated.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
         const tab = await browser.openTab();
         await tab.goTo(address);
-        await tab.click("button", DEMO.killButton);
-        await tab.untilText(".demo", DEMO.killedInWebUi);
-        await tab.click("button", DEMO.restartButton);
-        await tab.untilText(".summary", WEB_UI.nodeLossTolerated);
+        await tab.click("button", "Kill the primary");
+        await tab.untilText(
+          ".demo",
+          /none lost\. Most recently, node\d was killed: [\d.]+ s without writes; node\d is now the primary/,
+        );
+        await tab.click("button", "Recover the node");
+        await tab.untilText(".summary", "Survives the loss of one node.");
         assertEquals(scriptComplaints(tab), []);
       } finally {
         demo.signal("SIGINT");

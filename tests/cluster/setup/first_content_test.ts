@@ -5,7 +5,6 @@ import { titleOf } from "../../../pg/instance/host/processes.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
-import { INIT } from "../../wording/patterns/init.ts";
 
 /** A command that hangs for a primary as long as its file is there. */
 async function makeHook(root: string): Promise<string> {
@@ -63,11 +62,11 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
         await until(async () => {
           const { members } = await cluster.view();
           const troubles = members.map(({ status_message }) => status_message ?? "");
-          return troubles.some((one) => INIT.scriptFailed.test(one)) || null;
+          return troubles.some((one) => /first\.sql" failed/.test(one)) || null;
         }, { what: "a member says what is wrong" });
         const { members, primary } = await cluster.view();
         const trouble = members.map((one) => one.status_message).join(" ");
-        assertMatch(trouble, INIT.scriptErrorLine);
+        assertMatch(trouble, /column "x" does not exist \(line 2\)\. Fix the script/);
         assertEquals(primary, null);
         await Deno.writeTextFile(sql, "create table goods (id int);\ninsert into goods values (7);\n");
         const { primary: first } = await cluster.settled();

@@ -7,8 +7,6 @@ import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/
 import { until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { INIT } from "../../wording/patterns/init.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
@@ -53,19 +51,19 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
   });
 
   await t.step("a second run overwrites nothing", async () => {
-    assertMatch(await run(first, 1), INIT.configExists);
+    assertMatch(await run(first, 1), /pgraft.conf already exists, and pgraft init does not overwrite files/);
   });
 
   await t.step("two nodes join, and mistakes do not use their tokens up", async () => {
     await joinAs(two, second);
     const wrongPin = third.replace(/.(?=.@)/, (letter) => letter === "A" ? "B" : "A");
-    assertMatch(await joinAs(three, wrongPin, 1), INIT.keyMismatch);
-    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), INIT.nameTaken);
+    assertMatch(await joinAs(three, wrongPin, 1), /does not match the join token/);
+    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), /Node name node1 is already used/);
     {
       using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(three.routerPort) });
-      assertMatch(await joinAs(three, third, 1), INIT.routerPortTaken);
+      assertMatch(await joinAs(three, third, 1), /is already in use.* set --router-read-write to/);
     }
-    assertMatch(await joinAs(three, third), INIT.configuredNode3);
+    assertMatch(await joinAs(three, third), /for node3 \(ID 3\) of/);
     serve(two);
     serve(three);
     await streaming(one);
@@ -81,7 +79,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     // A token ends with the pin and the address of the member that made it.
     const member = /.{43}@.*/;
     const atTwo = second.replace(member, member.exec(await newToken())?.[0] ?? "");
-    assertMatch(await joinAs(four, atTwo, 1), INIT.tokenUsed);
+    assertMatch(await joinAs(four, atTwo, 1), /already used by node ?2/);
     assertEquals(await listNames(four.directory), []);
   });
 
@@ -89,14 +87,14 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     await run(`pgraft stop --postgres --config ${one.config}`);
     assert((await firstNode.ended).success);
     await run(`rm -r ${one.directory}/data/*`);
-    assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), INIT.wouldBootstrapSecondCluster);
+    assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), /could bootstrap a second cluster/);
   });
 
   await t.step("a machine replaces the first node, whose removal revokes older tokens", async () => {
     const older = await newToken();
-    await eventually("node 1 is removed", () => ctl(two, "node remove 1 --yes || true"), MEMBERS.removedOrUnknown);
-    assertMatch(await joinAs(four, older, 1), INIT.tokenRevoked);
-    assertMatch(await joinAs(four, await newToken()), INIT.configuredNode4);
+    await eventually("node 1 is removed", () => ctl(two, "node remove 1 --yes || true"), /removed|not a member/);
+    assertMatch(await joinAs(four, older, 1), /revoked/);
+    assertMatch(await joinAs(four, await newToken()), /\(ID 4\) of/);
     await Deno.remove(join(four.directory, "data", "node.crt"));
     serve(four);
     await streaming(four);
@@ -114,7 +112,7 @@ Deno.test("pgraft init makes a cluster:", async (t) => {
     assert(success);
     const before = await listing(dataDir);
     serve(four);
-    await eventually("it says so", () => ctl(four, "status"), INIT.databaseOfOtherCluster);
+    await eventually("it says so", () => ctl(four, "status"), /data directory belongs to another cluster/);
     assertEquals(await listing(dataDir), before);
     await Deno.rename(dataDir, join(shell.root, "foreign"));
     await streaming(four);
@@ -133,14 +131,14 @@ Deno.test("pgraft init asks on a terminal, and again after a wrong answer", asyn
   try {
     for (
       const [prompt, answer] of [
-        [INIT.tokenPrompt, ""],
-        [INIT.addressPrompt, "0.0.0.0"],
-        [INIT.addressPromptRepeated, "127.0.0.1"],
-        [INIT.clusterPrompt, "shop"],
-        [INIT.userPrompt, "clerk"],
-        [INIT.databasePrompt, ""],
-        [INIT.repositoryPrompt, "s3://backups/shop"],
-        [INIT.networksPrompt, "10.0.0.0/8, 127.0.0.0/8"],
+        [/Join token.*:$/, ""],
+        [/Address of.*:$/, "0.0.0.0"],
+        [/Invalid value: expected an IP.*\nAddress of.*:$/, "127.0.0.1"],
+        [/Cluster name \[pgraft_cluster\]:$/, "shop"],
+        [/user \[app\]:$/, "clerk"],
+        [/database \[clerk\]:$/, ""],
+        [/Backup repository.*:$/, "s3://backups/shop"],
+        [/Networks.*\[all\]:$/, "10.0.0.0/8, 127.0.0.0/8"],
         [/ended with 0$/, ""],
       ] as const
     ) {

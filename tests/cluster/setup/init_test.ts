@@ -2,17 +2,16 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { listNames } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { openInitShell } from "../../kits/nodes/init_kit.ts";
-import { INIT } from "../../wording/patterns/init.ts";
 
 Deno.test("pgraft init refuses, and writes nothing:", async (t) => {
   await using shell = await openInitShell();
   const cases = [
-    ["an empty token", "", "--join ''", INIT.invalidToken],
-    ["a link in place of a secret", "ln -s ../victim secret", "", INIT.secretExists],
-    ["another node's data", "mkdir -p data/raft", "", INIT.dataOfOtherNode],
+    ["an empty token", "", "--join ''", /Invalid join token/],
+    ["a link in place of a secret", "ln -s ../victim secret", "", /secret already exists/],
+    ["another node's data", "mkdir -p data/raft", "", /data of another node/],
     ["a wrong setting", "", "--cluster-name 'a b'", /cluster.name/],
     ...nodeAccount()
-      ? [["as root, a directory that others can change", "chmod 777 .", "", INIT.writableByOthers] as const]
+      ? [["as root, a directory that others can change", "chmod 777 .", "", /Cannot write secrets as root/] as const]
       : [],
   ] as const;
   for (const [at, [title, prepare, more, pattern]] of cases.entries()) {

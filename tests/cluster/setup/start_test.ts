@@ -70,7 +70,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
   await t.step("there are no binaries where they should be", () =>
     inDirectory(async (root) => {
       const said = await startInVain(root, { "postgresql-bin-dir": root });
-      assertMatch(said, SERVE.postgresMissing);
+      assertMatch(said, /no .*postgres.*(install|set|correct|bin_dir)/i);
       assertEquals(await filesIn(root), [join(root, "secret")]);
     }));
 
@@ -87,7 +87,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       const letters = join(root, "pg", "letters.txt");
       await Deno.writeTextFile(letters, "Dear");
       const said = await startInVain(root, {});
-      assertMatch(said, SERVE.notDataDirectory);
+      assertMatch(said, /pg\\" is not empty and is not a PostgreSQL data directory\. Choose/);
       assertEquals(await filesIn(root), [letters, join(root, "secret")]);
     }));
 
@@ -101,7 +101,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       if (owner) await Deno.chown(dataDir, owner.uid, owner.gid);
       const before = await listing(dataDir);
       const said = await startInVain(root, {});
-      assertMatch(said, SERVE.dataVersionTooNew);
+      assertMatch(said, /was written by PostgreSQL 99.*(install|upgrade)/);
       assertEquals(await listing(dataDir), before);
     }));
 
@@ -121,7 +121,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       assert(success);
       const before = await listing(dataDir);
       const said = await startInVain(root, {});
-      assertMatch(said, SERVE.foreignDataDirectory);
+      assertMatch(said, /pgraft did not create.*(choose|move)/);
       assertEquals(await listing(dataDir), before);
     }));
 
@@ -130,7 +130,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
       const config = join(root, "pgraft.conf");
       await Deno.writeTextFile(config, "[postgresql.parameters]\nfsync = off\n");
       const said = await startInVain(root, { config });
-      assertMatch(said, SERVE.reservedParameter);
+      assertMatch(said, /fsync, which is managed by pgraft: .*remove it/);
       assertEquals(await filesIn(root), [config, join(root, "secret")]);
     }));
 
@@ -147,7 +147,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
     inDirectory(async (root) => {
       using taken = Deno.listen({ hostname: "127.0.0.1", port: 0 });
       const said = await startInVain(root, { "postgresql-listen": `127.0.0.1:${taken.addr.port}` });
-      assertMatch(said, SERVE.portTakenWithHint);
+      assertMatch(said, /is already in use.*stop the process/i);
     }));
 });
 
@@ -161,8 +161,8 @@ Deno.test("serve warns once where replication leaves the machine without TLS, an
         "postgresql-advertise": `${advertised}:${taken.addr.port}`,
         ...more,
       });
-      assertMatch(said, SERVE.portTaken);
-      return [...said.matchAll(SERVE.unencryptedReplication)].length;
+      assertMatch(said, /is already in use/);
+      return [...said.matchAll(/code=replication_without_tls/g)].length;
     };
     const files = Object.fromEntries(
       await Promise.all(["cert", "key", "ca"].map(async (name) => {

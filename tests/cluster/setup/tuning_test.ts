@@ -6,9 +6,9 @@ import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/
 import { until } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
-import { TUNING } from "../../wording/patterns/tuning.ts";
+
+const NOTHING_TO_CHANGE = /work_mem = 32MB was set manually.*\nThere is nothing to change/;
 
 Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   await using shell = await openInitShell();
@@ -36,7 +36,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   const firstNode = serve(one);
 
   await t.step("init prints the locale that the database gets", async () => {
-    const [, locale = ""] = TUNING.locale.exec(printed) ?? [];
+    const [, locale = ""] = /will use the locale (\S+)/.exec(printed) ?? [];
 
     await eventually(() => query("select datcollate from pg_database where datname = 'app'"), /C\.UTF-8/);
 
@@ -44,13 +44,13 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   });
 
   await t.step("init shows what and why, and the first start has it", async () => {
-    assertMatch(printed, TUNING.sharedMachinePlan);
+    assertMatch(printed, /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +25%/);
     assertNotMatch(printed, / work_mem/);
     await eventually(() => query("select count(*) > 0 as seen from public.pg_stat_statements"), /\bt(rue)?\b/);
     assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
-    assertMatch(firstNode.output(), TUNING.sharedBuffers);
+    assertMatch(firstNode.output(), /code=parameter_tuned parameter=shared_buffers value=512MB reason="25%/);
     assertNotMatch(await ctl("config show"), /restart/);
-    assertMatch(await block("docs/operate/configuration.md#propose"), TUNING.nothingToChange);
+    assertMatch(await block("docs/operate/configuration.md#propose"), NOTHING_TO_CHANGE);
     assertMatch(await ctl("health doctor || true"), /backups +warning/);
   });
 
@@ -61,35 +61,35 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     const restore = `pgraft restore --repository ${backups} --to latest`;
     assertMatch(
       await run(`${restore} --backup-key-file ${shell.root}/backup_keys ${flags(three, "512MB")}`, 1),
-      TUNING.outOfMemoryWithFlag,
+      /be killed.*--set postgresql.parameters.shared_buffers=128MB/,
     );
     assertMatch(
       await run(`${restore} --dir ${three.directory} --postgresql-memory 1GB`),
-      TUNING.smallerMachine,
+      /Warning: This host does not meet the requirements.*ctl config tune --all/,
     );
   });
 
   await t.step("a machine that is too small is refused, and a smaller one is told", async () => {
-    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "512MB")}`, 1), TUNING.outOfMemory);
-    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), TUNING.memoryWarning);
+    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "512MB")}`, 1), /be killed.*shared_buffers=128MB/);
+    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), /Warning: .*512 MB of the 1.0 GB/);
     serve(two);
     await eventually(() => ctl("status"), / {2}streaming/);
-    assertMatch(await ctl("health doctor || true"), HEALTH.tooLittleMemory);
+    assertMatch(await ctl("health doctor || true"), /node2 has too little memory/);
   });
 
   await t.step("ctl config tune sizes to the smallest member, and keeps what an operator has set", async () => {
     await ctl("config set shared_preload_libraries=auto_explain");
     await query("alter system set random_page_cost = 3");
     const proposal = await block("docs/operate/configuration.md#propose");
-    assertMatch(proposal, TUNING.pageCostKept);
+    assertMatch(proposal, /random_page_cost = 3 was set manually/);
     await query("alter system reset random_page_cost");
-    assertMatch(proposal, TUNING.retuned);
+    assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): 25%[^]*work_mem = 32MB was set manually/);
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
-    assertMatch(await ctl("config tune --all --dry-run"), TUNING.operatorValue);
+    assertMatch(await ctl("config tune --all --dry-run"), /work_mem = 4MB .*replaces a manually set value/);
     await block("docs/operate/configuration.md#json");
     await block("docs/operate/configuration.md#accept");
     await eventually(() => query("show shared_buffers", two), /256MB/);
-    assertMatch(await ctl("config tune --yes"), TUNING.nothingToChange);
+    assertMatch(await ctl("config tune --yes"), NOTHING_TO_CHANGE);
     assertNotMatch(await ctl("health doctor || true"), /memory|ALTER SYSTEM/);
   });
 

@@ -4,7 +4,6 @@ import { USERS_GUC_QUERY } from "../../../server/sql/settings/file_settings.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, rowsOf, sqlValue, trySql, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";
-import { SQL_API } from "../../wording/patterns/sql_api.ts";
 
 /** Arguments for each function that do not disturb other tests. */
 export const VALUES: Readonly<Record<string, string>> = {
@@ -115,13 +114,16 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   assertEquals([await sqlValue(other, asked), await sqlValue(leader, asked)], ["150", null]);
   await untilState(other, "worker_interval", "refused");
   assertEquals(await setting(other, "log_level"), "info");
-  assertMatch(await setting(other, "log_level", "reason") ?? "", SQL_API.invalidLogLevel);
+  assertMatch(await setting(other, "log_level", "reason") ?? "", /loud.*allowed: debug/);
   await until(
-    () => SQL_API.logLevelKept.test(other.agent.process().output()) || null,
+    () =>
+      /code=sql_setting_rejected parameter=pgraft\.log_level value=loud current=info/.test(
+        other.agent.process().output(),
+      ) || null,
     { what: "the agent has logged the refusal" },
   );
   assertEquals(await setting(other, "node_id"), String(other.id));
-  assertMatch(await setting(other, "node_id", "reason") ?? "", SQL_API.needsRestart);
+  assertMatch(await setting(other, "node_id", "reason") ?? "", /requires a restart/);
   for (const node of [other, leader]) {
     await until(async () => await setting(node, "snapshot_count") === "500" || null, {
       what: `node ${node.id} has the new distance of snapshots`,

@@ -3,7 +3,6 @@ import { join } from "node:path";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
-import { SQL_API } from "../../wording/patterns/sql_api.ts";
 
 /** How the fake agent treats calls. */
 type Manner =
@@ -111,7 +110,10 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
   await node.killAgent();
-  assertMatch(await assertFails(node, "select pgraft_get_leader()", "08001"), SQL_API.agentUnreachable);
+  assertMatch(
+    await assertFails(node, "select pgraft_get_leader()", "08001"),
+    /Could not connect to pgraft on this node/,
+  );
   await assertFails(node, "select pgraft_append_log('x')", "08001");
   await asAgent(node, "full", async () => {
     await assertFails(node, "select pgraft_append_log('x')", "08001");
@@ -124,7 +126,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
       assertFails(node, callWithin(SHORT_WAIT_MS, false), "08006"),
       assertFails(node, callWithin(SHORT_WAIT_MS, true), "40003"),
     ]);
-    assertMatch(text ?? "", SQL_API.agentTimedOut);
+    assertMatch(text ?? "", /did not respond to pgraft_get_leader/);
     const cancelled = await trySql(node, "select pgraft_get_leader()", { before: "set statement_timeout = '300ms'" });
     assertEquals("code" in cancelled ? cancelled.code : "", "57014");
   });

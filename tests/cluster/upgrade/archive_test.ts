@@ -20,7 +20,10 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
-import { UPGRADE } from "../../wording/patterns/upgrade.ts";
+
+const formerArchiveMessage = (archive: string, major: number): RegExp =>
+  new RegExp(`former archive ${archive} contains PostgreSQL ${major}`);
+const keptBackupMessage = (backup: string): RegExp => new RegExp(`kept backup ${backup}`);
 
 const NOTES = "select string_agg(note, ' ' order by note) from notes";
 
@@ -58,7 +61,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
 
     await step("it is listed, and a time in it is opened with the old programs", async () => {
       const listed = await run("pgraft ctl backup list");
-      assertMatch(listed, UPGRADE.formerArchive(id, OLD.major));
+      assertMatch(listed, formerArchiveMessage(id, OLD.major));
       assertStringIncludes(listed, `--archive ${id}`);
       assertEquals(await notesAt(`pgraft ctl backup restore --time ${new Date(firstMs ?? 0).toISOString()}`), "first");
     });
@@ -72,7 +75,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
     await step("it outlasts keep_for until the upgrade is finished, and while a backup is kept", async () => {
       await run(`pgraft ctl backup keep ${backup}\n${upgradeBlock("finish")}`);
       await runBackupCtl(cluster, "create");
-      assertMatch(await run("pgraft ctl backup list"), UPGRADE.keptBackup(backup));
+      assertMatch(await run("pgraft ctl backup list"), keptBackupMessage(backup));
       assertStringIncludes(await filesOf(id), backup);
     });
     await step("then it expires, and the other archives stay", async () => {
@@ -111,7 +114,7 @@ Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_
     await withPreview(primary, `pgraft restore --preview --to latest --archive ${id}`, async (session) => {
       assertEquals((await session.query(NOTES)).rows, [["first waiting"]]);
     });
-    assertMatch(said, UPGRADE.archivingFails);
+    assertMatch(said, /WAL archiving is failing.*An upgrade would discard/s);
   });
 });
 

@@ -2,16 +2,18 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until, withCluster } from "../../kits/nodes/mod.ts";
-import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 Deno.test("upgrade --check waits until the node that it has named is back", () =>
   withCluster({ size: 3 }, async (cluster) => {
     const ctl = (...words: string[]) =>
       runMain(["ctl", "--api", join(cluster.node(3).directory, "api.sock"), ...words]);
     const passes = async (...words: string[]) => (await ctl(...words)).code === 0 || null;
-    await until(async () => UPGRADE.checkPassed.exec((await ctl("upgrade", "--check")).out), {
-      what: "the check names node 1",
-    });
+    await until(
+      async () => /Start an upgrade with node1\nThe upgrade can proceed/.exec((await ctl("upgrade", "--check")).out),
+      {
+        what: "the check names node 1",
+      },
+    );
 
     await cluster.node(1).terminate();
     await until(async () => await passes("restart", "--check", "2") ? null : passes("restart", "--check", "1"), {

@@ -13,15 +13,14 @@ import {
   untilUpgrade,
   UPGRADE_WAIT_MS,
 } from "../../kits/postgres/upgrade_kit.ts";
-import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 /** The step after which the victim is killed. Those that mostly end on the old version come first, to share a cluster. */
 const MOMENTS: Readonly<Record<string, RegExp>> = {
-  "the rehearsal": UPGRADE.rehearsing,
-  "the stop": UPGRADE.holdingSessions,
-  "pg_upgrade": UPGRADE.pgUpgradeRunning,
-  "the linking": UPGRADE.pgUpgradeFinished,
-  "the start": UPGRADE.committed,
+  "the rehearsal": /running a trial upgrade/,
+  "the stop": /have paused client sessions/,
+  "pg_upgrade": /is running pg_upgrade/,
+  "the linking": /pg_upgrade has finished/,
+  "the start": /is committed/,
 };
 const VICTIMS = ["primary", "standby", "leader"] as const;
 

@@ -14,7 +14,10 @@ import { assertSound, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scena
 import { spawnStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { UPGRADE } from "../../wording/patterns/upgrade.ts";
+
+const levelCanBeRaisedMessage = (level: number): RegExp => new RegExp(`level ${level}[^]*upgrade level`);
+const levelTooNewMessage = (level: number, version: string): RegExp =>
+  new RegExp(`at feature level ${level}, which requires pgraft ${version} or later`);
 
 const SOURCES = ["base", "cli", "pg", "raft", "server", "std_stand_ins", "main.ts", "deno.json", "deno.lock"];
 const WAIT = { timeoutMs: 120_000 };
@@ -129,7 +132,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
       const upgrade = new Upgrade(cluster, builds, ledger);
       const [first, second, third, witness] = [1, 2, 3, 4].map((id) => cluster.cluster.node(id));
       assert(first && second && third && witness);
-      const needsNew = UPGRADE.levelTooNew(NEXT.level, NEXT.version);
+      const needsNew = levelTooNewMessage(NEXT.level, NEXT.version);
       let isSound = true;
       const step = async (name: string, run: () => Promise<void>): Promise<void> => {
         isSound &&= await t.step(name, run);
@@ -142,7 +145,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
         await upgrade.roll("new", [first, third]);
         const behind = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
         await upgrade.assertRefused(`token create ${NEXT.token} --permission read`, new RegExp(behind));
-        await upgrade.assertRefused("upgrade level --yes", UPGRADE.twoNodesOutdated);
+        await upgrade.assertRefused("upgrade level --yes", /Upgrade node2, node4 to pgraft 99/);
         assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${behind}`));
       });
       await step("with both builds, a primary of either fails over", async () => {
@@ -161,21 +164,21 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
       });
       await step("a witness, a node that is down and a router that runs alone hold the level back", async () => {
         await upgrade.roll("new", [second]);
-        await upgrade.assertRefused("upgrade level --yes", UPGRADE.oneNodeOutdated);
+        await upgrade.assertRefused("upgrade level --yes", /Upgrade node4 to/);
         await upgrade.roll("new", [witness]);
         await witness.terminate();
-        await upgrade.assertRefused("upgrade level --yes", UPGRADE.nodeUnreachable);
+        await upgrade.assertRefused("upgrade level --yes", /node4 is unreachable/);
         witness.restart();
         await witness.ready(WAIT.timeoutMs);
         await using router = await spawnStandaloneRouter(cluster, "edge");
         await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
-        await upgrade.assertRefused("upgrade level --yes", UPGRADE.routerOutdated);
+        await upgrade.assertRefused("upgrade level --yes", /Upgrade the router at \S+ \(token edge\)/);
       });
       await step("the level rises, and the new behaviour begins", async () => {
         const { epoch } = await cluster.settled(WAIT.timeoutMs);
         assertMatch(
           await runCtl(cluster, "upgrade --check"),
-          UPGRADE.levelCanBeRaised(NEWEST_LEVEL.level),
+          levelCanBeRaisedMessage(NEWEST_LEVEL.level),
         );
         await until(async () => (await tryCtl(cluster, "upgrade level --dry-run")).code === 0 || null, {
           what: "the router is forgotten",

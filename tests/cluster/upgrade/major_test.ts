@@ -21,7 +21,6 @@ import {
   upgradeBlock,
 } from "../../kits/postgres/upgrade_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 
 const ignore = LACKS_NEW !== "";
 const OPTIONS = { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
@@ -68,9 +67,9 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     const files = await Promise.all(cluster.nodes.map(fileOf));
 
     await step("an obstacle is named before any session is held", async () => {
-      assertMatch(await run(`pgraft ctl upgrade --to ${OLD.dir} --yes`, 1), UPGRADE.needsNewerMajor);
+      assertMatch(await run(`pgraft ctl upgrade --to ${OLD.dir} --yes`, 1), /a newer major/);
       await primary.query("create table obstacle (name regproc)");
-      assertMatch(await run(upgradeBlock("major"), 1), UPGRADE.blocker);
+      assertMatch(await run(upgradeBlock("major"), 1), /obstacle/);
       await primary.query("drop table obstacle");
       await primary.query(
         "create role picky; alter role picky set session_preload_libraries = auto_explain, old_snapshot",
@@ -82,7 +81,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
         await primary.query(
           "create subscription feed connection '' publication p with (connect = false, slot_name = none)",
         );
-        assertMatch(await run(upgradeBlock("major"), 1), UPGRADE.dropSlot);
+        assertMatch(await run(upgradeBlock("major"), 1), /drop feed/);
         await primary.query("drop subscription feed");
       }
       assertEquals((await cluster.history()).length, 1);
@@ -90,7 +89,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     await step("the rehearsal tells the pause", async () => {
       // PostgreSQL refuses this role such a library, so the upgrade must not try to load it.
       await primary.query("create role sly; alter role sly set local_preload_libraries = '/tmp/planted'");
-      assertMatch(await run(upgradeBlock("rehearse")), UPGRADE.expectedPause);
+      assertMatch(await run(upgradeBlock("rehearse")), /expect clients to wait/);
     });
     await step("no client sees an error, and the tables keep their files", async () => {
       using same = await connectPostgres({ place: writersOf(primary) });
@@ -109,7 +108,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       assertEquals(await Promise.all(cluster.nodes.map(fileOf)), files);
       assertEquals(await sqlValue(primary, "select count(*) from scratch"), "100");
       assertEquals(await sqlValue(primary, "select pgraft_get_leader() > 0"), "t");
-      assertMatch(await run(upgradeBlock("status")), UPGRADE.acceptingConnections);
+      assertMatch(await run(upgradeBlock("status")), /PostgreSQL \d+ is accepting connections/);
     });
     await step("a new base backup follows by itself", async () => {
       await untilRestorable(cluster);
@@ -164,9 +163,9 @@ Deno.test(
       await primary.query("delete from plain");
       const { dataDir } = present(cluster.nodes[majors.indexOf(OLD.major)], "the kept member");
       await Deno.rename(join(dataDir, "global"), join(dataDir, "away"));
-      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback"), 1), UPGRADE.oldDataDeleted);
+      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback"), 1), /old data directory is missing/);
       await Deno.rename(join(dataDir, "away"), join(dataDir, "global"));
-      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), UPGRADE.rollbackDiscardsCommits);
+      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), /WILL BE DISCARDED: \d+ so far/);
       await until(async () => await dataMajor(primary.dataDir) === OLD.major || null, {
         what: "the primary is cloned",
         timeoutMs: UPGRADE_WAIT_MS,
@@ -219,7 +218,7 @@ Deno.test(
       await cluster.settled();
       assertMatch(
         await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`, 1),
-        UPGRADE.dataChecksums,
+        /Data checksums are (on|off) on node/,
       );
       await assertWhole(cluster, OLD.major, sums);
     }),

@@ -10,8 +10,11 @@ import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS } from "../../kits/postgres/upgrade_kit.ts";
-import { UPGRADE } from "../../wording/patterns/upgrade.ts";
 import { assertRefusedBeforePause, upgrade } from "./upgrade_command.ts";
+
+const cannotLinkMessage = (nodeId: number): RegExp => new RegExp(`node ?${nodeId}: Could not hard-link the files in`);
+const PROCESS_STILL_RUNNING = /a process did not exit: postgres: .* 127.0.0.1/;
+const RUNNING_VERSION = /runs PostgreSQL/;
 
 const OPTIONS = {
   flags: { "postgresql-bin-dir": OLD.dir },
@@ -59,17 +62,17 @@ test(
       size: 1,
       parameters: { ...OPTIONS.parameters, archive_mode: "on", archive_command: "sleep 1000" },
     }, async (cluster) => {
-      await assertRefusedBeforePause(cluster, "--max-pause 1s", UPGRADE.pauseTooLong);
+      await assertRefusedBeforePause(cluster, "--max-pause 1s", /clients would wait about \d+ s.*--max-pause/);
       await using _consumer = await startLazyConsumer(cluster);
       if (OLD.major >= SLOT_SYNC_MAJOR) {
-        await assertRefusedBeforePause(cluster, "", UPGRADE.slotUnconfirmed);
+        await assertRefusedBeforePause(cluster, "", /consumer of the slot lazy has not confirmed/);
         await onPrimary(
           cluster,
           "select pg_terminate_backend(active_pid, 60000) from pg_replication_slots",
           "select pg_drop_replication_slot('lazy')",
         );
       }
-      assertMatch(await upgrade(cluster, "--max-pause 50s"), UPGRADE.runningVersion);
+      assertMatch(await upgrade(cluster, "--max-pause 50s"), RUNNING_VERSION);
     }),
 );
 
@@ -81,7 +84,7 @@ test(
       const { dataDir, id } = present((await cluster.standbys())[0], "a standby");
       await new Deno.Command("mount", { args: ["--bind", dataDir, dataDir] }).output();
       try {
-        await assertRefusedBeforePause(cluster, "", UPGRADE.cannotLink(id));
+        await assertRefusedBeforePause(cluster, "", cannotLinkMessage(id));
       } finally {
         await new Deno.Command("umount", { args: ["--lazy", dataDir] }).output();
       }
@@ -105,9 +108,9 @@ test(
         "alter database postgres set statement_timeout = '1min'",
       );
       const said = await upgrade(cluster);
-      assertMatch(said, UPGRADE.analyzeGaveUp);
+      assertMatch(said, /ANALYZE failed \(attempt 3 of 3\)[^]*broken[^]*statistics are incomplete/);
       assertNotMatch(said, /timed|attempt 4/);
-      assertMatch((await tryCtl(cluster, "health")).out, UPGRADE.analyzeFailed);
+      assertMatch((await tryCtl(cluster, "health")).out, /ANALYZE failed/);
     }),
 );
 
@@ -146,7 +149,7 @@ test(
        exec ${program}.real "$@"`,
         { mode: 0o755 },
       );
-      assertMatch(await upgrade(cluster, "", 1), UPGRADE.tableChanged);
+      assertMatch(await upgrade(cluster, "", 1), /public.noted in the database postgres was changed during pg_upgrade/);
       assertMatch(await onPrimary(cluster, "show server_version"), new RegExp(`^${OLD.major}`));
     }),
 );
@@ -206,12 +209,12 @@ test(
       await Deno.mkdir(inner);
       await giveToNodes(inner);
       await primary.query(`create tablespace inner_space location '${inner}'`);
-      await assertRefusedBeforePause(cluster, "", UPGRADE.nestedTablespace);
+      await assertRefusedBeforePause(cluster, "", /inner" is a tablespace/);
       await primary.query("drop tablespace inner_space");
       using stuck = await primary.connect();
       const pid = Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]);
       sendSignal(pid, "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), UPGRADE.processStillRunning);
+      assertMatch(await upgrade(cluster, "", 1), PROCESS_STILL_RUNNING);
       await onPrimary(
         cluster,
         "create table parted (n int) partition by hash (n); create table part partition of parted for values with (modulus 1, remainder 0)",
@@ -269,7 +272,7 @@ test(
         "do $$ begin loop create temp table brief (id int primary key, note text); commit; drop table brief; commit; perform pg_sleep(0.01); end loop; end $$",
         UPGRADE_WAIT_MS,
       ).catch(() => null);
-      assertMatch(await upgrade(cluster), UPGRADE.analyzeComplete);
+      assertMatch(await upgrade(cluster), /statistics are complete/);
       await churn;
     }),
 );
@@ -288,8 +291,12 @@ test(
         "alter subscription s0 enable",
         "select pg_replication_origin_create('own')",
       );
-      await assertRefusedBeforePause(cluster, "--keep-old", UPGRADE.subscriptionWouldSkipRows);
-      await assertRefusedBeforePause(cluster, "--set work_mem=1MB", UPGRADE.parameterKnownToOldVersion);
+      await assertRefusedBeforePause(cluster, "--keep-old", /After a rollback, the subscription s0 would skip rows/);
+      await assertRefusedBeforePause(
+        cluster,
+        "--set work_mem=1MB",
+        /Parameter work_mem also exists in the old version/,
+      );
       await onPrimary(cluster, "alter subscription s0 disable");
       await primary.query("select pg_create_logical_replication_slot('changes', '$libdir/test_decoding')");
       const consumer = startProcess({
@@ -305,7 +312,7 @@ test(
       await untilTrue(primary, "select active from pg_replication_slots where slot_name = 'changes'");
       await assertRefusedBeforePause(cluster, "", /output_plugin_libraries/);
       const allow = "--set 'output_plugin_libraries=\"$libdir/test_decoding\"'";
-      assertMatch(await upgrade(cluster, `${allow} --dry-run`), UPGRADE.originsLost);
+      assertMatch(await upgrade(cluster, `${allow} --dry-run`), /replication origins will not be migrated: own/);
       await upgrade(cluster, allow);
       for (const node of cluster.nodes) {
         await untilTrue(node, "select current_setting('output_plugin_libraries', true) ~ 'libdir'");
@@ -327,7 +334,7 @@ test(
       );
       assertMatch(
         await upgrade(cluster),
-        UPGRADE.caveats,
+        /replaced by copies: tuning.inc\. [^]*track_commit_timestamp[^]*REINDEX[^]*Unicode[^]*folded/,
       );
     }),
 );
@@ -339,7 +346,7 @@ test(
     withPgCluster({ ...OPTIONS, size: 2, witness: true }, async (cluster) => {
       using stuck = await present((await cluster.standbys())[0], "a standby").connect();
       sendSignal(Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]), "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), UPGRADE.processStillRunning);
+      assertMatch(await upgrade(cluster, "", 1), PROCESS_STILL_RUNNING);
     }),
 );
 
@@ -353,7 +360,7 @@ test(
       const paths =
         `data_directory = '${dataDir}'\nhba_file = '/gone/pg_hba.conf'\nident_file = '/gone/pg_ident.conf'\n`;
       await Deno.writeTextFile(file, paths + await Deno.readTextFile(file));
-      assertMatch(await upgrade(cluster), UPGRADE.runningVersion);
+      assertMatch(await upgrade(cluster), RUNNING_VERSION);
     }),
 );
 
@@ -368,7 +375,7 @@ test(
         await runBesideNode(agent, `pgraft ctl config set hba.admins='host all @${name} ::1/128 scram-sha-256' --yes`);
       };
       await use("admins");
-      await assertRefusedBeforePause(cluster, "", UPGRADE.adminsRuleRefused);
+      await assertRefusedBeforePause(cluster, "", /rejects line \d+ of pgraft_hba.conf .*admins/);
       await use("admins.conf");
       await upgrade(cluster);
       assertEquals(await onPrimary(cluster, "select count(error) from pg_hba_file_rules"), "0");

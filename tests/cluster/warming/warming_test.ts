@@ -70,9 +70,9 @@ async function assertWebUiShowsLoading(primary: PgNode, standby: PgNode): Promis
   await using browser = await startBrowser();
   const tab = await openPageOf(browser, primary);
   await showView(tab, `node/${standby.id}`);
-  await tab.untilText(".view", WEB_UI.warmingProgress);
+  await tab.untilText(".view", /Hot pages in memory\s*\d+ %, loading/);
   await showView(tab, "");
-  assertMatch(await planAction(tab, WEB_UI.switchoverButton), WEB_UI.coldSuccessor);
+  assertMatch(await planAction(tab, WEB_UI.switchoverButton), /may have cold caches/);
   assertEquals(scriptComplaints(tab), []);
 }
 

@@ -26,6 +26,18 @@ import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
+const maintenanceEndedMessage = (node: string): string => `${node} is back in service.`;
+const maintenanceStartedMessage = (node: string): string => `${node} is in maintenance.`;
+const PAUSE_BUTTON = "Pause…";
+const RELOAD_BUTTON = "Reload";
+const reloadedMessage = (node: string): string => `Reloaded: ${node}.`;
+const restartedMessage = (node: string): string => `${node} was restarted.`;
+const sessionDatabaseMessage = (database: string): string => `in database ${database}. Session`;
+const sessionOwnerMessage = (owner: string): string => `The session belongs to ${owner}`;
+const SET_PARAMETER_BUTTON = "Set a parameter";
+const switchoverDoneMessage = (nodeId: number): string => `node${nodeId} is the primary.`;
+const TOKEN_REFUSED = "The token was rejected";
+
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
 const VIEWS = ["", "activity", "history", "settings", "backups", "upgrade", "node/1", "node/1/postgresql", "change/2"];
 const LONG_WAIT_MS = 600_000;
@@ -51,7 +63,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   await tab.goTo(`${client.url}/`);
   await tab.type("[name=token]", "no-such-token");
   await tab.press("Enter");
-  await tab.untilText("[role=alert]", WEB_UI.tokenRefused);
+  await tab.untilText("[role=alert]", TOKEN_REFUSED);
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals(await tab.textOf(".node"), "");
 
@@ -69,12 +81,12 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   await tab.untilText(".node", WEB_UI.primaryRole);
   assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
   await showView(tab, "node/1");
-  assertStringIncludes(await tab.textOf("main"), WEB_UI.logsForAdminsOnly);
+  assertStringIncludes(await tab.textOf("main"), "Viewing logs requires the administer permission");
 
   await runCtl(cluster, "token revoke wall");
   await untilStatus(401);
   await tab.tools.send("Page.reload");
-  await tab.untilText("[role=alert]", WEB_UI.tokenRefused);
+  await tab.untilText("[role=alert]", TOKEN_REFUSED);
   assertEquals(await tab.run("sessionStorage.getItem('token')"), null);
   assertEquals(scriptComplaints(tab), []);
 }
@@ -86,17 +98,17 @@ async function switchesOver({ cluster, tab }: Scene): Promise<void> {
   const text = await plan(tab, WEB_UI.switchoverButton);
   assertMatch(
     text,
-    WEB_UI.switchoverPlan,
+    /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would be terminated[^]*pgraft ctl switchover/,
   );
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals((await cluster.opened()).epoch, epoch, "a dry run changes nothing");
   const outcome = await confirmPlan(tab);
   const next = (await cluster.settled()).primary;
-  assertEquals([outcome, next === primary], [WEB_UI.switchoverDone(next.id), false]);
+  assertEquals([outcome, next === primary], [switchoverDoneMessage(next.id), false]);
   await tab.untilText(".node.primary", `node${next.id}`);
   await tab.click(".change a", WEB_UI.replayLink);
   await tab.untilText(".steps", WEB_UI.failoverSteps);
-  await tab.click(".steps button", WEB_UI.beforeStep);
+  await tab.click(".steps button", "Before");
   await tab.untilText(".node.primary", `node${primary.id}`);
   await tab.click(".steps button", WEB_UI.openStep);
   await tab.untilText(".node.primary", `node${next.id}`);
@@ -109,42 +121,42 @@ async function worksByKeyboard({ cluster, tab }: Scene): Promise<void> {
       await tab.press("Tab");
       return await focused() === label || null;
     }, { what: `Tab leads to ${label}` });
-  await tabTo(WEB_UI.pauseButton);
+  await tabTo(PAUSE_BUTTON);
   await tab.press("Enter");
-  await tab.untilText("dialog", WEB_UI.paused);
+  await tab.untilText("dialog", "is not replaced until you resume");
   await closeDialog(tab);
-  assertEquals(await focused(), WEB_UI.pauseButton);
+  assertEquals(await focused(), PAUSE_BUTTON);
   await tab.press("Enter");
-  await tabTo(WEB_UI.confirmPauseButton);
+  await tabTo("Pause");
   await tab.press("Enter");
-  await tab.untilText(".summary", WEB_UI.pausedHeadline);
+  await tab.untilText(".summary", "Writable, but failover is paused.");
   await closeDialog(tab);
-  await plan(tab, WEB_UI.resumeButton);
+  await plan(tab, "Resume");
   await confirmPlan(tab);
   await until(async () => !(await cluster.view()).paused || null, { what: "failover is resumed" });
 }
 
 async function changesSettings({ cluster, tab }: Scene): Promise<void> {
   await showView(tab, "settings");
-  await tab.click("main button", WEB_UI.setParameterButton);
+  await tab.click("main button", SET_PARAMETER_BUTTON);
   await tab.type("dialog [name=name]", "work_mem");
   await tab.type("dialog [name=value]", "much");
   await tab.press("Enter");
-  await tab.untilText("dialog", WEB_UI.parameterRefused);
+  await tab.untilText("dialog", /Preflight check failed. PostgreSQL rejected the configuration/);
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
 
   const fields = { name: "shared_buffers", value: "48MB", comment: HOSTILE };
-  assertMatch(await plan(tab, WEB_UI.setParameterButton, fields), WEB_UI.parameterNeedsRestart);
+  assertMatch(await plan(tab, SET_PARAMETER_BUTTON, fields), /shared_buffers = 48MB[^]*after a restart/);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
   await confirmPlan(tab);
   await showView(tab, "");
   await tab.untilText("[data-code=restart]", "shared_buffers");
   await showView(tab, "history");
-  await tab.untilText("main", WEB_UI.parameterAudited);
+  await tab.untilText("main", /shared_buffers = 48MB[^]*Audit log[^]*token_file[^]*POST \/v1\/config/);
   assertStringIncludes(await tab.textOf("main"), HOSTILE);
   assertEquals((await tab.textOf("main")).includes("dry_run"), false);
-  assertStringIncludes(await plan(tab, WEB_UI.rollbackButton), "shared_buffers");
+  assertStringIncludes(await plan(tab, "Roll back to"), "shared_buffers");
   await confirmPlan(tab);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
 }
@@ -154,14 +166,14 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   const name = `node${standby.id}`;
   await tab.click(".node", name);
-  await tab.untilText("main", WEB_UI.standbyDetails);
+  await tab.untilText("main", /Standby, streaming[^]*free[^]*Replication slots/);
   const pid = standby.postmaster();
   for (
     const [label, outcome] of [
-      [WEB_UI.maintenanceButton, WEB_UI.maintenanceStarted(name)],
-      [WEB_UI.endMaintenanceButton, WEB_UI.maintenanceEnded(name)],
-      [WEB_UI.reloadButton, WEB_UI.reloaded(name)],
-      [WEB_UI.restartButton, WEB_UI.restarted(name)],
+      ["Maintenance", maintenanceStartedMessage(name)],
+      ["End maintenance", maintenanceEndedMessage(name)],
+      [RELOAD_BUTTON, reloadedMessage(name)],
+      ["Restart", restartedMessage(name)],
     ] as const
   ) {
     await plan(tab, label);
@@ -170,18 +182,21 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
   await cluster.settled();
   assert(standby.postmaster() !== pid);
   await showView(tab, "");
-  assertStringIncludes(await plan(tab, WEB_UI.addNodeButton), WEB_UI.addNodePlan);
+  assertStringIncludes(await plan(tab, "Add a node"), "With 4 voting nodes, the quorum tolerates 1 failure");
   await closeDialog(tab);
 }
 
 async function backsUp({ cluster, tab }: Scene): Promise<void> {
   await untilRestorable(cluster);
-  await tab.untilText(".summary", WEB_UI.restorable);
+  await tab.untilText(".summary", /Restorable to \d+ s ago/);
   await showView(tab, "backups");
-  await plan(tab, WEB_UI.backupButton, { name: "by-button" });
+  await plan(tab, "Back up", { name: "by-button" });
   await confirmPlan(tab);
   await tab.untilText("table", "by-button");
-  assertMatch(await plan(tab, WEB_UI.restoreButton), WEB_UI.restorePlan);
+  assertMatch(
+    await plan(tab, "Restore"),
+    /restores backup \S+, and replays[^]*pgraft ctl backup restore --time \d{4}-/,
+  );
   await closeDialog(tab);
 }
 
@@ -199,22 +214,22 @@ async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
   await holder.query(`begin; lock orders; select ${text}`);
   const waiting = waiter.query("table orders", LONG_WAIT_MS).then(() => "done", (error) => error.code);
 
-  await tab.untilText("[data-code=locks]", WEB_UI.sessionDatabase(HOSTILE));
+  await tab.untilText("[data-code=locks]", sessionDatabaseMessage(HOSTILE));
   for (const route of ["settings", "history", `node/${primary.id}/postgresql`, "activity"]) {
     await showView(tab, route);
     await tab.untilText("main", HOSTILE);
   }
-  const row = await tab.untilText(".session[aria-level='1']", WEB_UI.blockingSession);
+  const row = await tab.untilText(".session[aria-level='1']", "blocking others");
   assertEquals(row.split(HOSTILE).length - 1, 4, "user, database, application and statement");
-  await tab.untilText(".session[aria-level='2']", WEB_UI.blockedSession);
+  await tab.untilText(".session[aria-level='2']", /blocked by \d+[^]*table orders/);
   await isAccessibleEverywhere(tab);
 
   await showView(tab, "activity");
-  await tab.click(".session[aria-level='2'] button", WEB_UI.cancelButton);
+  await tab.click(".session[aria-level='2'] button", "Cancel");
   await confirmPlan(tab);
   assertEquals(await waiting, "57014");
-  await tab.click(".session[aria-level='1'] button", WEB_UI.terminateButton);
-  await tab.untilText("dialog", WEB_UI.sessionOwner(HOSTILE));
+  await tab.click(".session[aria-level='1'] button", "Terminate");
+  await tab.untilText("dialog", sessionOwnerMessage(HOSTILE));
   await confirmPlan(tab);
   await waiter.query("table orders");
   assertEquals(await tab.run("[document.scripts.length, document.images.length]"), [1, 1]);
@@ -243,9 +258,9 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
   for (const pid of receivers) sendSignal(pid, "SIGSTOP");
   const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
   try {
-    const row = await tab.untilText(".session", WEB_UI.waitingForStandbys);
-    assertMatch(row, WEB_UI.cannotCancel);
-    assertEquals(row.includes(WEB_UI.cancelButtonLabel), false);
+    const row = await tab.untilText(".session", "waiting for standbys");
+    assertMatch(row, /cannot be canceled[^]*Terminate…/);
+    assertEquals(row.includes("Cancel…"), false);
   } finally {
     for (const pid of receivers) sendSignal(pid, "SIGCONT");
     await commit;
@@ -256,8 +271,8 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
 async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const tab = await openPageOf(browser, primary);
-  await tab.untilText("[data-chart=commit_ms]", WEB_UI.commitChart);
-  await plan(tab, WEB_UI.reloadButton);
+  await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
+  await plan(tab, RELOAD_BUTTON);
   await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
     const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
     mostPrimaries = Math.max(mostPrimaries, roles.length);
@@ -266,21 +281,21 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   const next = (await cluster.opened(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
   await tab.untilText("[data-code=node_unreachable]", `pgraft on node${primary.id} is unreachable`);
-  await tab.untilText("dialog", WEB_UI.primaryChanged);
+  await tab.untilText("dialog", "The primary has changed");
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
-  await tab.untilText("[data-code=failover]", WEB_UI.noCommitLost);
+  await tab.untilText("[data-code=failover]", "No acknowledged commit was lost");
   assertEquals(await tab.run("mostPrimaries"), 1);
   assertEquals(await accessibilityFaults(tab), []);
 
   await next.kill();
-  await tab.untilText(".summary", WEB_UI.staleWithoutQuorum);
+  await tab.untilText(".summary", /The cluster state is unknown: 1 of 3 nodes[^]*may be out of date/);
   assertEquals(await accessibilityFaults(tab), []);
   await present(cluster.nodes.find((one) => one !== primary && one !== next), "a third node").kill();
-  await tab.untilText(".summary", WEB_UI.noNodeReachable);
+  await tab.untilText(".summary", /All nodes are unreachable. This data is out of date[^]*\d+ s ago/);
   assertEquals(await accessibilityFaults(tab), []);
   for (const node of cluster.nodes) node.restart();
-  await tab.untilText("h1", WEB_UI.writable);
+  await tab.untilText("h1", /^Writable/);
   assertEquals(scriptComplaints(tab), []);
   assertEquals(requestsElsewhere(cluster, tab), []);
 }
@@ -293,9 +308,9 @@ function requestsElsewhere({ nodes }: PgCluster, { requests }: BrowserTab): stri
 
 async function rehearsesUpgrade({ tab }: Scene): Promise<void> {
   await showView(tab, "upgrade");
-  assertMatch(await plan(tab, WEB_UI.upgradeButton, { to: "/nowhere" }), WEB_UI.upgradePlan);
+  assertMatch(await plan(tab, "Upgrade…", { to: "/nowhere" }), /copy of the schema[^]*--dry-run/);
   await confirmPlan(tab);
-  await tab.untilText(".view", WEB_UI.upgradeFailed);
+  await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
 }
 
 const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [

@@ -57,7 +57,7 @@ Deno.test({
           assertEquals(await tab.run("location.href"), `${home}ui`);
           await tab.run("sessionStorage.clear()");
           await tab.tools.send("Page.reload");
-          await tab.untilText("main", WEB_UI.connectionDetails);
+          await tab.untilText("main", /postgresql:[^,]+,[^,]+,[^,]+connect_timeout[^]*database size: [\d.]+ MB/);
           assertEquals(await accessibilityFaults(tab), []);
           await showView(tab, "activity");
           await tab.untilText("table", "pg_sleep");
@@ -78,10 +78,10 @@ Deno.test({
           await second.goTo(readLink);
           await second.untilText(".source", "read-only");
           await showView(second, "activity");
-          assertEquals((await second.untilText("table", WEB_UI.adminsOnly)).includes("pg_sleep"), false);
+          assertEquals((await second.untilText("table", "the administer permission")).includes("pg_sleep"), false);
           await runCtl(cluster, `token revoke ${/link=([^~]+)/.exec(readLink)?.[1]}`);
           await second.tools.send("Page.reload");
-          await second.untilText("[role=alert]", WEB_UI.linkExpired);
+          await second.untilText("[role=alert]", "expired or was revoked");
           await second.goTo("about:blank");
         });
         await t.step("goes on through a failover, offers to replace the node, and remembers its calls", async () => {
@@ -97,14 +97,14 @@ Deno.test({
           await primary.kill();
           await cluster.opened(epoch);
           await tab.untilText("[data-code=node_unreachable]", "pgraft serve");
-          assertMatch(await planAction(tab, WEB_UI.replaceButton), WEB_UI.replaceNodePlan);
+          assertMatch(await planAction(tab, "Replace"), /replaces node\d under the same name/);
           await closeDialog(tab);
           primary.restart();
           await cluster.settled();
           await showView(tab, "history");
-          await tab.untilText("main", WEB_UI.linkAudited);
-          await tab.click("button", WEB_UI.signOutButton);
-          await tab.untilText("h1", WEB_UI.signIn);
+          await tab.untilText("main", /POST \/v1\/ui\/links\s+name=bob permission=read/);
+          await tab.click("button", "Sign out");
+          await tab.untilText("h1", "Sign in");
           assertEquals([await tab.run("localStorage.length"), await tab.textOf("[role=alert]")], [0, ""]);
         });
         assertEquals([scriptComplaints(tab), seen.filter((one) => /~|pgraft_/.test(one))], [[], []]);

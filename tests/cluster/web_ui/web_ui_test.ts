@@ -26,6 +26,8 @@ import { hasProgram, runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
+const HEALTHY_HEADLINE = /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/;
+
 const PICTURES = join(REPOSITORY_ROOT, "dist", "page");
 const DAY_MS = 86_400_000;
 const LONG_WAIT_MS = 600_000;
@@ -61,8 +63,8 @@ const TROUBLES: readonly Trouble[] = [{
     await standby.query("select pg_wal_replay_pause()");
     mend.defer(async () => void await standby.query("select pg_wal_replay_resume()"));
   },
-  headline: WEB_UI.lagHeadline,
-  card: WEB_UI.lagDetails,
+  headline: /^Writable, but the standby node\d is lagging\.$/,
+  card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl database session list node\d/,
 }, {
   name: "a blocked table",
   async cause({ cluster, tab }, mend): Promise<void> {
@@ -81,8 +83,8 @@ const TROUBLES: readonly Trouble[] = [{
       await Promise.all(waits);
     });
   },
-  headline: WEB_UI.lockHeadline,
-  card: WEB_UI.lockDetails,
+  headline: /^Writable, but statements on node\d are blocked by a lock\.$/,
+  card: /since [^]*2 sessions are waiting[^]*idle in transaction[^]*pgraft ctl database session terminate node\d \d+/,
 }, {
   name: "a slot that holds the log",
   async cause({ cluster }, mend): Promise<void> {
@@ -91,8 +93,8 @@ const TROUBLES: readonly Trouble[] = [{
     await primary.query("create table filler as select generate_series(1, 500000)", LONG_WAIT_MS);
     mend.defer(async () => void await primary.query("select pg_drop_replication_slot('reporting')"));
   },
-  headline: WEB_UI.slotHeadline,
-  card: WEB_UI.slotDetails,
+  headline: /^Writable, but a replication slot on node\d/,
+  card: /Slot reporting is inactive and retains \d\d+ MB[^]*pg_drop_replication_slot/,
 }, {
   name: "a certificate that ends",
   async cause({ authority, certificate }, mend): Promise<void> {
@@ -101,16 +103,16 @@ const TROUBLES: readonly Trouble[] = [{
     await renew("short", 3);
     mend.defer(() => renew("renewed", 90));
   },
-  headline: WEB_UI.certificateHeadline,
-  card: WEB_UI.certificateDetails,
+  headline: /^Writable, but a certificate of node3 expires in 2 days\.$/,
+  card: /expires at \d{4}-[^]*cp NEW_CERTIFICATE/,
 }, {
   name: "archiving that stands still",
   async cause({ target }, mend): Promise<void> {
     await target.setBlocked(true);
     mend.defer(() => target.setBlocked(false));
   },
-  headline: WEB_UI.archivingHeadline,
-  card: WEB_UI.archivingDetails,
+  headline: /^Writable, but WAL archiving is failing\.$/,
+  card: /since [^]*WAL archiving is failing\. .+[^]*pgraft ctl backup list/,
 }, {
   name: "a full disk",
   async cause({ cluster }, mend): Promise<void> {
@@ -118,8 +120,8 @@ const TROUBLES: readonly Trouble[] = [{
     await new Deno.Command("dd", { args: ["if=/dev/zero", `of=${file}`, "bs=1M"] }).output();
     mend.defer(() => Deno.remove(file));
   },
-  headline: WEB_UI.diskFullHeadline,
-  card: WEB_UI.diskFullDetails,
+  headline: /^Writable, but a disk on node3 is full\.$/,
+  card: /has 0 MB of \d+ MB free\. Enlarge the disk[^]*pgraft ctl node reinit node3 --discard/,
 }, {
   name: "no majority",
   async cause({ cluster }, mend): Promise<void> {
@@ -128,15 +130,16 @@ const TROUBLES: readonly Trouble[] = [{
       mend.defer(() => node.restart());
     }
   },
-  headline: WEB_UI.noQuorumHeadline,
-  card: WEB_UI.noQuorumDetails,
+  headline:
+    /^The cluster state is unknown: 1 of 3 nodes are reachable and a quorum requires 2; node\d, node\d are unreachable\.$/,
+  card: /since [^]*Start node\d, node\d[^]*Run on each unreachable node[^]*pgraft serve/,
 }, {
   name: "a failover in the night",
   async cause({ cluster, tab }): Promise<void> {
     const { primary, epoch } = await cluster.settled();
     await primary.kill();
     await cluster.opened(epoch);
-    await tab.untilText(".view", WEB_UI.overviewAfterFailover);
+    await tab.untilText(".view", /[1-9] clients?[^]*lag[^]*is unreachable[^]*there was a failover/);
     await photograph(tab, "failover", "screen");
     await tab.setScreen(PHONE);
     await photograph(tab, "phone");
@@ -144,14 +147,14 @@ const TROUBLES: readonly Trouble[] = [{
     primary.restart();
     await cluster.settled();
   },
-  headline: WEB_UI.healthyHeadline,
-  card: WEB_UI.failoverNotice,
+  headline: HEALTHY_HEADLINE,
+  card: /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*Show details/,
 }];
 
 async function isOnFirstScreen(scene: Scene, { name, cause, headline, card }: Trouble): Promise<void> {
   const { tab, cluster } = scene;
   await cluster.settled();
-  await tab.untilText("h1", WEB_UI.healthyHeadline);
+  await tab.untilText("h1", HEALTHY_HEADLINE);
   await using mend = new AsyncDisposableStack();
   await cause(scene, mend);
   await tab.untilText(".finding:first-child", card);
@@ -168,8 +171,8 @@ async function photographHealthy({ cluster, tab }: Scene): Promise<void> {
     const response = await cluster.node(1).agent.client.fetch("/v1/charts");
     return (await response.json()).samples.length >= WARM_SAMPLES || null;
   }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
-  await tab.untilText("h1", WEB_UI.healthyHeadline);
-  assertMatch(await tab.textOf("[data-chart=writes_per_second]"), WEB_UI.chartPeak);
+  await tab.untilText("h1", HEALTHY_HEADLINE);
+  assertMatch(await tab.textOf("[data-chart=writes_per_second]"), /peak [1-9]/);
   await photograph(tab, "healthy", "screen");
   await planAction(tab, WEB_UI.switchoverButton);
   await photograph(tab, "switchover", "screen");
@@ -182,8 +185,8 @@ async function photographHealthy({ cluster, tab }: Scene): Promise<void> {
 
 async function photographViews({ tab }: Scene): Promise<void> {
   await tab.setScreen({ ...LAPTOP, scheme: "dark" });
-  await tab.click(".finding a", WEB_UI.failoverDetailsButton);
-  await tab.click(".steps button", WEB_UI.barrierStep);
+  await tab.click(".finding a", "Show details");
+  await tab.click(".steps button", "Verify");
   await photograph(tab, "replay", "screen");
   await tab.setScreen(LAPTOP);
   for (const route of ["history", "settings", "backups", "node/1"]) {

@@ -7,9 +7,8 @@ import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
 import { makeInstallation } from "../../kits/postgres/installation.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
-import { CATALOG } from "../../wording/patterns/catalog.ts";
-import { CTL } from "../../wording/patterns/ctl.ts";
-import { SETTINGS } from "../../wording/patterns/settings.ts";
+
+const REQUIRED_BY_PGRAFT = /pgraft requires it/;
 
 const WAIT_MS = 120_000;
 
@@ -64,10 +63,13 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
     await run(docBlock("docs/operate/connect.md#create"));
-    assertMatch(await ctl("config hba add late 'hostssl shop shop all reject' 2>&1"), SETTINGS.shadowedRuleWithHint);
+    assertMatch(
+      await ctl("config hba add late 'hostssl shop shop all reject' 2>&1"),
+      /never applies.*--before clients1/,
+    );
     await ctl("config hba remove late --yes");
     const rules = await run(docBlock("docs/operate/connect.md#rules", { "10.0.0.0/24": "127.0.0.0/8" }));
-    assertNotMatch(rules + await ctl("health doctor || true"), SETTINGS.shadowedRule);
+    assertNotMatch(rules + await ctl("health doctor || true"), /never applies/);
     assertMatch(await run(docBlock("docs/operate/connect.md#query")), /count \n-+\n +0/);
     assertMatch(await ctl("sql query 'select user, pg_is_in_recovery()'"), /boss +f/);
     await ctl("sql query -d shop 'create table notes (body text)'");
@@ -80,7 +82,7 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
     const asked = `curl -s --cacert ${two.directory}/ca.crt -H "Authorization: Bearer $(cat token)"`;
     assertMatch(await run(`${asked} https://${two.api}/v1/local-login`), /"socket": ?null/);
     const remote = `--api ${two.api} --ca-file ${two.directory}/ca.crt --token-file token`;
-    assertMatch(await ctl(`${remote} sql query -U boss 'select 1'`, 1), CTL.loginFailed);
+    assertMatch(await ctl(`${remote} sql query -U boss 'select 1'`, 1), /Could not connect to \S+ as user/);
   });
 
   await t.step("Ctrl-C cancels a statement in psql, and a silent session lives on", async () => {
@@ -100,40 +102,40 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
   });
 
   await t.step("an extension is added only if all members have it, with its preload", async () => {
-    assertMatch(await ctl("database extension add earthdistance", 1), CATALOG.cubeMissing);
-    assertMatch(await ctl("database extension add intarray", 1), CATALOG.intarrayMissing);
-    assertMatch(await ctl("database extension add pg_trmg", 1), CATALOG.extensionSuggestion);
-    assertMatch(await ctl("database extension add pg_trgm -d ap", 1), CATALOG.appSuggestion);
+    assertMatch(await ctl("database extension add earthdistance", 1), /cube .* missing on node ?\d/i);
+    assertMatch(await ctl("database extension add intarray", 1), /intarray .* missing on node ?\d/i);
+    assertMatch(await ctl("database extension add pg_trmg", 1), /did you mean pg_trgm/);
+    assertMatch(await ctl("database extension add pg_trgm -d ap", 1), /did you mean app/);
     await run(docBlock("docs/operate/configuration.md#add"));
     assertMatch(await run(docBlock("docs/operate/configuration.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
     await ctl("config set shared_preload_libraries=auto_explain");
-    assertMatch(await ctl("database extension add pg_prewarm --preload", 2), CATALOG.preloadListChanged);
-    assertMatch(await run(docBlock("docs/operate/configuration.md#preload")), CATALOG.prewarmReady);
+    assertMatch(await ctl("database extension add pg_prewarm --preload", 2), /will be set to auto_explain,pg_prewarm/);
+    assertMatch(await run(docBlock("docs/operate/configuration.md#preload")), /pg_prewarm is ready/);
     for (const id of [1, 2, 3]) {
       assertMatch(await ctl(`sql query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
     }
-    assertMatch(await ctl("database extension add pg_prewarm --preload -d shop"), CATALOG.extensionReady);
+    assertMatch(await ctl("database extension add pg_prewarm --preload -d shop"), /is ready/);
     await run(docBlock("docs/operate/configuration.md#update"));
     await ctl(
       "sql query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
     );
-    assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), CATALOG.extensionInUse);
+    assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), /used by: index public.fuzzy\. /);
     await ctl("sql query -d app 'drop table t'");
     await run(docBlock("docs/operate/configuration.md#drop"));
-    assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), CATALOG.extensionNotInstalled);
+    assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), /Could not find installed extension/);
   });
 
   await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
     assertMatch(await run(AS_SHOP + docBlock("docs/operate/connect.md#read")), /\n [tf]\n/);
-    if (!(await ctl("leader")).includes(CTL.primaryIsNode1)) await ctl("switchover 1 --yes");
+    if (!(await ctl("leader")).includes("Primary: node1")) await ctl("switchover 1 --yes");
     firstNode.signal("SIGSTOP");
-    await eventually("pgraft ctl leader", CTL.primaryIsAnotherNode);
+    await eventually("pgraft ctl leader", /Primary: node[23]/);
     assertMatch(await run(docBlock("docs/operate/connect.md#psql")), /shop[^]*shop/);
     firstNode.signal("SIGKILL");
     await firstNode.ended;
     await run(`pgraft stop --postgres --config ${one.config}`);
     await eventually("pgraft ctl sql query 'select pg_is_in_recovery()'", /\nf/);
-    assertMatch(await ctl("database extension add pg_trgm", 1), CATALOG.availabilityUnknown);
+    assertMatch(await ctl("database extension add pg_trgm", 1), /Could not check the extension files on every node/);
     assertMatch(await run(docBlock("docs/operate/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
     assertMatch(await run(docBlock("docs/operate/connect.md#psql")), /shop[^]*shop/);
     await run(docBlock("docs/operate/connect.md#env"));
@@ -160,20 +162,20 @@ Deno.test("the connection and extension examples on a cluster made by init:", as
       psql "$(pgraft ctl dsn -U shop -d $db)" -c 'select pg_sleep(1000)' > /dev/null 2>&1 & done`);
     await eventually(SLEEPERS, /count +2/);
     const refusals = [
-      ["database user drop shpo", CATALOG.shopSuggestion],
-      ["database user drop shop", CATALOG.userOwnsObjects],
-      ["database user drop boss", CATALOG.requiredByPgraft],
-      ["database drop postgres", CATALOG.requiredByPgraft],
-      ["database drop shop", CATALOG.databaseHasSessions],
+      ["database user drop shpo", /did you mean shop/],
+      ["database user drop shop", /owns or has privileges on: database shop\. .*reassign owned/],
+      ["database user drop boss", REQUIRED_BY_PGRAFT],
+      ["database drop postgres", REQUIRED_BY_PGRAFT],
+      ["database drop shop", /open sessions: 1 for user shop in database shop.*--terminate-sessions/],
     ] as const;
     for (const [line, said] of refusals) assertMatch(await ctl(`${line} --yes`, 1), said);
     assertMatch(
       await ctl("database drop shop --terminate-sessions", 2),
-      CATALOG.dropDatabasePlan,
+      /use --yes[^]*kB, owned by shop[^]*sessions .* will be terminated/,
     );
     await ctl("database drop shop --terminate-sessions --yes");
     await ctl("database create shop");
-    assertMatch(await run(docBlock("docs/operate/connect.md#drop")), CATALOG.dropUserPlan);
+    assertMatch(await run(docBlock("docs/operate/connect.md#drop")), /nothing was changed[^]*Dropped user shop/);
     await eventually(SLEEPERS, /count +0/);
     assert(!(await run("pgraft ctl database user list; pgraft ctl database list")).includes("shop"));
   });

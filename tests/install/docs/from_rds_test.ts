@@ -11,7 +11,8 @@ import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 import { rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
+
+const SUBSCRIPTION_CONFIRMS_EARLY = /subscription "careless" confirms rows/;
 
 const SHOP = { database: "shop" };
 const SCHEMA = `
@@ -94,7 +95,7 @@ async function namesAConflict({ cluster, port, run }: Move): Promise<void> {
     "health names the subscription",
     async () => await countWarningNodes(cluster) === cluster.nodes.length,
   );
-  assertMatch(await run(docBlock("docs/start/migrate.md#progress"), 1), HEALTH.subscriptionFails);
+  assertMatch(await run(docBlock("docs/start/migrate.md#progress"), 1), /the subscription move_in is failing/);
   await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
   await untilHolds("the subscription is well again", async () => await countWarningNodes(cluster) === 0);
 }
@@ -115,9 +116,9 @@ async function subscribeLosers({ cluster, port, run }: Move): Promise<void> {
   await untilLosersHave(primary, 1);
   await untilHolds("the primary's report of the subscription has reached every node", async () => {
     const views = await readViews(cluster);
-    return views.every(({ findings }) => findings.some(({ text }) => HEALTH.subscriptionConfirmsEarly.test(text)));
+    return views.every(({ findings }) => findings.some(({ text }) => SUBSCRIPTION_CONFIRMS_EARLY.test(text)));
   });
-  assertMatch(await run("sudo pgraft ctl health", 1), HEALTH.subscriptionConfirmsEarly);
+  assertMatch(await run("sudo pgraft ctl health", 1), SUBSCRIPTION_CONFIRMS_EARLY);
 }
 
 /** Returns a position in the source's WAL after the commit. */
@@ -212,7 +213,7 @@ Deno.test("docs/start/migrate.md moves every row of a database in use, through a
       }),
     );
     const progress = docBlock("docs/start/migrate.md#progress");
-    await untilHolds("the tables are copied", async () => HEALTH.healthyAfterLag.test(await run(progress)));
+    await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await run(progress)));
     await run(docBlock("docs/start/migrate.md#analyze"));
 
     await namesAConflict(move);

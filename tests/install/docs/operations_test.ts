@@ -9,10 +9,6 @@ import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from ".
 import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
-import { FAILOVER } from "../../wording/patterns/failover.ts";
-import { HEALTH } from "../../wording/patterns/health.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
-import { RECOVER } from "../../wording/patterns/recover.ts";
 
 type Machines = readonly [DocMachine, ...DocMachine[]];
 
@@ -106,11 +102,11 @@ Deno.test(
       await step(t, "mistakes change nothing", async () => {
         await makePrimary(two, "node2");
         await untilWhole([one, two, three, four]);
-        assertMatch(await refusal(five, "node2"), FAILOVER.node2IsPrimary);
-        assertMatch(await refusal(five, "node3"), MEMBERS.node3Running);
-        assertMatch(await refusal(five, "nod3"), MEMBERS.nameSuggestion);
-        assertMatch(await refusal(three, "node2"), MEMBERS.belongsToNode3);
-        assertMatch(await refusal(three, "node3"), MEMBERS.stillListening);
+        assertMatch(await refusal(five, "node2"), /node ?2 is the primary/i);
+        assertMatch(await refusal(five, "node3"), /node ?3 is running/i);
+        assertMatch(await refusal(five, "nod3"), /did you mean node3/);
+        assertMatch(await refusal(three, "node2"), /belongs to node3/);
+        assertMatch(await refusal(three, "node3"), /node3 is still listening/);
         assertEquals(await five.run("ls /etc/pgraft"), "");
       });
 
@@ -118,7 +114,7 @@ Deno.test(
         await one.run("pgraft ctl node tags node2 failover_priority=7");
         await two[Symbol.asyncDispose]();
         await untilMissed(one, 2);
-        assertMatch(await refusal(five, "node2 --postgresql-managed false"), MEMBERS.isDatabaseNode);
+        assertMatch(await refusal(five, "node2 --postgresql-managed false"), /is a database node/);
         // This machine starts only after another has taken the place.
         await late.run(`pgraft init --join ${token} --replace node2`);
         await one.run(
@@ -141,7 +137,7 @@ Deno.test(
         await untilWhole([one, five, three, four]);
         await one.run(docBlock("docs/operate/maintenance.md#remove"));
         await four.retry("test -e /var/lib/pgraft/removed.json");
-        assertMatch(await four.run("pgraft ctl status || true"), MEMBERS.removedWithoutRecoverHint);
+        assertMatch(await four.run("pgraft ctl status || true"), /^This node was removed(?![^]*pgraft recover)/);
         await four.run(`${docBlock("docs/operate/maintenance.md#wipe")}test ! -e /var/lib/pgraft/pg/PG_VERSION`);
         await commitRow([one, five, three], 4);
         await replace(one, four, "node4");
@@ -151,7 +147,7 @@ Deno.test(
       await step(t, "the first node loses its disk, and is replaced on its own machine", async () => {
         await one.run("systemctl stop pgraft; rm -r /var/lib/pgraft");
         await untilMissed(three, 1);
-        assertMatch(await replace(three, one, "node1"), RECOVER.configurationKept);
+        assertMatch(await replace(three, one, "node1"), /previous configuration was moved/);
         await commitRow([one, five, three, four], 6);
         await one.run("test -s /etc/pgraft/first_user.password");
       });
@@ -188,7 +184,7 @@ Deno.test(
         await two.run(docBlock("docs/start/quick-start.md#stop"));
         assertEquals(await three.retry("touch go; grep -q ended session; cat session"), "1\nlived\nended");
         await two.run(START);
-        assertMatch(await one.run(docBlock("docs/operate/maintenance.md#healthy")), HEALTH.healthyLine);
+        assertMatch(await one.run(docBlock("docs/operate/maintenance.md#healthy")), /^Healthy/m);
         await three.run(docBlock("docs/start/quick-start.md#restart"));
         await commitRow(machines, 2);
       });
@@ -253,14 +249,14 @@ Deno.test(
           `echo node2,node3 | script -qec '${docBlock("docs/runbooks/lost-quorum.md#recover")}' /dev/null`,
         );
         await one.retry(`${PSQL} -c 'insert into t values (3)'`);
-        assertMatch(await one.run(docBlock("docs/runbooks/troubleshooting.md#logs")), RECOVER.forced);
+        assertMatch(await one.run(docBlock("docs/runbooks/troubleshooting.md#logs")), /forced/);
         await one.run(docBlock("docs/runbooks/troubleshooting.md#debug"));
       });
 
       await step(t, "the lost nodes come back on their machines, and keep their old data aside", async () => {
         for (const [lost, name] of [[two, "node2"], [three, "node3"]] as const) {
           await lost.run("ip link set eth0 up");
-          assertMatch(await replace(one, lost, name), RECOVER.databaseKept);
+          assertMatch(await replace(one, lost, name), /previous data directory was moved/);
         }
         await commitRow(machines, 4);
       });

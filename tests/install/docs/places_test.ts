@@ -10,9 +10,6 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
-import { INIT } from "../../wording/patterns/init.ts";
-import { MEMBERS } from "../../wording/patterns/members.ts";
-import { RECOVER } from "../../wording/patterns/recover.ts";
 
 const ignore = !canMakeNetworks();
 const METRICS = "curl -sS --unix-socket /var/lib/pgraft/api.sock localhost/metrics";
@@ -106,9 +103,9 @@ Deno.test(
         const printed = await one.run(
           docBlock("docs/start/quick-start.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }),
         );
-        assertMatch(printed, INIT.zoneHint);
+        assertMatch(printed, /Add --node-zone NAME to each/);
         const [second = "", third = ""] = joinTokensIn(printed);
-        assertMatch(await refusal(two, second), INIT.zoneRequired);
+        assertMatch(await refusal(two, second), /uses zones \(a\).*--node-zone/);
         await Promise.all([join(two, second, "--node-zone b"), join(three, third, "--node-zone c")]);
         await untilStreaming(one, 2);
         await one.run(docBlock("docs/operate/zones-and-regions.md#survive"));
@@ -124,7 +121,7 @@ Deno.test(
       });
 
       await step(t, "a new machine inherits the zone at the first try", async () => {
-        assertMatch(await replace(two, four, "node1"), INIT.node1InZone);
+        assertMatch(await replace(two, four, "node1"), /for node1 .*, in zone a\./);
         await untilStreaming(two, 2);
         assertMatch(
           await two.retry("pgraft ctl status | grep -B99 -A99 'loss of any one zone'"),
@@ -136,7 +133,7 @@ Deno.test(
         await two.retry("pgraft ctl config set survive=node --yes");
         await two.retry("pgraft ctl node remove node1 --yes");
         await four[Symbol.asyncDispose]();
-        assertMatch(await replace(two, five, "node1"), INIT.inZone);
+        assertMatch(await replace(two, five, "node1"), /, in zone a\./);
         await untilStreaming(two, 2);
       });
     }),
@@ -154,7 +151,7 @@ Deno.test(
         const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/quick-start.md#first")));
         await join(two, second, "--node-site west");
         await untilStreaming(one, 1);
-        assertMatch(await refusal(three, third), INIT.siteRequired);
+        assertMatch(await refusal(three, third), /uses sites \(main, west\).*--node-site/);
         await join(three, third, "--node-site west");
         await untilStreaming(one, 2);
         await untilMetric(one, 'site_lag_seconds\\{site="west"\\} [0-9]+');
@@ -163,8 +160,8 @@ Deno.test(
       await step(t, "a new machine inherits the site", async () => {
         await three[Symbol.asyncDispose]();
         await one.retry("pgraft ctl status | grep 'pgraft on node3 is unreachable'");
-        assertMatch(await refusal(four, await newToken(one), "--replace node3 --node-site main"), INIT.siteMismatch);
-        assertMatch(await replace(one, four, "node3"), INIT.inSite);
+        assertMatch(await refusal(four, await newToken(one), "--replace node3 --node-site main"), /is in site west/);
+        assertMatch(await replace(one, four, "node3"), /, in site west\./);
         await untilStreaming(one, 2);
       });
 
@@ -182,7 +179,10 @@ Deno.test(
         const recover = (machine: DocMachine): Promise<string> =>
           machine.run(`${docBlock("docs/runbooks/lost-quorum.md#recover-site").trim()} --lost node1 || true`);
         const output = await recover(two);
-        assertMatch(output.includes(RECOVER.runOnNode3) ? await recover(four) : output, RECOVER.promotesSite);
+        assertMatch(
+          output.includes("Run the command on node3") ? await recover(four) : output,
+          /will promote site west/,
+        );
       });
 
       await step(t, "a new machine brings a member of the lost site back there", async () => {
@@ -230,7 +230,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
       await four.run("systemctl start pgraft");
       assertMatch(
         await one.retry(`${addNode} > said 2>&1 || true; cat said; ! grep -q 'Could not connect to node' said`),
-        MEMBERS.zoneRequired,
+        /requires a zone/,
       );
       await restartWith(four, "s/^site = main/site = west/");
       await one.retry(addNode);

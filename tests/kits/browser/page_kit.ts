@@ -23,7 +23,7 @@ export async function showView(tab: BrowserTab, route: string): Promise<void> {
     addEventListener("hashchange", () => setTimeout(shown), { once: true });
     location.hash = "#/${route}";
   })`);
-  await tab.untilText(".view", WEB_UI.loaded);
+  await tab.untilText(".view", /^(?![^]*Loading…)/);
 }
 
 /** Opens an action's dialog, fills it in, and returns what it says would happen. */
@@ -38,9 +38,9 @@ export async function planAction(
   }
   // A dry run is refused while the cluster is still busy with the step before.
   await until(async () => {
-    const text = await tab.untilText("dialog .plan", WEB_UI.dialogReady);
-    if (text.includes(WEB_UI.planHeading)) return true;
-    await tab.click("dialog button", WEB_UI.checkButton);
+    const text = await tab.untilText("dialog .plan", /Expected effects|Preflight check failed|Select Preview/);
+    if (text.includes("Expected effects")) return true;
+    await tab.click("dialog button", "Preview");
     throw new Error(text);
   }, { what: `${label} is planned`, longestPauseMs: 500 });
   return await tab.textOf("dialog");

@@ -1,7 +1,6 @@
 import { type Clock, systemClock } from "../../../base/mod.ts";
 import { type Io, main } from "../../../cli/mod.ts";
 import { jsonSchemaOf } from "../../../server/platform/http/openapi.ts";
-import { COMMAND_LINE } from "../../wording/patterns/command_line.ts";
 import { freePort } from "../base/ports.ts";
 import { routeOfRequest, withRequiredFields } from "../server/api/sample_kit.ts";
 
@@ -86,7 +85,7 @@ export function maskVolatile(output: string): string {
   return output
     .replaceAll(/127\.0\.0\.1:\d+/g, "127.0.0.1:PORT")
     .replaceAll(/(ctl raft change) [\w-]+/g, "$1 ID")
-    .replace(COMMAND_LINE.elapsedTimeLine, "");
+    .replace(/pgraft: Waited .*\n/, "");
 }
 
 /** A request that the fake node received. */

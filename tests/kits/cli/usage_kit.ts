@@ -1,7 +1,6 @@
 import { messageOf } from "../../../base/mod.ts";
 import { buildCommandTree } from "../../../cli/commands.ts";
 import { CommandScan } from "../../../cli/framework/scan.ts";
-import { COMMAND_LINE } from "../../wording/patterns/command_line.ts";
 
 /**
  * Checks that a command and its flags exist. Arguments and values may be placeholders, or missing.
@@ -15,7 +14,7 @@ export function findUnknownUsage(words: readonly string[]): string | null {
     if (scanned.read(words) !== "complete") return null;
   } catch (error) {
     const message = messageOf(error);
-    return COMMAND_LINE.missingValue.test(message) ? null : message;
+    return /requires a value/.test(message) ? null : message;
   }
   const names = scanned.node.definition.settingFlags?.names;
   if (!names) return null;

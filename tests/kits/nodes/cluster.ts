@@ -4,7 +4,6 @@ import { basename, dirname, join, resolve } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { LabNode } from "../../../cli/lab/node.ts";
-import { INIT } from "../../wording/patterns/init.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { tryTool } from "../programs.ts";
 import { NodeClient } from "./client.ts";
@@ -14,6 +13,8 @@ import { type ManagedProcess, startProcess } from "./process.ts";
 import { IS_IN_LANE, RUN_PGRAFT } from "./program.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
 import { giveToNodes, userVariable } from "./user.ts";
+
+const configuredMessage = (nodeId: number): string => `(ID ${nodeId}) of`;
 
 const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 3000;
@@ -297,7 +298,7 @@ async function initNodes(nodes: ClusterNode[], root: string, options: ClusterOpt
 
 async function initJoiningNode(root: string, options: ClusterOptions, id: number, token: string): Promise<ClusterNode> {
   const place = placeOf(root, options, id);
-  assertStringIncludes(await runInit(root, options, place, ["--join", token]), INIT.configured(id));
+  assertStringIncludes(await runInit(root, options, place, ["--join", token]), configuredMessage(id));
   return await serveInitialized(root, options, place);
 }
 

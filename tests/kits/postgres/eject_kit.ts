@@ -23,7 +23,7 @@ export function startCommandIn(text: string): string {
 export async function ejectAndStart(run: LocalCommand): Promise<string> {
   const { code, text } = await run("eject --yes");
   assertEquals(code, 0, text);
-  assertMatch(text, EJECT.splitBrainWarning);
+  assertMatch(text, /Eject only one node, and keep all other nodes shut down permanently/);
   await runScript(startCommandIn(text));
   return text;
 }
@@ -46,7 +46,7 @@ export async function ejectCrashedPrimary(cluster: PgCluster): Promise<void> {
   const run = await localCommandOf(primary.agent);
   await primary.query("truncate ledger; insert into ledger values (1, 1)");
   await primary.kill();
-  await assertRefused(run, "eject --yes", EJECT.agentResponds);
+  await assertRefused(run, "eject --yes", /still reachable: pgraft on node\d/);
   await Promise.all(cluster.cluster.nodes.map((node) => node.kill()));
   await Promise.all(cluster.nodes.map((node) => node.kill()));
   await ejectAndStart(run);

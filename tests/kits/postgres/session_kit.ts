@@ -6,7 +6,6 @@ import { findProgram, runTool } from "../programs.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import { post } from "./scenario_kit.ts";
 import { TEST_PASSWORD } from "./wire.ts";
-import { SESSION_MOVE } from "../../wording/patterns/session_move.ts";
 
 /** A statement with a name is prepared once for each connection. */
 export type PgQuery = string | {
@@ -39,7 +38,7 @@ export const NODE_POSTGRES: {
 } = untypedPg;
 
 /** How an open transaction ends in a switchover: by the router, or by PostgreSQL if that hears of it sooner. */
-export const OPEN_TRANSACTION_END = SESSION_MOVE.openTransactionOrTerminated;
+export const OPEN_TRANSACTION_END = /does not finish its transaction|due to administrator command/;
 
 /** A session of node-postgres that notes the error with which it ends. */
 export interface TestSession extends AsyncDisposable {

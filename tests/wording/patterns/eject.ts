@@ -1,28 +1,4 @@
 /** Output of `pgraft eject`. */
 export const EJECT = {
-  agentResponds: /still reachable: pgraft on node\d/,
-  agentRunning: /pgraft is still running on node1/,
   alreadyEjected: /was ejected/,
-  archivingDisabled: /Archiving was disabled/,
-  bothAgents: (firstId: number, secondId: number): string => `pgraft on node${firstId} at .*pgraft on node${secondId}`,
-  cloneLeftover: /A clone .* or remove .*pgraft-new/,
-  cloneUnfinished: /A clone into .* did not finish/,
-  dryRun: /cleanly stopped primary[^]*Eject only one node[^]*nothing was changed/,
-  inconsistent: /cloned or rewound, and is not consistent/,
-  interrupted: /did not finish: run pgraft eject again/,
-  lastPrimaryRecovered: /last known primary[^]*Recovery completed on timeline/,
-  mayLackCommits: (primaryId: number): RegExp =>
-    new RegExp(`may be missing the latest commits acknowledged by the primary node${primaryId}`),
-  mentioned: /ejected/,
-  possiblyInUse: /was ejected, and may be in use/,
-  postgresResponds: (nodeId: number): RegExp => new RegExp(`still reachable: PostgreSQL on node${nodeId} at`),
-  postgresRunning: /still in use by process/,
-  raftLogUnusable: /Could not read the Raft log of node1[^]*Verify manually[^]*Recovery completed/,
-  retry: /run pgraft eject again/,
-  rewindUnfinished: /A rewind .* did not finish/,
-  splitBrainWarning: /Eject only one node, and keep all other nodes shut down permanently/,
-  staleEpoch: /The WAL position of this node is LSN/,
-  upgradeUnfinished: /upgrade .* did not finish/,
-  walMissing: /WAL .* before the consistent recovery point/,
-  warning: /Warning/,
 };

@@ -1,28 +1,4 @@
 /** Messages about failovers and switchovers. */
 export const FAILOVER = {
-  dataLossRisk: /could be lost/,
-  discardWarning: /code=commits_possibly_lost/,
   isPrimary: /is the primary/,
-  lagTooHigh: /exceeds maximum_lag_on_failover/,
-  leaderEvent: (nodeId: number): string => `node${nodeId} is the Raft leader`,
-  leaderEventWithTerm: (nodeId: number): string => `leader node${nodeId} is the Raft leader in term`,
-  needsFencing: /must be powered off/,
-  node2IsPrimary: /node ?2 is the primary/i,
-  otherPrimary: /is the primary, not node/,
-  pausedEvent: "paused Automatic failover is paused",
-  possiblyLost: /Possibly lost/,
-  possiblyLostInHistory: /Possibly lost \(primary change at/,
-  possiblyOnlyCopy: /may exist only here.*pgraft ctl node reinit/,
-  powerOffHint: /Power\s+it\s+off[^]*synchronous_commit/,
-  primaryChanged: /is the primary now/,
-  resumedEvent: "paused Automatic failover has resumed",
-  startNode: (nodeId: number): string => `Start node${nodeId}`,
-  targetInMaintenance: /is in maintenance/,
-  targetUnavailable: /is not responding|is not streaming/,
-  unacknowledgedDiscarded: /Unacknowledged WAL discarded/,
-  unknownSite: /Site east does not exist/,
-  walLost: (nodeId: number): RegExp =>
-    new RegExp(`Corruption \\(primary change at \\S+\\): The disk of node${nodeId} has lost WAL`),
-  walPosition: (nodeId: number): string => `node${nodeId} has WAL up to`,
-  wouldLoseAllCommits: /would discard all commits/,
 };

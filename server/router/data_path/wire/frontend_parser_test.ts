@@ -1,6 +1,5 @@
 import { assertEquals } from "@std/assert";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
-import { SESSION_MOVE } from "../../../../tests/wording/patterns/session_move.ts";
 import { BackendParser } from "./backend_parser.ts";
 import { FrontendParser } from "./frontend_parser.ts";
 
@@ -136,7 +135,7 @@ for (
     ["do $$ begin execute format('set \"local\".%s = 1', k); end $$", "computed"],
     ["select set_config('ctx.' || k, f(v, true), false)", "ctx., computed"],
     ["select 'a\\'', set_config(n, v, false) --'", "computed"],
-    [`set a.${"b".repeat(300)} = 1`, SESSION_MOVE.tooManySettings],
+    [`set a.${"b".repeat(300)} = 1`, "too many settings"],
     ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
     ["do $$ begin execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v); end $$", "computed"],
     ["do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$", "computed"],
@@ -196,7 +195,7 @@ Deno.test("a word or a form is noted wherever a long statement is cut", () => {
 
 Deno.test("a flood of tiny statements is not searched to its end, and that is noted", () => {
   const flood = Array.from({ length: 8000 }, () => ["Q", "set\0"] as const);
-  assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), SESSION_MOVE.tooManyStatements);
+  assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");
 });
 
 Deno.test("an unnamed FETCH is remembered, because the server may have skipped the Parse after it", () => {
