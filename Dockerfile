@@ -12,7 +12,7 @@ FROM deno AS program
 WORKDIR /src
 # The libraries and the bundler are fetched first, so that a change of the source does not fetch them again.
 COPY deno.json deno.lock ./
-COPY std_stand_ins std_stand_ins
+COPY deploy/std_stand_ins deploy/std_stand_ins
 RUN deno install && touch /tmp/empty.js && deno bundle /tmp/empty.js
 # "bundle" runs on the official Deno, and is what the tests run. "binary" is the same bundle, compiled.
 ARG PROGRAM=bundle

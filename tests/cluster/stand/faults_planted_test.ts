@@ -6,7 +6,7 @@ import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { patchedFiles, STAND_BUGS } from "../../sim/mutations/mod.ts";
 import { tryFaultScript } from "./stand_process.ts";
 
-const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "std_stand_ins"];
+const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "deploy/std_stand_ins"];
 /** Whether a bug shows may depend on timing. */
 const MAX_RUNS = 5;
 

@@ -19,7 +19,7 @@ const levelCanBeRaisedMessage = (level: number): RegExp => new RegExp(`level ${l
 const levelTooNewMessage = (level: number, version: string): RegExp =>
   new RegExp(`at feature level ${level}, which requires pgraft ${version} or later`);
 
-const SOURCES = ["base", "cli", "pg", "raft", "server", "std_stand_ins", "main.ts", "deno.json", "deno.lock"];
+const SOURCES = ["base", "cli", "pg", "raft", "server", "deploy/std_stand_ins", "main.ts", "deno.json", "deno.lock"];
 const WAIT = { timeoutMs: 120_000 };
 
 type Build = "old" | "new";

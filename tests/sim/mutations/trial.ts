@@ -11,7 +11,7 @@ const NEEDED = [
   "tests/kits/base",
   "tests/kits/pg",
   "tests/sim",
-  "std_stand_ins",
+  "deploy/std_stand_ins",
   "deno.json",
   "deno.lock",
 ];

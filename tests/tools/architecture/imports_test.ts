@@ -6,7 +6,7 @@ import { isProduct, visitImports } from "./lint.ts";
 
 type Graph = ReadonlyMap<string, readonly string[]>;
 
-const SOURCES = ["main.ts", "{base,cli,deploy,docs,pg,raft,server,std_stand_ins,tests}/**/*.{js,ts}"];
+const SOURCES = ["main.ts", "{base,cli,deploy,docs,pg,raft,server,tests}/**/*.{js,ts}"];
 
 function read(path: string): string {
   return Deno.readTextFileSync(join(REPOSITORY_ROOT, path));

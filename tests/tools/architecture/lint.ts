@@ -27,7 +27,6 @@ const ARROWS: Readonly<Record<string, readonly string[]>> = {
   raft: ["base"],
   pg: ["base"],
   base: [],
-  std_stand_ins: [],
   deploy: ["cli", "server", "pg", "base"],
   docs: ["server", "raft", "pg", "base"],
   tests: ["main.ts", "cli", "server", "raft", "pg", "base", "deploy", "docs"],

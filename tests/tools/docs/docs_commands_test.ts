@@ -16,7 +16,7 @@ const TESTS = testSources().join("\n");
 
 /** The code of all tests and of the helpers that they import, without comments. A helper that none imports runs nothing. */
 function testSources(): string[] {
-  const paths = new Set(find("{base,cli,deploy,pg,raft,server,std_stand_ins,tests}/**/*_{test,long}.ts"));
+  const paths = new Set(find("{base,cli,deploy,pg,raft,server,tests}/**/*_{test,long}.ts"));
   const sources: string[] = [];
   for (const path of paths) {
     const text = read(path).replace(/^ *(?:\/\/|\/?\*).*/gm, "");

@@ -5,7 +5,7 @@ import { packagedDocuments } from "../../../deploy/packaging/content.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const SKIPPED = /^(?:\..*|node_modules|dist|coverage)$/;
-const SOURCE_CODE = /^(?:\.github|base|cli|pg|raft|server|std_stand_ins|tests)\//;
+const SOURCE_CODE = /^(?:\.github|base|cli|pg|raft|server|deploy\/std_stand_ins|tests)\//;
 const CODE_BLOCK = /^ *```[^]*?^ *```/gm;
 /** The target of an inline link or of a link definition. */
 const TARGET = /(?<=\]\(|^\[[^\]\n]+\]: )[^\s)]+/gm;
