@@ -7,6 +7,7 @@
 import type { SyncRule } from "./epoch.ts";
 import type { MemberId } from "./identifiers.ts";
 import { type DatabaseNode, DEFAULT_SITE, type Locality } from "./members.ts";
+import { representsSite } from "./permissions.ts";
 import { countedMembers, newestRule, requiredStandbyCount } from "./rules.ts";
 import { type ClusterState, newestConfig, newestGrant, patchMember } from "./state.ts";
 
@@ -35,7 +36,7 @@ export function withActiveSite(state: ClusterState, site: string | null): Cluste
   let next = state;
   for (const member of state.members.values()) {
     const wasRemote = member.isRemote === true;
-    const isRemote = siteOf(member) !== site && !member.isReplica;
+    const isRemote = siteOf(member) !== site && representsSite(member);
     if (isRemote && !wasRemote) {
       next = patchMember(next, member.id, { ...member, isRemote });
     } else if (!isRemote && wasRemote) {

@@ -39,7 +39,7 @@ export interface Locality {
   readonly zone?: string | undefined;
   /** Absent for the default site. */
   readonly site?: string | undefined;
-  /** A read replica never votes, confirms commits or becomes the primary, whichever site is active (R52). */
+  /** Set for a read replica (R52). `permissions.ts` says what follows from that. */
   readonly isReplica?: true | undefined;
 }
 
@@ -82,11 +82,6 @@ export interface DatabaseNode extends Locality {
   readonly stopped?: true;
   /** The latest task that an operator requested; null for none. */
   readonly task: MemberTask | null;
-}
-
-/** Whether the cluster's availability may depend on a member: it is in the primary's site, and is no read replica. */
-export function isCoreMember({ isRemote, isReplica }: Pick<DatabaseNode, "isRemote" | "isReplica">): boolean {
-  return !isRemote && !isReplica;
 }
 
 /** A task that an operator requests on one member. The member's agent runs it when idle. */

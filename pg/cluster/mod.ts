@@ -24,6 +24,7 @@ export * from "./identifiers.ts";
 export * from "./lineage.ts";
 export * from "./members.ts";
 export * from "./names.ts";
+export * from "./permissions.ts";
 export * from "./rules.ts";
 export * from "./slots.ts";
 export * from "./state.ts";

@@ -13,7 +13,8 @@
  */
 import type { Grant, ProposedRule, SealedAt, SyncRule } from "./epoch.ts";
 import { type DataDirId, hasDataDir, isSameDataDir, type MemberId } from "./identifiers.ts";
-import { type DatabaseNode, isCoreMember } from "./members.ts";
+import type { DatabaseNode } from "./members.ts";
+import { mayConfirmCommits, mayVote } from "./permissions.ts";
 import type { ClusterState } from "./state.ts";
 
 /**
@@ -107,18 +108,15 @@ export function mustReconnect({ rules }: ClusterState, rule: SyncRule, dataDir: 
   return grows || hasLeft;
 }
 
-/** Whether a member is included in n. A cascading standby is not: it confirms nothing to the primary (R6). */
-export function countsForQuorum(
-  member: Pick<DatabaseNode, "counted" | "tags" | "leaving" | "isRemote" | "isReplica">,
-): boolean {
-  const { counted, tags, leaving } = member;
-  return counted && !tags.nosync && tags.cascadeFrom === null && !leaving && isCoreMember(member);
+/** Whether a member is included in n (R6). */
+export function countsForQuorum(member: DatabaseNode): boolean {
+  return member.counted && mayConfirmCommits(member);
 }
 
 /** Whether a member is a read replica that no sync rule names any more, so that no commit depends on it (R52). */
 export function isReleasedReplica(state: ClusterState, id: MemberId): boolean {
   const isNamed = state.rules.some(({ primary, standbys }) => [primary, ...standbys].some((named) => named.id === id));
-  return state.members.get(id)?.isReplica === true && !isNamed;
+  return !mayVote(state.members.get(id)) && !isNamed;
 }
 
 /** The members from whose number k is computed. */

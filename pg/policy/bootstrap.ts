@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type ClusterState, DEFAULT_SITE, type MemberId, siteOf } from "../cluster/mod.ts";
+import { type ClusterState, DEFAULT_SITE, mayVote, type MemberId, siteOf } from "../cluster/mod.ts";
 import { currentReport, type Decision, isAgentUnreachable, type PolicyInput, wait } from "./decision.ts";
 
 /** How long the leader waits for all members to report before it appoints a bootstrap node. */
@@ -81,9 +81,7 @@ function isAdopting({ settings, observations }: PolicyInput): boolean {
 
 /** The possible bootstrap nodes: registered, alive, and with no foreign database in the way. */
 function bootstrapCandidates({ members }: ClusterState, { observations, raftMembers }: PolicyInput): MemberId[] {
-  const ids = [...members.values()].filter(({ isReplica }) => !isReplica || raftMembers.length === 1).map(({ id }) =>
-    id
-  );
+  const ids = [...members.values()].filter((member) => mayVote(member) || raftMembers.length === 1).map(({ id }) => id);
   return ids.sort((a, b) => a - b).filter((id) => currentReport(observations, id)?.state === "stopped");
 }
 

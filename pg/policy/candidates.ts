@@ -16,6 +16,7 @@ import {
   type HistoryRecord,
   isBelowFlushed,
   isSameDataDir,
+  mayBePromotedDespite,
   type MemberId,
   type MemberPosition,
   type Position,
@@ -24,6 +25,7 @@ import {
   type SealedAt,
   type SealingPhase,
   siteOf,
+  takesPartInFailover,
   uncoveredRules,
 } from "../cluster/mod.ts";
 
@@ -89,7 +91,9 @@ export function selectCandidates(
   // Each set is contained in the next. Try the smallest first, and each first without the nodes that need recovery.
   const withReplicas = [likelyToOpen, healthy, alive].flatMap((subset) => [subset.filter(isReady), subset]);
   // Nothing checks the links to a read replica, so a catch-up from one might never finish (R52).
-  const choices = withReplicas.flatMap((subset) => [subset.filter(({ member }) => !member.isReplica), subset]);
+  const choices = withReplicas.flatMap((
+    subset,
+  ) => [subset.filter(({ member }) => takesPartInFailover(member)), subset]);
   // As a last resort, give up the newest WAL if every possible winner has diverged from it.
   choices.push(notAheadOfPossibleWinners(state, alive));
   const suffices = (subset: readonly SealedMember[]): boolean => {
@@ -184,19 +188,13 @@ export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMem
   return isAlive && isEligibleNow(state, member) && (isRegistered || coverage === "forced");
 }
 
-/** Whether the operator lets a member become primary. */
-export function isEligible({ tags, maintenance, leaving, isRemote, isReplica }: DatabaseNode): boolean {
-  return !tags.nofailover && !maintenance && !leaving && !isRemote && !isReplica;
-}
-
 /**
  * Whether a member may win this attempt. One outside the primary's site may only if the attempt's target is in its
  * site, so that the primary never moves away from the applications automatically (R46).
  */
-export function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DatabaseNode): boolean {
+export function isEligibleNow({ phase, members }: ClusterState, member: DatabaseNode): boolean {
   const targetId = phase.kind === "sealing" ? targetOf(phase) : null;
   const target = targetId === null ? undefined : members.get(targetId);
   const isInTargetSite = target !== undefined && siteOf(target) === siteOf(member);
-  // `member` omits `isRemote`, so `isEligible` checks only the other conditions.
-  return isEligible(member) && (!isRemote || isInTargetSite);
+  return mayBePromotedDespite(member, isInTargetSite ? ["remote"] : []);
 }

@@ -10,8 +10,7 @@
  *
  * @module
  */
-import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
-import { isEligible } from "./candidates.ts";
+import { type ClusterState, mayBePromoted, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
 import { liveReports, type Observations, type PolicyFinding, type PolicyInput } from "./decision.ts";
 import type { RouterReport } from "./report/planned_stop.ts";
 import { areStandbysReady } from "./upgrade.ts";
@@ -99,7 +98,7 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
-    const isWanted = target === null ? member && isEligible(member) : id === target;
+    const isWanted = target === null ? member && mayBePromoted(member) : id === target;
     const hasSlots = acceptsMissingSlots || missingSlots(state, observations, id).length === 0;
     const isIdle = !report.isStopping && readyForSwitchover === number;
     const isStreaming = following?.epoch === phase.epoch && following.streaming;
@@ -131,7 +130,7 @@ function missingSlots(state: ClusterState, observations: Observations, id: Membe
 export function findMissingSlots(state: ClusterState, { observations }: PolicyInput): PolicyFinding[] {
   const findings: PolicyFinding[] = [];
   for (const member of state.members.values()) {
-    if (!isEligible(member) || observations.get(member.id)?.agent !== "alive") continue;
+    if (!mayBePromoted(member) || observations.get(member.id)?.agent !== "alive") continue;
     const slots = missingSlots(state, observations, member.id);
     if (slots.length > 0) findings.push({ kind: "lacks_slots", member: member.id, slots });
   }

@@ -17,6 +17,7 @@ import {
   newestGrant,
   newestRule,
   starvedMs,
+  takesPartInFailover,
 } from "../cluster/mod.ts";
 import {
   currentReport,
@@ -195,7 +196,7 @@ function streamState(state: ClusterState, primary: DataDirId, { observations, se
   const streams: { isRefused: boolean; silentMs: number }[] = [];
   for (const [id, observation] of observations) {
     // A read replica's link must neither cause nor delay a failover (R52).
-    if (!state.members.has(id) || state.members.get(id)?.isReplica) continue;
+    if (!state.members.has(id) || !takesPartInFailover(state.members.get(id))) continue;
     const following = currentReport(observations, id)?.following;
     if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) continue;
     streams.push({

@@ -22,6 +22,7 @@ import {
   type SealingPhase,
   SWITCHOVER,
   type SyncRule,
+  takesPartInFailover,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import {
@@ -182,7 +183,7 @@ function awaitsMoreSeals(
     if (attempt.kind === "planned") {
       // A switchover waits only for possible successors. A node in another site is one only if it was named.
       const isUnnamedRemote = id !== attempt.target && state.members.get(id)?.isRemote;
-      if (id === oldPrimary || isUnnamedRemote || state.members.get(id)?.isReplica) return false;
+      if (id === oldPrimary || isUnnamedRemote || !takesPartInFailover(state.members.get(id))) return false;
     }
     const observation = observations.get(id);
     return observation?.agent === "alive" && observation.report?.sealed !== epoch;
@@ -206,7 +207,7 @@ function awaitsSuccessor(
   const target = attempt.kind === "automatic" ? null : attempt.target;
   const awaited = target === null ? [...state.members.keys()] : [target];
   return awaited.some((id) => {
-    if (state.members.get(id)?.isReplica) return false;
+    if (!takesPartInFailover(state.members.get(id))) return false;
     const observation = observations.get(id);
     // A slow standby is worth waiting for only while it keeps reporting.
     if (!observation || observation.agent === "gone" || observation.silentMs >= SWITCHOVER.sealMs) return false;

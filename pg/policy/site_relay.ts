@@ -9,7 +9,7 @@
  *
  * @module
  */
-import { type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";
+import { type ClusterState, currentPrimary, type MemberId, representsSite, siteOf } from "../cluster/mod.ts";
 import type { AgentReport } from "./report/agent_report.ts";
 
 /** The lag above which a remote standby counts as behind. */
@@ -41,7 +41,7 @@ export function relayFor(
   };
 
   const neighbors = [...members.values()].filter((member) =>
-    siteOf(member) === siteOf(self) && !member.leaving && !member.isReplica
+    siteOf(member) === siteOf(self) && !member.leaving && representsSite(member)
   );
   const relays = neighbors.map((member) => member.id).filter((candidate) =>
     streamsFromPrimary(candidate) && isUsable(candidate)

@@ -12,12 +12,13 @@ import {
   dataDirIdOf,
   type EpochEndReason,
   isSameDataDir,
+  mayBePromoted,
   type MemberId,
   newestGrant,
   type SealedAt,
   uncoveredRules,
 } from "../cluster/mod.ts";
-import { failuresSinceOpening, isEligible } from "./candidates.ts";
+import { failuresSinceOpening } from "./candidates.ts";
 import { currentReport, type Observations, type PolicyInput, type PrimaryAssessment } from "./decision.ts";
 import type { PrimaryFailure } from "./report/health.ts";
 
@@ -59,7 +60,7 @@ export function assessReplacement(
 export function successorsOf(state: ClusterState, primary: DataDirId, { observations }: PolicyInput): DatabaseNode[] {
   return [...state.members.values()].filter((member) => {
     const report = currentReport(observations, member.id);
-    if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
+    if (member.id === primary.id || !mayBePromoted(member) || report?.role !== "standby") return false;
     // `isKept` marks a standby that is held for an operator, because it has WAL that its primary lost (R38).
     return report.position !== null && !report.isKept;
   });

@@ -11,6 +11,7 @@ import {
   type ClusterState,
   isReleasedReplica,
   type Locality,
+  mayVote,
   type MemberId,
   primaryId,
   siteOf,
@@ -93,7 +94,7 @@ export interface VoteChange {
 export function nextVoteChange(state: ClusterState, nodes: readonly PlacedNode[], leader: MemberId): VoteChange | null {
   // Until the new primary accepts clients, the cluster may still fall back to the old site.
   if (state.phase.kind !== "open") return null;
-  const others = nodes.filter(({ id }) => !state.members.get(id)?.isReplica);
+  const others = nodes.filter(({ id }) => mayVote(state.members.get(id)));
   const replica = nodes.find(({ id, isVoter }) => isVoter && isReleasedReplica(state, id));
   const remaining = nodes.filter((node) => node.isVoter && node !== replica);
   // A replica keeps its vote for as long as the quorum depends on it.

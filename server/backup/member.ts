@@ -19,7 +19,7 @@ import {
   type WalArchive,
   type WalHistory,
 } from "../../pg/backup/archive/mod.ts";
-import { type ClusterState, grantOf, siteOf } from "../../pg/cluster/mod.ts";
+import { type ClusterState, grantOf, representsSite, siteOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER, openEpochOf } from "../ha/state.ts";
@@ -113,7 +113,7 @@ export class BackupMember {
     const { members } = this.ha.state();
     const localSite = siteOf(members.get(this.node.id) ?? this.node.place);
     const isUnreachable = (id: number): boolean => !reports.report(id) || reports.isLost(id);
-    const sites = [...Map.groupBy(members.values().filter(({ isReplica }) => !isReplica), siteOf)];
+    const sites = [...Map.groupBy(members.values().filter(representsSite), siteOf)];
     return sites.some(([site, nodes]) => site !== localSite && nodes.every(({ id }) => isUnreachable(id)));
   }
 

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { takesPartInFailover } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -110,7 +111,7 @@ export function catalogRoutes(ha: Ha, watch: ExtensionWatch): Route[] {
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
       const inventory = await collectExtensions(call, body.database);
       // A read replica is never promoted, so it need not respond. If it lacks the files, its status says so later.
-      const missing = inventory.missing.filter(({ node_id }) => !ha.state().members.get(node_id)?.isReplica);
+      const missing = inventory.missing.filter(({ node_id }) => takesPartInFailover(ha.state().members.get(node_id)));
       const plan = planExtension({ ...inventory, missing }, body, ha.node.nameOf);
       if (isDryRun) return plan;
       if (plan.nodes_to_restart.length > 0) {

@@ -5,11 +5,9 @@
  * @module
  */
 import { formatDuration, isBlockedPort, parseHostPort } from "../../base/mod.ts";
-import type { Locality } from "../../pg/cluster/mod.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
 import { LEVEL, type NodeMachine } from "../platform/state/machine.ts";
-import { MEMBER_TABLE, toPlace } from "../platform/state/member_table.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 
 /** The tolerated clock skew. Failover does not use wall-clock time, but token expiry and SQL's `now()` do. */
 const MAX_CLOCK_OFFSET_MS = 300_000;
@@ -34,14 +32,6 @@ export function checkNodeLevel(levels: LevelRange | undefined, machine: NodeMach
   if (!levels) return null;
   const why = whyUnfit(levels, machine.get(LEVEL));
   return why ? `The cluster ${why}` : null;
-}
-
-/**
- * The failure domains in a node's settings. Unlike `LocalNode.place`, it keeps a default site that was set
- * explicitly.
- */
-export function namedPlace({ node }: NodeConfig): Locality {
-  return toPlace({ ...node, isReplica: node.replica });
 }
 
 /**

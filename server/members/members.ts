@@ -11,6 +11,7 @@ import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from ".
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { checkRemoval, removeFromSyncRules } from "../operations/node.ts";
+import { namedPlace } from "../platform/config/place.ts";
 import {
   type CallDeadline,
   createCallDeadline,
@@ -27,7 +28,6 @@ import {
   checkNodeLevel,
   checkRaftAddress,
   introduce,
-  namedPlace,
   type NodeIntroduction,
 } from "./admission_checks.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";

@@ -7,13 +7,14 @@
 import { isDeepStrictEqual } from "node:util";
 import { messageOf, withTimeout } from "../../base/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
+import { toPlace } from "../platform/config/place.ts";
 import type { Environment } from "../platform/config/sources.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
-import { MEMBER_TABLE, type MemberInfo, toPlace } from "../platform/state/member_table.ts";
+import { MEMBER_TABLE, type MemberInfo } from "../platform/state/member_table.ts";
 import { checkNameConflict } from "./admission_checks.ts";
 import { otherInitialMembers } from "./bootstrapper.ts";
 import type { Members } from "./members.ts";
@@ -59,7 +60,7 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
   // A member keeps the site with which it joined. The site decides whether a witness votes, and an edit of its
   // configuration file must not change that (R46 in docs/internals/rules.md).
   const { site } = registered?.incarnation === incarnation ? registered : place;
-  const { isReplica } = node.state(CLUSTER).members.get(id) ?? place;
+  const recorded = node.state(CLUSTER).members.get(id) ?? place;
   const info: MemberInfo = {
     id,
     incarnation,
@@ -67,7 +68,7 @@ function memberInfoOf(node: LocalNode, registered: MemberInfo | undefined): Memb
     api: apiAddress,
     kind,
     version,
-    ...toPlace({ zone: place.zone, site, isReplica }),
+    ...toPlace({ ...recorded, zone: place.zone, site }),
     maxLevel: LEVELS.max,
     runs: runsAs(Deno.env.toObject()),
   };

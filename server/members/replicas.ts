@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { countedMembers, type MemberId, mustSurviveZone, primaryId } from "../../pg/cluster/mod.ts";
+import { countedMembers, mayVote, type MemberId, mustSurviveZone, primaryId } from "../../pg/cluster/mod.ts";
 import { hasVoterQuorum, isStreaming, type PlacedNode } from "../../pg/policy/mod.ts";
 import { CHANGE_TIMEOUT_MS, type Ha, memberOf, proposeRequest } from "../ha/ha.ts";
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
@@ -20,7 +20,7 @@ const MIN_VOTERS = 3;
 export async function demoteToReplica(members: Members, id: MemberId, deadline: CallDeadline): Promise<void> {
   const ha = await members.ha.confirmedFor({ deadline });
   if (!memberOf(ha, id).isReplica) {
-    const remaining = votersOf(ha).filter((voter) => voter.id !== id && !voter.isReplica);
+    const remaining = votersOf(ha).filter((voter) => voter.id !== id && mayVote(voter));
     refuseIf(whyNotDemote(ha, id, remaining));
     refuseUnfitRemoval(ha, id);
     await proposeRequest(ha, { type: "demote", id, remaining: remaining.map((voter) => voter.id) });

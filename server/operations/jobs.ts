@@ -8,8 +8,16 @@
  * @module
  */
 import { messageOf, pause } from "../../base/mod.ts";
-import { activeSite, type ClusterState, currentPrimary, nameOf, newestEpoch, primaryId } from "../../pg/cluster/mod.ts";
-import { isEligible, nextVoteChange, type Observations, type PlacedNode } from "../../pg/policy/mod.ts";
+import {
+  activeSite,
+  type ClusterState,
+  currentPrimary,
+  mayBePromoted,
+  nameOf,
+  newestEpoch,
+  primaryId,
+} from "../../pg/cluster/mod.ts";
+import { nextVoteChange, type Observations, type PlacedNode } from "../../pg/policy/mod.ts";
 import { type Ha, proposeRequest } from "../ha/ha.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import type { WarmingJson } from "../platform/http/schemas.ts";
@@ -315,7 +323,7 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
 /** Describes the standbys whose warming is worth waiting for; null if there are none. Any of them may be promoted. */
 function whyNotWarm(job: ScheduledJob, { state, nowMs, warmingOf }: JobView): string | null {
   if (nowMs - job.sinceMs > MAX_WARMING_MS) return null;
-  const progress = [...state.members.values()].filter(isEligible).flatMap(({ id }) => {
+  const progress = [...state.members.values()].filter(mayBePromoted).flatMap(({ id }) => {
     const warming = warmingOf(id);
     if (warming === null || warming.state === "loaded" || warming.error !== null) return [];
     // Each new text is a Raft log entry, so the steps are coarse.

@@ -15,11 +15,13 @@ import {
   currentPrimary,
   isCoreMember,
   isRuleChanging,
+  mayBePromoted,
+  mayVote,
   type MemberId,
   newestConfig,
   primaryId,
 } from "../../pg/cluster/mod.ts";
-import { cutOffFrom, isEligible, isStreaming, nextVoteChange, type Observations } from "../../pg/policy/mod.ts";
+import { cutOffFrom, isStreaming, nextVoteChange, type Observations } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/member_table.ts";
@@ -129,8 +131,7 @@ export class Placement {
 
 function hasVotingReplica(ha: Ha): boolean {
   // This runs at every change of Raft's state, so the cheap check comes first.
-  return ha.state().members.values().some(({ isReplica }) => isReplica) &&
-    placedNodes(ha).some(({ isReplica }) => isReplica);
+  return !ha.state().members.values().every(mayVote) && !placedNodes(ha).every(mayVote);
 }
 
 /** Lists the promotable standbys in the preferred zone, highest priority first; empty if no switchover is due. */
@@ -142,7 +143,7 @@ function preferredSuccessors(state: ClusterState, observations: Observations): M
   if (state.members.get(primaryId(state))?.zone === zone) return [];
 
   return countedMembers(state)
-    .filter((member) => member.zone === zone && isEligible(member))
+    .filter((member) => member.zone === zone && mayBePromoted(member))
     .filter(({ id }) => isStreaming(observations, id) && cutOffFrom(observations, id).length === 0)
     .sort((a, b) => b.tags.failoverPriority - a.tags.failoverPriority)
     .map(({ id }) => id);

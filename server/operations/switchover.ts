@@ -17,6 +17,8 @@ import {
   type MemberId,
   nameOf,
   primaryId,
+  type PromotionBlocker,
+  promotionBlockers,
   relationTo,
   siteOf,
   SWITCHOVER,
@@ -101,15 +103,22 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   throw new Problem("conflict", target === null ? `No standby is ready for a switchover: ${why}` : why);
 }
 
+/** The first that applies is reported. `remote` is missing, because a switchover may name another site. */
+const EXCLUSIONS: readonly { readonly blocker: PromotionBlocker; readonly text: string }[] = [
+  { blocker: "read_replica", text: "is a read replica" },
+  { blocker: "nofailover", text: "has the nofailover tag" },
+  { blocker: "maintenance", text: "is in maintenance" },
+  { blocker: "leaving", text: "is being removed" },
+];
+
 /** Why the operator's own settings keep a member from becoming primary; null if they do not. */
 function whyExcludedByOperator(state: ClusterState, id: MemberId): string | null {
   const name = nameOf(state, id);
   const member = state.members.get(id);
   if (!member) return `${name} is not a database node`;
-  if (member.isReplica) return `${name} is a read replica`;
-  if (member.tags.nofailover) return `${name} has the nofailover tag`;
-  if (member.maintenance) return `${name} is in maintenance`;
-  return member.leaving ? `${name} is being removed` : null;
+  const blockers = promotionBlockers(member);
+  const exclusion = EXCLUSIONS.find(({ blocker }) => blockers.includes(blocker));
+  return exclusion ? `${name} ${exclusion.text}` : null;
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */

@@ -19,6 +19,7 @@ import {
 } from "../../raft/mod.ts";
 import { EffectiveSettings } from "./config/applied_settings.ts";
 import type { NodeConfig } from "./config/node_config.ts";
+import { namedPlace, toPlace } from "./config/place.ts";
 import { browserOrigins } from "./http/access.ts";
 import { AuditTrail } from "./http/audit.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
@@ -33,7 +34,7 @@ import { logger, LogLevelControl } from "./observe/logger.ts";
 import { withSnapshotEvents } from "./observe/snapshot_events.ts";
 import { Peers } from "./peers/peers.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
-import { MEMBER_TABLE, type MemberInfo, namesIn, toPlace } from "./state/member_table.ts";
+import { MEMBER_TABLE, type MemberInfo, namesIn } from "./state/member_table.ts";
 import { Proposer, proposerOf, type StateProposal } from "./state/propose.ts";
 import type { Credentials } from "./tls/credentials.ts";
 
@@ -295,8 +296,8 @@ export class LocalNode {
 
   /** This node's failure domains. The default site is left out. */
   get place(): Locality {
-    const { zone, site, replica } = this.config.node;
-    return toPlace({ zone, site: site === DEFAULT_SITE ? null : site, isReplica: replica });
+    const named = namedPlace(this.config);
+    return toPlace({ ...named, site: named.site === DEFAULT_SITE ? null : named.site });
   }
 
   readonly nameOf = (id: NodeId): string => namesIn(this.machine)(id);

@@ -5,7 +5,7 @@
  * @module
  */
 import { shareResult } from "../../base/mod.ts";
-import { type ClusterState, newestEpoch } from "../../pg/cluster/mod.ts";
+import { type ClusterState, isEntryPoint, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -94,6 +94,8 @@ function membershipOf(node: LocalNode): RouterMembership {
     index: isConfirmed ? index : 0,
     incarnations,
     apis: databaseNodes.map(({ api }) => api),
-    replicaApis: databaseNodes.filter(({ id }) => node.state(CLUSTER).members.get(id)?.isReplica).map(({ api }) => api),
+    replicaApis: databaseNodes.filter(({ id }) => !isEntryPoint(node.state(CLUSTER).members.get(id))).map(({ api }) =>
+      api
+    ),
   };
 }

@@ -4,7 +4,7 @@
  * @module
  */
 import { messageOf } from "../../base/mod.ts";
-import { failoverTimeoutMs } from "../../pg/cluster/mod.ts";
+import { failoverTimeoutMs, isEntryPoint } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -139,7 +139,7 @@ export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GE
   const table = node.state(MEMBER_TABLE);
   const registered = node.members().map(({ id }) => table.get(id)).filter((info) => info !== undefined);
   const ordered = alternateFailureDomains(
-    registered.filter(({ id, router }) => router && !node.state(CLUSTER).members.get(id)?.isReplica),
+    registered.filter(({ id, router }) => router && isEntryPoint(node.state(CLUSTER).members.get(id))),
   );
   return {
     routers: ordered.map(({ router }) => router).filter((router) => router !== undefined),

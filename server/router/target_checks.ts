@@ -6,7 +6,14 @@
  *
  * @module
  */
-import { type ClusterState, type DatabaseNode, type MemberId, primaryId, siteOf } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterState,
+  type DatabaseNode,
+  mayBePromotedDespite,
+  type MemberId,
+  primaryId,
+  siteOf,
+} from "../../pg/cluster/mod.ts";
 import type { Observations } from "../../pg/policy/mod.ts";
 import type { MemberResponses } from "../platform/member_call.ts";
 import { CONNECT_FAILURE_TEXTS } from "./data_path/connect_failure.ts";
@@ -15,9 +22,9 @@ import type { UnreachableTargetJson } from "./schemas.ts";
 
 /** The streaming standbys that a switchover may promote, in any site. */
 export function possibleTargets(state: ClusterState, observations: Observations): DatabaseNode[] {
-  return [...state.members.values()].filter(({ id, isReplica, tags, maintenance, leaving }) => {
-    const isExcluded = id === primaryId(state) || isReplica || tags.nofailover || maintenance || leaving;
-    return !isExcluded && observations.get(id)?.report?.state === "streaming";
+  return [...state.members.values()].filter((member) => {
+    const isStreaming = observations.get(member.id)?.report?.state === "streaming";
+    return member.id !== primaryId(state) && isStreaming && mayBePromotedDespite(member, ["remote"]);
   });
 }
 

@@ -19,6 +19,8 @@ import {
   nameOf,
   newestRule,
   type Position,
+  type PromotionBlocker,
+  promotionBlockers,
 } from "../../pg/cluster/mod.ts";
 import type { Observation, PolicyInput } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -143,15 +145,24 @@ function explainPrimary(state: ClusterState, id: MemberId, observation: Observat
     : explanation(id, "primary", `${name} is the last known primary; pgraft on it is unreachable`);
 }
 
+const BLOCKER_TEXTS: Readonly<Record<PromotionBlocker, string>> = {
+  leaving: "removal in progress",
+  maintenance: "in maintenance",
+  read_replica: "it is a read replica",
+  remote: "not in the primary's site",
+  nofailover: "tagged nofailover",
+};
+
 /**
  * Returns the reason why a member cannot be promoted now; null if it can. Only the first reason is shown. An
  * unreachable agent must be checked before its report, which is stale in that case.
  */
 function explainIneligible(
   state: ClusterState,
-  { id, tags, leaving, maintenance, stopped, incarnation, isRemote, isReplica }: DatabaseNode,
+  member: DatabaseNode,
   observation: Observation | null,
 ): Explanation | null {
+  const { id, stopped, incarnation } = member;
   const name = nameOf(state, id);
   if (observation === null || observation.agent !== "alive") {
     const agentStatus = observation?.agent === "gone" ? "is down" : "is unreachable";
@@ -166,8 +177,8 @@ function explainIneligible(
       `${name} cannot be promoted: kept on the old PostgreSQL version until pgraft ctl upgrade finish`,
     );
   }
-  if (leaving) return explanation(id, "leaving", `${name} cannot be promoted: removal in progress`);
-  if (stopped) {
+  const [blocker] = promotionBlockers(member);
+  if (stopped && blocker !== "leaving") {
     return explanation(
       id,
       "maintenance",
@@ -175,10 +186,7 @@ function explainIneligible(
         `run pgraft ctl node start ${argumentFor(state, id)}`,
     );
   }
-  if (maintenance) return explanation(id, "maintenance", `${name} cannot be promoted: in maintenance`);
-  if (isReplica) return explanation(id, "read_replica", `${name} cannot be promoted: it is a read replica`);
-  if (isRemote) return explanation(id, "remote", `${name} cannot be promoted: not in the primary's site`);
-  if (tags.nofailover) return explanation(id, "nofailover", `${name} cannot be promoted: tagged nofailover`);
+  if (blocker) return explanation(id, blocker, `${name} cannot be promoted: ${BLOCKER_TEXTS[blocker]}`);
 
   // The member is allowed to take over. It also needs a usable data directory.
   const { report } = observation;

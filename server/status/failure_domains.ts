@@ -13,6 +13,7 @@ import {
   DEFAULT_SITE,
   isInOneZone,
   type Locality,
+  mayVote,
   type MemberId,
   mustSurviveZone,
   newestConfig,
@@ -35,7 +36,7 @@ export function placedNodes(ha: Ha): PlacedNode[] {
   for (const member of ha.node.status().members) {
     const isVoter = member.role !== "learner";
     let place = placeOf(ha, member.id);
-    if (place?.isReplica && !isVoter) continue;
+    if (!mayVote(place) && !isVoter) continue;
     if (!place && isVoter) place = { site: activeSite(ha.state()) ?? undefined };
     if (place) nodes.push({ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter });
   }
@@ -112,7 +113,7 @@ function siteLagSeconds(ha: Ha, siteNodes: readonly PlacedNode[]): number | null
 /** Returns the Raft role of a new node: it votes only in the primary's site, and never as a read replica. */
 export function joiningRole(ha: Ha, id: MemberId, place: Locality = {}): "voter" | "learner" {
   // A replacement takes over its predecessor's record, whatever its own file says.
-  if ((ha.state().members.get(id) ?? place).isReplica) return "learner";
+  if (!mayVote(ha.state().members.get(id) ?? place)) return "learner";
   const primarySite = activeSite(ha.state());
   return primarySite === null || primarySite === siteOf(place) ? "voter" : "learner";
 }

@@ -9,6 +9,7 @@ import {
   type ClusterState,
   isCoreMember,
   type Locality,
+  mayBePromoted,
   type MemberId,
   mustSurviveZone,
   siteOf,
@@ -20,7 +21,6 @@ import {
   type FailoverBlocker,
   type FailoverOutlook,
   type GroupView,
-  isEligible,
   isStreaming,
   type Observations,
   type PlacedNode,
@@ -30,7 +30,8 @@ import {
 } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { MEMBER_TABLE, toPlace } from "../platform/state/member_table.ts";
+import { toPlace } from "../platform/config/place.ts";
+import { MEMBER_TABLE } from "../platform/state/member_table.ts";
 import { whyUnfitForZones } from "./preflight.ts";
 
 /** One node's view of its cluster at one moment. */
@@ -189,5 +190,5 @@ export function describeZones(
 /** Counts the streaming standbys that may become primary; null with fewer than two database nodes. */
 export function countFailoverCandidates({ members }: ClusterState, observations: Observations): number | null {
   if (countLocalMembers({ members }) < 2) return null;
-  return [...members.values()].filter((member) => isEligible(member) && isStreaming(observations, member.id)).length;
+  return [...members.values()].filter((member) => mayBePromoted(member) && isStreaming(observations, member.id)).length;
 }

@@ -15,12 +15,14 @@ import {
   type DatabaseNode,
   dataDirIdOf,
   isUncommitted,
+  mayBePromoted,
   type MemberId,
   mustSurviveZone,
   nameOf,
   newestRule,
   patchMember,
   primaryId,
+  representsSite,
   requiredStandbyCount,
   siteOf,
   type SyncMode,
@@ -30,7 +32,6 @@ import {
 } from "../../pg/cluster/mod.ts";
 import {
   type AgentReport,
-  isEligible,
   isOpenPrimary,
   isStreaming,
   MAX_SITE_LAG_BYTES,
@@ -134,7 +135,7 @@ export function wouldStopWrites(
   state: ClusterState,
   observations: Observations,
   id: MemberId,
-  change: Partial<Pick<DatabaseNode, "stopped" | "leaving" | "tags" | "isReplica">>,
+  change: Partial<DatabaseNode>,
 ): boolean {
   const member = state.members.get(id);
   if (!member || !canCommit(state, observations)) return false;
@@ -203,7 +204,7 @@ export function chooseSiteTarget(
   const reason = whyNoSiteSwitch(state, observations, nodes, site);
   if (reason !== null) return { ok: false, reason };
 
-  const eligible = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
+  const eligible = countedMembers(withActiveSite(state, site)).filter(mayBePromoted).map(({ id }) => id);
   const primary = primaryId(state);
   // Prefer a standby that streams directly from the primary: a clean shutdown sends its last WAL only to those
   // (T25 in docs/internals/rules.md).
@@ -233,7 +234,7 @@ function whyNoSiteSwitch(
   const primary = primaryId(state);
   // Only the primary and the target site must be healthy: a failure in the active site may be the reason to leave it.
   const members = new Map(
-    [...state.members].filter(([id, node]) => id === primary || (siteOf(node) === site && !node.isReplica)),
+    [...state.members].filter(([id, node]) => id === primary || (siteOf(node) === site && representsSite(node))),
   );
   const unsettled = whyNotSettled({ ...state, members }, observations, null);
   if (unsettled !== null) return unsettled;

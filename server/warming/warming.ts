@@ -21,7 +21,7 @@ import {
   systemRandom,
   withTimeout,
 } from "../../base/mod.ts";
-import { type ClusterState, type MemberId, primaryId } from "../../pg/cluster/mod.ts";
+import { type ClusterState, mayBePromotedDespite, type MemberId, primaryId } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { ExtensionWatch } from "../catalog/extension_watch.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -113,7 +113,7 @@ interface Measurement {
 function isWarmed(state: ClusterState, id: MemberId): boolean {
   const member = state.members.get(id);
   if (!member || id === primaryId(state)) return false;
-  return !member.isReplica && !member.tags.nofailover && !member.leaving;
+  return mayBePromotedDespite(member, ["remote", "maintenance"]);
 }
 
 /** Cache warming on one node. A witness only collects the notes. */

@@ -6,7 +6,14 @@
  * @module
  */
 import { delayToNextTick, withDeadline } from "../../../base/mod.ts";
-import { type DatabaseNode, type Draft, type Epoch, type MemberId, primaryId } from "../../cluster/mod.ts";
+import {
+  type DatabaseNode,
+  type Draft,
+  type Epoch,
+  type MemberId,
+  primaryId,
+  takesPartInFailover,
+} from "../../cluster/mod.ts";
 import { MAX_CONNECTION_AGE_MS, type NetworkReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { CpuWait } from "../core/cpu_wait.ts";
@@ -98,9 +105,9 @@ export class Reachability {
   #neighbors(): DatabaseNode[] {
     const { state, options } = this.ctx;
     const self = state.members.get(options.id);
-    if (!self || self.isReplica) return [];
-    return [...state.members.values()].filter(({ id, site, isReplica }) =>
-      id !== self.id && site === self.site && !isReplica
+    if (!self || !takesPartInFailover(self)) return [];
+    return [...state.members.values()].filter((member) =>
+      member.id !== self.id && member.site === self.site && takesPartInFailover(member)
     );
   }
 

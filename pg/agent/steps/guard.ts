@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { takesPartInFailover } from "../../cluster/mod.ts";
 import type { Guard } from "../../instance/mod.ts";
 import type { Context } from "../core/context.ts";
 
@@ -18,7 +19,7 @@ export class GuardKeeper {
   /** Starts a guard for the running postmaster, unless it has one with the current options. */
   async hold(): Promise<void> {
     const { pg, state: { members }, deadlines: { agentGraceMs: graceMs } } = this.ctx;
-    const isAlone = [...members.values()].filter(({ isReplica }) => !isReplica).length === 1;
+    const isAlone = [...members.values()].filter(takesPartInFailover).length === 1;
     const postmaster = await pg.processes.postmaster();
     const options = JSON.stringify({ postmaster, graceMs, isAlone });
     if (postmaster === null || this.#appliedOptions === options) return;

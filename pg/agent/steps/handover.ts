@@ -12,13 +12,14 @@ import { pause, pollUntil } from "../../../base/mod.ts";
 import {
   currentPrimary,
   isCoreMember,
+  mayBePromoted,
   newestEpoch,
   primaryId,
   requiredStandbyCount,
   SWITCHOVER,
   zoneSidesOf,
 } from "../../cluster/mod.ts";
-import { type AgentReport, countLocalMembers, isAboutToStream, isEligible } from "../../policy/mod.ts";
+import { type AgentReport, countLocalMembers, isAboutToStream } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import type { AgentPorts } from "../core/ports.ts";
 
@@ -93,7 +94,7 @@ function hasSuccessor(ports: AgentPorts, { mayReconnect = false } = {}): boolean
   });
   // A standby without an upstream may have diverged. Waiting for it to take over would only delay the shutdown.
   const following = staying.filter(({ id }) => ports.reportOf(id)?.following || isExpected(ports.reportOf(id)));
-  if (!following.some(isEligible)) return false;
+  if (!following.some(mayBePromoted)) return false;
 
   // The survivor of two nodes may commit alone (R6).
   if (state.mode === "quorum" && countLocalMembers(state) === 2) return true;

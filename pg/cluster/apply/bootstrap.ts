@@ -9,6 +9,7 @@ import type { Grant } from "../epoch.ts";
 import { siteOf, withActiveSite } from "../failure_domains.ts";
 import type { DataDirId } from "../identifiers.ts";
 import { nameOf } from "../names.ts";
+import { asOrdinaryMember } from "../permissions.ts";
 import { requiredStandbyCount } from "../rules.ts";
 import { beginRecord, type ClusterState, type Transition } from "../state.ts";
 import { addConfig } from "./config.ts";
@@ -40,8 +41,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   // All initial members count for the quorum before they have data, so that even the first commit waits for standbys.
   const members = new Map([...state.members].map(([id, other]) => [id, { ...other, counted: true }]));
   // A backup may be restored on a former read replica, with its configuration file.
-  const { isReplica: _, ...primary } = member;
-  members.set(bootstrapNode, { ...primary, incarnation, counted: true });
+  members.set(bootstrapNode, { ...asOrdinaryMember(member), incarnation, counted: true });
   const { parameters, cluster, hba, timeline } = command;
   const configured = addConfig(state, {
     parameters,

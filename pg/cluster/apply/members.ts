@@ -16,6 +16,7 @@ import type { Draft } from "../draft.ts";
 import type { MemberId } from "../identifiers.ts";
 import { type DatabaseNode, type MemberTask, NEW_MEMBER } from "../members.ts";
 import { nameOf } from "../names.ts";
+import { asOrdinaryMember, mayVote } from "../permissions.ts";
 import { hasLeftRules, isNamedInRules } from "../rules.ts";
 import {
   activeEpoch,
@@ -100,11 +101,9 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
       // A rollback makes that node the primary.
       if (state.upgrade?.kept?.id === id) return RESERVED_FOR_ROLLBACK;
       return whyDemotionConflicts(state, command.remaining) ?? change({ isReplica: true });
-    case "promote": {
-      const { isReplica, ...promoted } = member;
+    case "promote":
       // Like a new member, it must catch up before it raises k.
-      return isReplica ? patchMember(state, id, { ...promoted, counted: false }) : state;
-    }
+      return member.isReplica ? patchMember(state, id, { ...asOrdinaryMember(member), counted: false }) : state;
     case "tags":
       return whyCascadeIsInvalid(state, command) ?? change({ tags: { ...member.tags, ...command.tags } });
     case "maintenance":
@@ -125,7 +124,7 @@ function whyDemotionConflicts(state: ClusterState, remaining: readonly MemberId[
   if (paused) {
     return "The synchronous standbys cannot be changed while failover is paused; run pgraft ctl failover resume first";
   }
-  const departing = remaining.find((id) => members.get(id)?.isReplica || members.get(id)?.leaving);
+  const departing = remaining.find((id) => !mayVote(members.get(id)) || members.get(id)?.leaving);
   return departing === undefined ? null : `${nameOf(state, departing)} is losing its vote too; try again afterwards`;
 }
 

@@ -15,6 +15,7 @@ import {
   type MemberId,
   newestRule,
   starvedMs,
+  takesPartInFailover,
 } from "../../cluster/mod.ts";
 import { currentReport, type Decision, type PolicyInput, type PrimaryAssessment } from "../decision.ts";
 import { yieldsForFullDisk } from "../local/disk_space.ts";
@@ -111,8 +112,8 @@ function reconcileWithLeader(
   if (isReachedByLeader(primary.id) && isCutOffFrom(primary, input, group)) return none("reached_by_others");
 
   // A standby that only the leader reaches may be the one that makes a failover possible.
-  const missesStandby = members.values().some(({ id, isReplica }) =>
-    id !== primary.id && !isReplica && isReachedByLeader(id) && !isReporting(id)
+  const missesStandby = members.values().some((member) =>
+    member.id !== primary.id && takesPartInFailover(member) && isReachedByLeader(member.id) && !isReporting(member.id)
   );
   return outlook?.kind === "none" && missesStandby ? null : outlook;
 }

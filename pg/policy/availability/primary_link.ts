@@ -5,8 +5,7 @@
  *
  * @module
  */
-import { type ClusterState, type MemberId, newestRule, primaryId } from "../../cluster/mod.ts";
-import { isEligible } from "../candidates.ts";
+import { type ClusterState, mayBePromoted, type MemberId, newestRule, primaryId } from "../../cluster/mod.ts";
 import { currentReport, type Observations } from "../decision.ts";
 import { confirmingStandbys, cutOffFrom, isStreaming } from "../streaming.ts";
 
@@ -60,7 +59,7 @@ export function remedyFor(state: ClusterState, observations: Observations, fault
 /** Whether some standby may be promoted, and no node is known to be unable to connect to it. */
 export function hasReachableSuccessor(state: ClusterState, observations: Observations): boolean {
   return state.members.values().some((member) =>
-    isEligible(member) && currentReport(observations, member.id)?.role === "standby" &&
+    mayBePromoted(member) && currentReport(observations, member.id)?.role === "standby" &&
     cutOffFrom(observations, member.id).length === 0
   );
 }

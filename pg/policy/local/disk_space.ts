@@ -3,8 +3,7 @@
  *
  * @module
  */
-import { type ClusterState, type MemberId, newestRule } from "../../cluster/mod.ts";
-import { isEligible } from "../candidates.ts";
+import { type ClusterState, mayBePromoted, type MemberId, newestRule } from "../../cluster/mod.ts";
 import type { LocalView } from "./view.ts";
 
 /** Below this, tables cannot grow. The write probe does not notice, because WAL segments are reused. */
@@ -51,6 +50,6 @@ export function yieldsForFullDisk(
   if (!rule.standbys.every(({ id }) => isStreamingWithSpace(id))) return false;
   return rule.standbys.some(({ id }) => {
     const member = state.members.get(id);
-    return member && isEligible(member);
+    return member && mayBePromoted(member);
   });
 }

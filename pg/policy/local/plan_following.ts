@@ -23,6 +23,7 @@ import {
   positionOf,
   recordOf,
   relationTo,
+  takesPartInFailover,
 } from "../../cluster/mod.ts";
 import { lacksSpaceForWal } from "./disk_space.ts";
 import {
@@ -139,7 +140,8 @@ function mayStartLater(
   // The standbys that reported a WAL position during the failover are expected to follow the winner.
   const sealed = recordOf(state, phase.epoch)?.sealed ?? [];
   const others = sealed.filter((seal) =>
-    seal.id !== id && seal.id !== grant.winner.id && seal.position !== null && !state.members.get(seal.id)?.isReplica
+    seal.id !== id && seal.id !== grant.winner.id && seal.position !== null &&
+    takesPartInFailover(state.members.get(seal.id))
   );
   return others.length >= Math.max(1, rule.required);
 }

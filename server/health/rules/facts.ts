@@ -144,3 +144,8 @@ export function memberOf({ members }: Facts, id?: number | null): MemberFacts | 
 export function isServing({ state }: MemberJson): boolean {
   return state === "running" || state === "streaming";
 }
+
+/** The members that take part in a failover, which are all but the read replicas. */
+export function failoverMembers({ members }: Facts): MemberFacts[] {
+  return members.filter(({ read_replica }) => !read_replica);
+}

@@ -7,9 +7,9 @@
  */
 import { formatHostPort, ipBytes } from "../../../base/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { namedPlace, placeSettings, toPlace } from "../../platform/config/place.ts";
 import { createConfigDirectory, mayExist, moveConfigFilesAside } from "../../platform/os/root_files.ts";
 import { measureMachine } from "../../postgres/tuning.ts";
-import { namedPlace } from "../admission_checks.ts";
 import type { Admission } from "../admission_messages.ts";
 import { deriveCaKey, generateCa } from "../credentials/certificates.ts";
 import { createJoinToken, type JoinToken, parseJoinToken } from "../credentials/join_token.ts";
@@ -25,7 +25,6 @@ import {
   INIT_FILES,
   joiningNodeSettings,
   type NodeChoices,
-  placeSettings,
 } from "./init_settings.ts";
 import { redeemJoinToken } from "./join_client.ts";
 
@@ -107,7 +106,7 @@ export async function initJoiningNode(
   const isInPlace = former !== null;
 
   // A node that is replaced on the same machine keeps its zone and site. Only the cluster knows its current role.
-  const place = former && placeSettings({ ...namedPlace(former), isReplica: undefined });
+  const place = former && placeSettings(toPlace({ zone: former.node.zone, site: former.node.site }));
   const choices: NodeChoices = { ...requested, settings: { ...place, ...requested.settings } };
   // A mistake must not use up the token, so check the settings with placeholders for the cluster's values.
   const placeholders = { ...UNKNOWN_CLUSTER, peers: [formatHostPort(token.address)] };

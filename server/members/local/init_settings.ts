@@ -6,7 +6,7 @@
  */
 import { join } from "node:path";
 import { formatHostPort, isLoopback, parseHostPort } from "../../../base/mod.ts";
-import type { Locality } from "../../../pg/cluster/mod.ts";
+import { placeSettings } from "../../platform/config/place.ts";
 import type { SettingTexts } from "../../platform/config/setting_texts.ts";
 import { BOOLEAN_TYPE, NAME_TYPE } from "../../platform/config/sections/value_types.ts";
 import { NODE_SETTINGS } from "../../platform/config/settings.ts";
@@ -155,15 +155,6 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
     "cluster.members": `1@${raftAddressOf(choices)}`,
     "cluster.bootstrap_file": join(dataDirOf(choices), "may_bootstrap"),
   });
-}
-
-/** Converts a node's place to settings, omitting those that are not set. */
-export function placeSettings({ zone, site, isReplica }: Locality): SettingTexts {
-  const settings: Record<string, string> = {};
-  if (zone) settings["node.zone"] = zone;
-  if (site) settings["node.site"] = site;
-  if (isReplica) settings["node.replica"] = "true";
-  return settings;
 }
 
 /** The settings of a node that a cluster has admitted. PostgreSQL gets the same TLS setup as on the members. */

@@ -16,6 +16,7 @@ import {
   newestEpoch,
   newestGrant,
   type Position,
+  promotionBlockers,
   uncoveredRules,
 } from "../../../pg/cluster/mod.ts";
 import type { Member, NodeId } from "../../../raft/mod.ts";
@@ -187,10 +188,10 @@ export function recoveryCommands(facts: RecoveryFacts, atMs: number): ClusterCom
   }
 
   // The successor may be the only candidate, so it must be eligible.
-  const { tags, maintenance, isReplica } = successor;
-  if (isReplica) commands.push({ type: "promote", id });
-  if (tags.nofailover) commands.push({ type: "tags", id, tags: { nofailover: false } });
-  if (maintenance) commands.push({ type: "maintenance", id, maintenance: false });
+  const blockers = promotionBlockers(successor);
+  if (blockers.includes("read_replica")) commands.push({ type: "promote", id });
+  if (blockers.includes("nofailover")) commands.push({ type: "tags", id, tags: { nofailover: false } });
+  if (blockers.includes("maintenance")) commands.push({ type: "maintenance", id, maintenance: false });
   return commands;
 }
 

@@ -5,7 +5,7 @@
  * @module
  */
 import { type HostPort, isListening, messageOf, pollUntil, Scope, systemClock } from "../../../base/mod.ts";
-import { type ClusterState, siteOf } from "../../../pg/cluster/mod.ts";
+import { type ClusterState, representsSite, siteOf } from "../../../pg/cluster/mod.ts";
 import type { Member, NodeId, SingleMemberCluster } from "../../../raft/mod.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
@@ -47,7 +47,7 @@ export class SiteInspector implements AsyncDisposable {
 
     const siteMembers = singleNode.former.members
       .map(({ id }) => id)
-      .filter((id) => !this.#state.members.get(id)?.isReplica)
+      .filter((id) => representsSite(this.#state.members.get(id)))
       .filter((id) => siteOf(this.#state.members.get(id) ?? machine.get(MEMBER_TABLE).get(id)) === name);
     this.#site = { name, siteMembers, survivorIds: siteMembers.filter((id) => !lostIds.includes(id)) };
   }

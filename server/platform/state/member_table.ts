@@ -49,18 +49,3 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
 export function namesIn(machine: NodeMachine): NameOf {
   return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
 }
-
-/** Builds a `Locality` without keys for the values that are not set. */
-export function toPlace(
-  { zone, site, isReplica }: {
-    readonly zone?: string | null | undefined;
-    readonly site?: string | null | undefined;
-    readonly isReplica?: boolean | undefined;
-  },
-): Locality {
-  const place: { zone?: string; site?: string; isReplica?: true } = {};
-  if (zone) place.zone = zone;
-  if (site) place.site = site;
-  if (isReplica) place.isReplica = true;
-  return place;
-}

@@ -9,7 +9,15 @@ import type { LinkRemedy } from "../../../../pg/policy/mod.ts";
 import { isNodeUnreachable, type LayoutJson } from "../../../status/schemas.ts";
 import { recoveryCommand } from "../../../status/service.ts";
 import { commandsFor } from "../deployment_commands.ts";
-import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
+import {
+  areAllNodesHealthy,
+  type Facts,
+  failoverMembers,
+  isUpgradePause,
+  lacksQuorum,
+  type MemberFacts,
+  memberOf,
+} from "../facts.ts";
 import type { Cause, Drafts, FindingDraft, Rule } from "../rule.ts";
 import { EXPLAIN } from "../suggested_commands.ts";
 import { linkFaultsOf, outageOf } from "./causes.ts";
@@ -106,9 +114,7 @@ function* checkPrimaryLink({ id, name, host, port }: MemberFacts, { primaryLink:
 /** Reports why a writable cluster would lose commits or stop if its primary failed. */
 function* checkFaultTolerance(facts: Facts): Drafts {
   const { service, sync, members, candidates, primary } = facts;
-  const standbys = members.filter(({ id, kind, read_replica }) =>
-    kind === "database" && id !== primary?.id && !read_replica
-  );
+  const standbys = failoverMembers(facts).filter(({ id, kind }) => kind === "database" && id !== primary?.id);
   const tagged = memberToUntag(facts);
 
   // "Degraded" means that commits wait for no standby. Tags are checked first: if they are the cause, bringing a
@@ -217,9 +223,7 @@ function* checkRemoteSites({ sites }: LayoutJson, members: readonly MemberFacts[
  */
 function memberToUntag(facts: Facts): MemberFacts | undefined {
   const site = memberOf(facts, facts.primary?.id)?.site;
-  const local = facts.members.filter((member) =>
-    member.kind === "database" && member.site === site && !member.read_replica
-  );
+  const local = failoverMembers(facts).filter((member) => member.kind === "database" && member.site === site);
   const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
   if (local.length - tagged.length >= 2) return undefined;
   // Prefer a node that is up, so that the change helps immediately: a streaming standby, or else the primary.

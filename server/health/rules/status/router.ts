@@ -8,7 +8,7 @@ import { formatHostPort } from "../../../../base/mod.ts";
 import type { SelfTestJson } from "../../../router/self_test/schemas.ts";
 import { hasExpiredCertificate } from "../../measure/facts.ts";
 import { commandsFor } from "../deployment_commands.ts";
-import { type Facts, type MemberFacts, memberOf } from "../facts.ts";
+import { type Facts, failoverMembers, type MemberFacts, memberOf } from "../facts.ts";
 import type { Cause, Drafts, FindingDraft, Rule } from "../rule.ts";
 import { EXPLAIN } from "../suggested_commands.ts";
 import { fullDiskOf, linkFaultsOf } from "./causes.ts";
@@ -97,9 +97,9 @@ function knownCausesOf(member: MemberFacts, facts: Facts): Cause[] {
  */
 function* checkIntermittentPrimary(primary: MemberFacts, facts: Facts): Drafts {
   if (primary.id !== facts.primary?.id) return;
-  const tested = facts.members.flatMap(({ id, name, site, read_replica: isReplica, routers }) => {
+  const tested = failoverMembers(facts).flatMap(({ id, name, site, routers }) => {
     const test = routers?.selfTest;
-    const isStandby = id !== primary.id && site === primary.site && !isReplica;
+    const isStandby = id !== primary.id && site === primary.site;
     return isStandby && test && test.state !== "drained" ? [{ name, outages: test.is_full ? 0 : test.outages }] : [];
   });
   if (tested.length < MIN_TESTED_ROUTERS) return;
