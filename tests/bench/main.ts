@@ -20,7 +20,6 @@ const BENCHMARKS = {
     "failover, switchover, power cut and clone of a large, busy database, against doing them by hand",
     "./operations/main.ts",
   ],
-  outages: ["which faults cause a failover, and the measured and reported downtime", "./outages/main.ts"],
   pgbackrest: ["the CPU time of a full backup, against pgBackRest", "./pgbackrest/main.ts"],
   raft: ["replicated puts and reads, against etcd", "./raft/main.ts"],
   rebuild: ["the bytes and the time of a rebuild on a slow link, against another build", "./rebuild/main.ts"],
@@ -29,11 +28,10 @@ const BENCHMARKS = {
     "./recovery/main.ts",
   ],
   router: ["logins and queries through the router, against PgBouncer", "./router/main.ts"],
-  soak: ["memory, files and latency under long load", "./soak/main.ts"],
   upgrade: ["how long a major upgrade stops writes, against a bare pg_upgrade", "./upgrade/main.ts"],
 } as const;
 /** These count requests or bytes, so they need no quiet machine. */
-const UNTIMED = ["backup", "memory", "soak"];
+const UNTIMED = ["backup", "memory"];
 
 const [name = "", ...args] = Deno.args;
 const wantsHelp = args.includes("--help") || args.includes("-h");
