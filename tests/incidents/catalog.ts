@@ -474,8 +474,8 @@ export const INCIDENTS: readonly Incident[] = [
     id: "extensions/extension-segfaults",
     summary: "An extension segfaults repeatedly on whichever node is the primary.",
     source: ["credcheck #55", "https://github.com/HexaCluster/credcheck/issues/55"],
-    expected: "Writes resume after each of four crashes.",
-    allowed: { failovers: 4, sessions: "all" },
+    expected: "Writes resume after each of four crashes. A node whose rewind is interrupted may be cloned.",
+    allowed: { failovers: 4, clones: 3, sessions: "all" },
     maxDowntimeMs: DOWNTIME.takeover,
   },
   {

@@ -69,8 +69,8 @@ export const REPLAYS: Replays = {
   "extensions/extension-segfaults": {
     run: async (scene) => {
       for (let crash = 1; crash <= CRASHES; crash++) {
-        // A crash would interrupt the rewind of the former primary, which then needs a clone.
-        const primary = await scene.testbed.untilHealthy();
+        // The extension does not wait until the former primary has rejoined, so a crash may interrupt its rewind.
+        const primary = await scene.testbed.primary();
         using session = await connectPostgres({ place: primary.router });
         const [pid] = (await session.query("select pg_backend_pid()")).rows;
         await primary.sh(`kill -SEGV ${pid}`);
