@@ -12,7 +12,7 @@
  */
 import { type Lsn, removeIfExists, sendSignal } from "../../base/mod.ts";
 import { Bootstrap } from "./bootstrap.ts";
-import { type OutgoingBackup, sendBackup, type SendOptions } from "./clone/backup_sender.ts";
+import { type OutgoingBackup, sendBackup, type SendOptions } from "./clone/sender.ts";
 import { Rejoin } from "./clone/rejoin.ts";
 import { findUnparsableLines } from "./config/bad_lines.ts";
 import { ConfigFiles } from "./config/files.ts";

@@ -19,7 +19,7 @@ import {
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { WAL_INTERVAL_MS } from "../../pg/instance/clone/backup_sender.ts";
+import { WAL_INTERVAL_MS } from "../../pg/instance/clone/sender.ts";
 import { decodeDataFrames, encodeDataFrame } from "../../pg/instance/clone/frames.ts";
 import { BackupFormatError, readPieces } from "../../pg/instance/clone/file_pieces.ts";
 import { namesToCopy } from "../../pg/instance/clone/listing.ts";

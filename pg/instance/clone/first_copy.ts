@@ -14,7 +14,7 @@ import { dataMajor } from "../host/data_state.ts";
 import { createPrivateDir, RESERVED_BYTES } from "../host/disk.ts";
 import { killProcessesIn } from "../host/processes.ts";
 import { clientEnvironment } from "../host/session_settings.ts";
-import type { ReceiveOptions } from "./receive_backup.ts";
+import type { ReceiveOptions } from "./receiver.ts";
 import type { CloneFunctions } from "./thread_main.ts";
 
 /** A copy that runs for a week is considered stuck. */

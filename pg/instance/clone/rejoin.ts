@@ -29,7 +29,7 @@ import {
   type RewindOptions,
   type RewindRun,
 } from "./pg_rewind.ts";
-import { receiveBackup, type ReceiveOptions } from "./receive_backup.ts";
+import { receiveBackup, type ReceiveOptions } from "./receiver.ts";
 import { eraseDivergedWal, removeHigherTimelines } from "./rewound_wal.ts";
 
 const CRASH_RECOVERY_TIMEOUT_MS = 3_600_000;
