@@ -6,11 +6,12 @@
  *
  * @module
  */
-import { endOf, messageOf, sendSignal } from "../../../base/mod.ts";
+import { messageOf, sendSignal } from "../../../base/mod.ts";
 import { InstanceError, nativeCodeOf } from "../host/errors.ts";
 import { CLOCK, settleWithin, type Timeout } from "../host/polling.ts";
 import { isLoginLocked, isPostgresIn, listTitlesSince, readLastPid } from "../host/processes.ts";
 import type { Settings } from "../host/session_settings.ts";
+import { BlockedLogins } from "./blocked_logins.ts";
 import { type Client, createClient, type LocalServer, type LoginOptions } from "./client.ts";
 import { withFreeSlot } from "./connection_slots.ts";
 import {
@@ -93,11 +94,7 @@ export class Connections {
   /** The agent's open connections. */
   readonly #clients = new Set<Client>();
   readonly #persistent = new Map<ConnectionName, Client>();
-  /**
-   * For each database, the login that waits for a lock. Its backend does not notice a closed connection, so each new
-   * try would take another connection slot. So no new login is tried until this one has ended.
-   */
-  readonly #lockedLogins = new Map<string, { readonly client: Client; readonly ended: Promise<void> }>();
+  readonly #blockedLogins = new BlockedLogins((client) => this.#end(client));
 
   constructor(target: LocalServer) {
     this.#target = target;
@@ -207,9 +204,8 @@ export class Connections {
 
   /** Closes the persistent connections; the next statement reconnects. */
   async drop(): Promise<void> {
-    const all = [...this.#persistent.values(), ...this.#lockedLogins.values().map(({ client }) => client)];
+    const all = [...this.#persistent.values(), ...this.#blockedLogins.takeAll()];
     this.#persistent.clear();
-    this.#lockedLogins.clear();
     await Promise.all(all.map((client) => this.#end(client)));
   }
 
@@ -219,9 +215,9 @@ export class Connections {
     return client;
   }
 
-  /** Closes a client, unless its login is blocked. `#trackLockedLogin()` closes that one later. */
+  /** Closes a client, unless its login is blocked. That one is closed when its login ends. */
   async #end(client: Client): Promise<void> {
-    if (this.#lockedLogins.get(client.database)?.client === client) return;
+    if (this.#blockedLogins.owns(client)) return;
     this.#clients.delete(client);
     await client.end();
   }
@@ -233,9 +229,7 @@ export class Connections {
   async #logIn(client: Client, timeoutMs: number): Promise<number> {
     const { user, database } = client;
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
-    const blocked = this.#lockedLogins.get(database);
-    const isEarlierLoginBlocked = blocked !== undefined && !await settleWithin(LOCK_WAIT_MS, blocked.ended);
-    if (isEarlierLoginBlocked) throw lockedError(null);
+    if (await this.#blockedLogins.staysBlocked(database, LOCK_WAIT_MS)) throw lockedError(null);
 
     const sincePid = readLastPid();
     const login = this.#sendFirstStatement(client);
@@ -247,8 +241,8 @@ export class Connections {
       const isLate = CLOCK.nowMs() >= deadlineMs;
       const processes = listTitlesSince(this.#target.dataDir, isLate ? null : sincePid);
       // Check for a lock before the deadline: a lock wait shows that the server is alive, and a timeout does not.
-      if (this.#lockedLogins.get(database)?.client === client || isLoginLocked(processes, user, database)) {
-        this.#trackLockedLogin(client, login);
+      if (this.#blockedLogins.owns(client) || isLoginLocked(processes, user, database)) {
+        this.#blockedLogins.add(client, login);
         throw lockedError(null);
       }
       if (isLate) throw this.#timedOut(timeoutMs);
@@ -266,20 +260,6 @@ export class Connections {
     } catch (error) {
       throw isAgentLogin ? this.#recordLoginRefusal(error) : error;
     }
-  }
-
-  /** Keeps a database's first blocked login open until it finishes, and then closes it. */
-  #trackLockedLogin(client: Client, login: Promise<number>): void {
-    const { database } = client;
-    if (this.#lockedLogins.has(database)) return;
-
-    const ended = endOf(login).then(async () => {
-      // `drop()` may have closed it already.
-      if (this.#lockedLogins.get(database)?.client !== client) return;
-      this.#lockedLogins.delete(database);
-      await this.#end(client);
-    });
-    this.#lockedLogins.set(database, { client, ended });
   }
 
   /** If a refused login has a known fix, records it in `loginRefusal`. Returns the error to throw. */
