@@ -19,10 +19,10 @@ export function slotPrefix(attemptId: string): string {
 }
 
 /** Strings by name, such as settings or libpq keywords. */
-export const TEXTS = v.record(v.string(), v.string());
-export const LINES = v.pipe(v.array(v.string()), v.readonly());
+export const STRING_MAP = v.record(v.string(), v.string());
+export const STRING_LIST = v.pipe(v.array(v.string()), v.readonly());
 /** Translated settings, with a note for everything that could not be translated. */
-const IMPORTED = v.object({ settings: TEXTS, notes: LINES });
+const TRANSLATED_SETTINGS = v.object({ settings: STRING_MAP, notes: STRING_LIST });
 /** The name of a host or a unit becomes an argument, so it must not look like an option. */
 const SAFE_ARGUMENT = v.pipe(v.string(), v.regex(/^[\w:][\w.:@\\-]*$/));
 const MEMBER = v.object({ name: v.string(), host: SAFE_ARGUMENT });
@@ -43,19 +43,19 @@ const LOCAL_SERVER = v.object({
   /** Debian's start.conf. */
   startFile: v.nullable(v.object({ path: v.string(), text: v.string() })),
   /** Without a unit, a rollback starts the server with these arguments and this log file. */
-  args: LINES,
+  args: STRING_LIST,
   logFile: v.string(),
   /** libpq's keywords. */
-  connection: TEXTS,
+  connection: STRING_MAP,
 });
 
 const REMOTE_SERVER = v.object({
   kind: v.literal("remote"),
   /** libpq's keywords, without the password. */
-  connection: TEXTS,
+  connection: STRING_MAP,
   /** The slot that this member streams through. */
   slot: v.string(),
-  tablespaces: LINES,
+  tablespaces: STRING_LIST,
 });
 
 const SOURCE = v.variant("kind", [PATRONI, LOCAL_SERVER, REMOTE_SERVER]);
@@ -68,10 +68,10 @@ const PLAN = v.object({
   systemId: v.string(),
   timeline: v.number(),
   /** The arguments of each `pgraft ctl node tags`. */
-  tags: v.array(LINES),
+  tags: v.array(STRING_LIST),
   /** The operator's settings, and the differences that were accepted. A cut-over needs them again. */
-  given: TEXTS,
-  accepted: LINES,
+  given: STRING_MAP,
+  accepted: STRING_LIST,
 });
 
 /** What each member keeps of an attempt, so that another process can undo or finish it. */
@@ -96,12 +96,12 @@ export const TABLESPACES = v.array(v.object({ location: v.string(), bytes: v.num
 export const SLOTS = v.array(v.object({ name: v.string(), isLogical: v.boolean(), isActive: v.boolean() }));
 
 /** What a physical replica of the database requires of its machine. */
-const NEEDS = v.object({
+const REQUIREMENTS = v.object({
   major: v.number(),
   architecture: v.string(),
   /** The size of the data directory, without the external tablespaces. */
   bytes: v.number(),
-  libraries: LINES,
+  libraries: STRING_LIST,
   collations: v.array(COLLATION),
   tablespaces: TABLESPACES,
 });
@@ -115,7 +115,7 @@ const SERVER_FACTS = v.object({
   /** For each parameter: its current value, PostgreSQL's default, and whether a change awaits a restart. */
   running: v.record(v.string(), v.object({ value: v.string(), byDefault: v.string(), isPending: v.boolean() })),
   /** What its files, its command line and its environment set. */
-  parameters: TEXTS,
+  parameters: STRING_MAP,
   /** The contents of pg_hba.conf and pg_ident.conf. */
   hba: v.string(),
   ident: v.string(),
@@ -123,9 +123,9 @@ const SERVER_FACTS = v.object({
   /** The number of WAL senders. */
   senders: v.number(),
   /** Some of the unlogged tables and sequences. */
-  unlogged: LINES,
-  needs: NEEDS,
-  problems: LINES,
+  unlogged: STRING_LIST,
+  needs: REQUIREMENTS,
+  problems: STRING_LIST,
 });
 
 const SOURCE_REPORT = v.object({
@@ -134,30 +134,30 @@ const SOURCE_REPORT = v.object({
   source: SOURCE,
   server: SERVER_FACTS,
   /** The node's settings that follow from the source. */
-  node: IMPORTED,
+  node: TRANSLATED_SETTINGS,
   /** The cluster as this member's Patroni sees it, and this member's tags. Empty for a single server. */
   members: v.array(MEMBER),
-  tags: TEXTS,
-  problems: LINES,
+  tags: STRING_MAP,
+  problems: STRING_LIST,
 });
 
 const PASSWORD = v.nullable(v.string());
 
 const INSPECT_REQUEST = v.variant("kind", [
   /** A source on this machine. `service` is Patroni's unit, or null to detect it. */
-  v.object({ kind: v.literal("here"), service: v.nullable(SAFE_ARGUMENT), given: TEXTS, password: PASSWORD }),
+  v.object({ kind: v.literal("here"), service: v.nullable(SAFE_ARGUMENT), given: STRING_MAP, password: PASSWORD }),
   /** With `attempt`, the member uses the password that it stored for that attempt. */
   v.object({
     kind: v.literal("remote"),
-    connection: TEXTS,
-    given: TEXTS,
+    connection: STRING_MAP,
+    given: STRING_MAP,
     password: PASSWORD,
     attempt: v.nullable(v.string()),
   }),
 ]);
 
 const CHECK_REQUEST = v.object({
-  settings: TEXTS,
+  settings: STRING_MAP,
   source: SOURCE,
   server: SERVER_FACTS,
   password: PASSWORD,
@@ -167,12 +167,12 @@ const CHECK_REQUEST = v.object({
 
 /** The result of the preflight checks on one machine. */
 const MACHINE_FACTS = v.object({
-  addresses: LINES,
+  addresses: STRING_LIST,
   /** The IP address of the host that this node advertises for PostgreSQL. */
   routerAddress: v.string(),
   /** Whether the node's user can write to the system's directory for PostgreSQL sockets. */
   hasPublicSocket: v.boolean(),
-  problems: LINES,
+  problems: STRING_LIST,
 });
 
 const PROGRESS = v.variant("kind", [
@@ -185,21 +185,23 @@ const PROGRESS = v.variant("kind", [
 
 const ATTEMPT = v.object({ id: v.string() });
 const ATTEMPT_AT_CHECKPOINT = v.object({ id: v.string(), end: CHECKPOINT });
-/** `isVouched` means that the operator has read the LSN from the stopped source, and so confirms that it is down. */
-const CUT_OVER_REQUEST = v.object({ id: v.string(), end: CHECKPOINT, isVouched: v.boolean() });
+/** With `isShutdownConfirmed`, the operator has read the LSN from the stopped source, and so knows that it is down. */
+const CUT_OVER_REQUEST = v.object({ id: v.string(), end: CHECKPOINT, isShutdownConfirmed: v.boolean() });
 const DONE = v.void();
 
-/** The input and the output of each step. `member/steps.ts` implements them, and `coordinator/` orders them. */
-export const STEP_MESSAGES = {
-  // Preflight checks and preparation
+/** Preflight checks and preparation, for every kind of source. */
+const PREPARATION_STEPS = {
   inspectSource: { input: INSPECT_REQUEST, output: SOURCE_REPORT },
   checkMachine: { input: CHECK_REQUEST, output: MACHINE_FACTS },
-  checkConnectivity: { input: v.object({ id: v.string(), settings: TEXTS }), output: DONE },
+  checkConnectivity: { input: v.object({ id: v.string(), settings: STRING_MAP }), output: DONE },
   prepare: {
-    input: v.object({ record: ADOPTION_RECORD, config: IMPORTED, secret: v.string(), password: PASSWORD }),
+    input: v.object({ record: ADOPTION_RECORD, config: TRANSLATED_SETTINGS, secret: v.string(), password: PASSWORD }),
     output: DONE,
   },
-  // Patroni
+} as const;
+
+/** Stop a Patroni cluster, or restore it in a rollback. */
+const PATRONI_STEPS = {
   pausePatroni: { input: ATTEMPT, output: DONE },
   confirmPause: { input: ATTEMPT, output: DONE },
   stopPatroni: { input: ATTEMPT, output: DONE },
@@ -207,22 +209,31 @@ export const STEP_MESSAGES = {
   stopStandby: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
   restorePatroni: { input: ATTEMPT, output: DONE },
   resumePatroni: { input: ATTEMPT, output: DONE },
-  // A local server
+} as const;
+
+/** Stop a server on the member's own machine, or restore it in a rollback. */
+const LOCAL_SERVER_STEPS = {
   stopServer: { input: ATTEMPT, output: CHECKPOINT },
   requireAlone: { input: ATTEMPT, output: DONE },
   releaseServer: { input: ATTEMPT, output: DONE },
   restoreServer: { input: ATTEMPT, output: DONE },
-  // A remote server
+} as const;
+
+/** Replicate a server on another machine until the cut-over, or remove the replica in a rollback. */
+const REMOTE_SERVER_STEPS = {
   startReplica: { input: ATTEMPT, output: DONE },
   progress: { input: ATTEMPT, output: PROGRESS },
-  replaceConfig: { input: v.object({ id: v.string(), config: IMPORTED }), output: DONE },
+  replaceConfig: { input: v.object({ id: v.string(), config: TRANSLATED_SETTINGS }), output: DONE },
   checkpoint: { input: ATTEMPT, output: DONE },
   awaitShutdown: { input: ATTEMPT, output: CHECKPOINT },
   stopReplica: { input: CUT_OVER_REQUEST, output: DONE },
   requireSourceDown: { input: CUT_OVER_REQUEST, output: DONE },
   requireSource: { input: ATTEMPT, output: DONE },
   removeReplica: { input: ATTEMPT, output: DONE },
-  // All sources
+} as const;
+
+/** Decide the outcome, start pgraft on the data and clean up, for every kind of source. */
+const COMPLETION_STEPS = {
   /** Records `wanted` unless there is a decision already, and returns the recorded one. With null, it only reads. */
   decide: {
     input: v.object({ id: v.string(), wanted: v.nullable(ADOPTION_DECISION) }),
@@ -231,10 +242,19 @@ export const STEP_MESSAGES = {
   takeOverData: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
   start: { input: ATTEMPT_AT_CHECKPOINT, output: v.object({ isService: v.boolean() }) },
   awaitPrimary: { input: ATTEMPT, output: DONE },
-  cleanUp: { input: ATTEMPT, output: v.object({ tokens: LINES }) },
+  cleanUp: { input: ATTEMPT, output: v.object({ tokens: STRING_LIST }) },
   readRecord: { input: v.null(), output: v.nullable(ADOPTION_RECORD) },
   clearNodeDirectory: { input: ATTEMPT, output: DONE },
   removeRecord: { input: ATTEMPT, output: DONE },
+} as const;
+
+/** The input and the output of each step. `member/steps.ts` implements them, and `coordinator/` orders them. */
+export const STEP_MESSAGES = {
+  ...PREPARATION_STEPS,
+  ...PATRONI_STEPS,
+  ...LOCAL_SERVER_STEPS,
+  ...REMOTE_SERVER_STEPS,
+  ...COMPLETION_STEPS,
 } as const;
 
 export type StepName = keyof typeof STEP_MESSAGES;

@@ -3,7 +3,7 @@
  * its WAL ends with that shutdown checkpoint.
  *
  * pgraft cannot fence the source. So it either watches the shutdown itself, or the operator vouches for it
- * (`isVouched`) by reading the checkpoint's LSN from the stopped server.
+ * (`isShutdownConfirmed`) by reading the checkpoint's LSN from the stopped server.
  *
  * @module
  */
@@ -71,7 +71,7 @@ export async function cutOver(attempt: Attempt, { plan, nodes }: AdoptionDraft):
 
   attempt.warmUp([attempt.plan.primary], "requireSourceDown", "decide");
   const end = await awaitShutdown(attempt);
-  return await completeCutOver(attempt, end, { isVouched: false });
+  return await completeCutOver(attempt, end, { isShutdownConfirmed: false });
 }
 
 /** Waits for the source's shutdown checkpoint. Unlike other steps, this one is abandoned at once on an interrupt. */
@@ -112,7 +112,7 @@ export async function cutOverAt(attempt: Attempt, checkpointLsn: Lsn): Promise<A
   if (source !== "remote") throw new Error("--cut-over requires an adoption that was started with --from");
   // An earlier command has already decided, so its decision is resumed and not made again.
   if (await attempt.readDecision() !== null) return await finishRemote(attempt, checkpointLsn);
-  return await completeCutOver(attempt, { systemId, timeline, checkpointLsn }, { isVouched: true });
+  return await completeCutOver(attempt, { systemId, timeline, checkpointLsn }, { isShutdownConfirmed: true });
 }
 
 /**
@@ -126,20 +126,20 @@ export async function cutOverAt(attempt: Attempt, checkpointLsn: Lsn): Promise<A
 async function completeCutOver(
   attempt: Attempt,
   end: ShutdownCheckpoint,
-  { isVouched }: { readonly isVouched: boolean },
+  { isShutdownConfirmed }: { readonly isShutdownConfirmed: boolean },
 ): Promise<AdoptionOutcome> {
   const { id, primary } = attempt.plan;
   await attempt.say(
     `The source server shut down at LSN ${formatLsn(end.checkpointLsn)}. ` +
       "Verifying that all nodes have received the shutdown checkpoint",
   );
-  await attempt.runStepOnAll(attempt.members, "stopReplica", { id, end, isVouched }).catch(
+  await attempt.runStepOnAll(attempt.members, "stopReplica", { id, end, isShutdownConfirmed }).catch(
     rethrowWithAdvice(`${SOURCE_MAY_RESTART}. Then run pgraft adopt --finish to resume replication`),
   );
   try {
     await attempt.runStepOnAll(attempt.members, "takeOverData", { id, end });
     // Check as late as possible: a source that has restarted may accept commits that the new cluster would lack.
-    await attempt.runStep(primary, "requireSourceDown", { id, end, isVouched });
+    await attempt.runStep(primary, "requireSourceDown", { id, end, isShutdownConfirmed });
   } catch (error) {
     throw withAdvice(
       error,
@@ -162,6 +162,6 @@ export async function finishRemote(attempt: Attempt, sourceLsn: Lsn | null): Pro
       `Specify --at LSN to confirm that the source server has not run since the cutover. ${HOW_TO_READ_LSN}`,
     );
   }
-  await attempt.runStep(primary, "requireSourceDown", { id, end, isVouched: true });
+  await attempt.runStep(primary, "requireSourceDown", { id, end, isShutdownConfirmed: true });
   return await rollForward(attempt, end);
 }

@@ -27,7 +27,7 @@ import { runOnMember } from "./machine.ts";
 /** Disk space needed beyond the size of the data, for WAL and for growth during the base backup. */
 const SPARE = { share: 0.1, bytes: 256 * 2 ** 20 };
 
-type Needs = AdoptedServerFacts["needs"];
+type Requirements = AdoptedServerFacts["needs"];
 
 /** How much data will be written to the file system that contains `path`. */
 interface DiskDemand {
@@ -40,7 +40,7 @@ async function nearestExistingPath(path: string): Promise<string> {
 }
 
 /** Checks that the data directory and the tablespace directories are empty, writable and large enough. */
-export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: string): Promise<string[]> {
+export async function storageProblems({ bytes, tablespaces }: Requirements, dataDir: string): Promise<string[]> {
   const problems: string[] = [];
   // The base backup is staged beside the data directory and then renamed, which cannot replace a mount point.
   const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
@@ -85,7 +85,10 @@ async function freeSpaceProblems(disks: Iterable<DiskDemand>): Promise<string[]>
 type ScratchQuery = (database: string, ...statements: string[]) => Promise<string | null>;
 
 /** Checks the source's libraries and collations against this installation, using a scratch data directory. */
-export async function installationProblems({ libraries, collations }: Needs, binaries: Binaries): Promise<string[]> {
+export async function installationProblems(
+  { libraries, collations }: Requirements,
+  binaries: Binaries,
+): Promise<string[]> {
   const scratch = await Deno.makeTempDir({ prefix: "pgraft-check-" });
   const query: ScratchQuery = async (database, ...statements) => {
     const { code, stdout } = await runSingleUserMode(
@@ -120,7 +123,7 @@ export async function installationProblems({ libraries, collations }: Needs, bin
   }
 }
 
-async function libraryProblems(libraries: Needs["libraries"], libraryDir: string): Promise<string[]> {
+async function libraryProblems(libraries: Requirements["libraries"], libraryDir: string): Promise<string[]> {
   const problems: string[] = [];
   for (const library of libraries) {
     const path = isAbsolute(library) ? library : join(libraryDir, library.replace("$libdir/", ""));
@@ -131,7 +134,7 @@ async function libraryProblems(libraries: Needs["libraries"], libraryDir: string
 }
 
 /** Creates each collation, and compares its version with the source's. One with a null version only has to exist. */
-async function collationProblems(collations: Needs["collations"], query: ScratchQuery): Promise<string[]> {
+async function collationProblems(collations: Requirements["collations"], query: ScratchQuery): Promise<string[]> {
   const problems: string[] = [];
   for (const [index, { provider, locale, version }] of collations.entries()) {
     // As in pg_collation.collprovider. ICU does not support SQL_ASCII, so it is tested in the UTF8 database.

@@ -5,7 +5,7 @@
  */
 import * as v from "valibot";
 import { librariesOf } from "../../../pg/instance/mod.ts";
-import { type AdoptedServerFacts, COLLATION, LINES, SLOTS, TABLESPACES, TEXTS } from "../messages.ts";
+import { type AdoptedServerFacts, COLLATION, SLOTS, STRING_LIST, STRING_MAP, TABLESPACES } from "../messages.ts";
 import type { ForeignServer } from "./foreign_server.ts";
 
 const OLDEST_MAJOR = 14;
@@ -35,16 +35,16 @@ const SERVER = v.object({
   wal_file: v.nullable(v.string()),
   platform: v.string(),
   superuser: v.string(),
-  parameters: v.nullable(TEXTS),
+  parameters: v.nullable(STRING_MAP),
   hba: v.string(),
   ident: v.nullable(v.string()),
   /** The configuration files that were modified after the server last read them. */
-  changed: LINES,
+  changed: STRING_LIST,
   has_errors: v.boolean(),
   slots: SLOTS,
   senders: v.number(),
   /** The databases that accept connections. An interrupted DROP DATABASE leaves one with a `datconnlimit` of -2. */
-  databases: LINES,
+  databases: STRING_LIST,
   tablespaces: TABLESPACES,
 });
 
@@ -84,7 +84,7 @@ const SERVER_SQL = `select pg_catalog.row_to_json(facts) from (select
   ) as tablespaces
 ) as facts`;
 
-const DATABASE = v.object({ libraries: LINES, unlogged: LINES, collations: v.array(COLLATION) });
+const DATABASE = v.object({ libraries: STRING_LIST, unlogged: STRING_LIST, collations: v.array(COLLATION) });
 
 /** Returns an expression for the version of the default collation of the `pg_database` row `d`. */
 function defaultCollationVersionSql(major: number): string {

@@ -99,9 +99,9 @@ export class RemoteServer extends ForeignServer {
 
   /**
    * Throws unless the source is down. A refused connection shows that. A timeout may be a network failure instead, so
-   * it counts only if the operator has confirmed the shutdown (`isVouched`).
+   * it counts only if the operator has confirmed the shutdown (`isShutdownConfirmed`).
    */
-  async requireDown({ isVouched }: { readonly isVouched: boolean }): Promise<void> {
+  async requireDown({ isShutdownConfirmed }: { readonly isShutdownConfirmed: boolean }): Promise<void> {
     const { host = "", port = "" } = this.remote.connection;
     const address = { host, port: Number(port) };
     let isAccepting = false;
@@ -115,7 +115,7 @@ export class RemoteServer extends ForeignServer {
           isAccepting = true;
           return true;
         case "unreachable":
-          return isVouched;
+          return isShutdownConfirmed;
         case "rejecting":
           // The server is either shutting down or starting. A later probe shows which.
           return false;

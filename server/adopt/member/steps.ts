@@ -175,9 +175,9 @@ export const MEMBER_STEPS: { readonly [N in StepName]: AdoptionStep<StepInput<N>
     return { systemId, timeline, checkpointLsn };
   }),
   stopReplica: forwardStep(stopReplica),
-  requireSourceDown: unlockedStep(async (record, context, { isVouched }) => {
+  requireSourceDown: unlockedStep(async (record, context, { isShutdownConfirmed }) => {
     const replica = await openReplica(record, context);
-    await replica.source.requireDown({ isVouched });
+    await replica.source.requireDown({ isShutdownConfirmed });
   }),
   requireSource: checkRemoteRollback,
   removeReplica: rollbackStep(async (record, context) => {
@@ -262,7 +262,7 @@ async function checkLocalRollback(input: StepInput<"requireAlone">, context: Ste
 async function stopReplica(
   record: AdoptionRecord,
   { files }: StepContext,
-  { end, isVouched }: StepInput<"stopReplica">,
+  { end, isShutdownConfirmed }: StepInput<"stopReplica">,
 ): Promise<void> {
   const node = await files.enterNode(record.user);
   const replica = new SourceReplica(node, sourceOf(record, "remote"));
@@ -276,7 +276,7 @@ async function stopReplica(
       "An earlier cutover stopped this node at a different LSN. Run pgraft adopt --undo and start again",
     );
   }
-  await replica.source.requireDown({ isVouched });
+  await replica.source.requireDown({ isShutdownConfirmed });
 }
 
 /**
