@@ -30,16 +30,39 @@ const TRANSIENT_SQLSTATES: readonly string[] = [
 /** This error is retried once: a server that has just opened may not have loaded its pg_hba rules yet. */
 const INVALID_AUTHORIZATION = "28000";
 
+/** How an attempt to move a session has ended. */
+export type MoveOutcome =
+  | { readonly kind: "moved" }
+  /** Another attempt would end in the same way. */
+  | { readonly kind: "refused"; readonly why: MoveBlocker | Error }
+  /** The connect, the login or a query has failed, and another attempt may succeed. */
+  | { readonly kind: "failed"; readonly why: Error };
+
 /**
- * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
- * why not. It throws if the connect, the login or a query fails; see {@linkcode isFinalFailure}. Unless the session has
- * moved, the caller must close the new connection.
+ * Logs in at a target and rebuilds the session there. The session continues if it is equivalent. Unless it has moved,
+ * the caller must close the new connection.
  */
 export function* moveSession(
   session: Session,
   target: RoutingTarget,
   snapshot: SessionSnapshot,
-): RouterScript<MoveBlocker | "moved"> {
+  { isFirstAttempt }: { readonly isFirstAttempt: boolean },
+): RouterScript<MoveOutcome> {
+  try {
+    const blocker = yield* rebuildAt(session, target, snapshot);
+    return blocker ? { kind: "refused", why: blocker } : { kind: "moved" };
+  } catch (error) {
+    if (!(error instanceof Error)) throw error;
+    return { kind: isFinalFailure(error, isFirstAttempt) ? "refused" : "failed", why: error };
+  }
+}
+
+/** Moves the session, unless it returns what in the session's state prevents that. */
+function* rebuildAt(
+  session: Session,
+  target: RoutingTarget,
+  snapshot: SessionSnapshot,
+): RouterScript<MoveBlocker | null> {
   const { loop, portKind } = session;
   const protocol = present(session.protocol, "a moving session's messages");
   const { credential } = protocol;
@@ -73,7 +96,7 @@ export function* moveSession(
   loop.moving.delete(session);
   loop.counters.moved += 1;
   resumeRelay(session, socket, server.unread);
-  return "moved";
+  return null;
 }
 
 /** Opens the connection within `connect_timeout`, and then restores the deadline of the whole move. */
@@ -99,7 +122,7 @@ function* connectTo(session: Session, target: RoutingTarget): RouterScript<Socke
 }
 
 /** Whether another attempt to move would fail in the same way. */
-export function isFinalFailure(error: unknown, { isFirstAttempt = false } = {}): boolean {
+function isFinalFailure(error: Error, isFirstAttempt: boolean): boolean {
   if (error instanceof MoveRefusedError) return true;
   // Lost connections and timeouts are worth another attempt.
   if (!(error instanceof ServerError)) return false;

@@ -17,7 +17,7 @@ import { MoveBlocker } from "../scripts/move_blocker.ts";
 import type { Search } from "../state/search_cache.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { inspectIdleSession, knownBlocker, pollSearch } from "./inspecting.ts";
-import { isFinalFailure, moveSession } from "./move_session.ts";
+import { moveSession } from "./move_session.ts";
 import { terminateUnmovedSession } from "./parking.ts";
 import { resumeRelay } from "./relay.ts";
 
@@ -142,17 +142,13 @@ function* switchServer(
   session.setDeadline(session.loop.nowMs + timeoutMs);
   session.setServerAside();
 
-  let outcome: "moved" | MoveBlocker | Error;
-  try {
-    outcome = yield* moveSession(session, target, snapshot);
-  } catch (error) {
-    if (!(error instanceof Error)) throw error;
-    session.log("debug", "router_move_failed", "Could not move a read-only session", { reason: error.message });
-    outcome = error;
+  const outcome = yield* moveSession(session, target, snapshot, { isFirstAttempt: false });
+  if (outcome.kind !== "moved" && outcome.why instanceof Error) {
+    session.log("debug", "router_move_failed", "Could not move a read-only session", { reason: outcome.why.message });
   }
   if (session.stage === "closed") return;
 
-  if (outcome === "moved") {
+  if (outcome.kind === "moved") {
     session.attempts.clearBackoff();
     // Terminate lets the old backend exit cleanly. If the send fails, the disconnect ends it too.
     former.send(bytesOfRawText(encodeRawMessage("X")));
@@ -160,7 +156,7 @@ function* switchServer(
   }
 
   session.returnToFormerServer();
-  if (outcome instanceof MoveBlocker || isFinalFailure(outcome)) giveUpMove(session, former, outcome);
+  if (outcome.kind === "refused") giveUpMove(session, former, outcome.why);
   else postponeMove(session, former);
 }
 

@@ -8,14 +8,13 @@
  *
  * @module
  */
-import { messageOf, present } from "../../../../base/mod.ts";
+import { present } from "../../../../base/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedBlocker } from "../scripts/database_facts.ts";
 import type { RouterScript } from "../scripts/exchange.ts";
-import { MoveRefusedError } from "../scripts/move_blocker.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { knownBlocker, snapshotOfSession } from "./inspecting.ts";
-import { isFinalFailure, moveSession } from "./move_session.ts";
+import { moveSession } from "./move_session.ts";
 import { parkSession, terminateUnmovedSession } from "./parking.ts";
 
 /** How many sessions a loop restores at a time. */
@@ -95,30 +94,25 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
   const { loop, protocol } = session;
   const move = present(protocol?.move, "a parked session's move");
   const snapshot = present(snapshotOfSession(session), "its state");
-  try {
-    // The new primary has the old epoch's WAL only up to the fork. If the session has seen more, its client must lose
-    // the connection, which is its only sign that it should check its work.
-    const forkLsn = loop.table.forks[move.epoch];
-    const wasOnPrimary = move.epoch > 0;
-    const mayHaveLostCommits = forkLsn === undefined || snapshot.lsn > forkLsn;
-    if (wasOnPrimary && mayHaveLostCommits) {
-      throw new MoveRefusedError("the new primary may be missing some of this session's commits");
-    }
-    const blocker = knownBlocker(session) ??
-      unloggedBlocker(snapshot.facts, lostUnloggedFiles(session), session.user);
-    if (blocker) return terminateUnmovedSession(session, blocker);
 
-    const outcome = yield* moveSession(session, target, snapshot);
-    if (outcome !== "moved") terminateUnmovedSession(session, outcome);
-  } catch (error) {
-    const failure = messageOf(error);
-    if (isFinalFailure(error, { isFirstAttempt: move.failures === 0 })) {
-      return terminateUnmovedSession(session, new Error(failure));
-    }
-    move.failures += 1;
-    move.lastError = failure;
-    session.attempts.recordFailure(target);
-    session.attempts.backOffUntil(loop.nowMs + RETRY_MS);
-    parkSession(session);
+  // The new primary has the old epoch's WAL only up to the fork. If the session has seen more, its client must lose
+  // the connection, which is its only sign that it should check its work.
+  const forkLsn = loop.table.forks[move.epoch];
+  const wasOnPrimary = move.epoch > 0;
+  const mayHaveLostCommits = forkLsn === undefined || snapshot.lsn > forkLsn;
+  if (wasOnPrimary && mayHaveLostCommits) {
+    return terminateUnmovedSession(session, new Error("the new primary may be missing some of this session's commits"));
   }
+  const blocker = knownBlocker(session) ?? unloggedBlocker(snapshot.facts, lostUnloggedFiles(session), session.user);
+  if (blocker) return terminateUnmovedSession(session, blocker);
+
+  const outcome = yield* moveSession(session, target, snapshot, { isFirstAttempt: move.failures === 0 });
+  if (outcome.kind === "moved") return;
+  if (outcome.kind === "refused") return terminateUnmovedSession(session, outcome.why);
+
+  move.failures += 1;
+  move.lastError = outcome.why.message;
+  session.attempts.recordFailure(target);
+  session.attempts.backOffUntil(loop.nowMs + RETRY_MS);
+  parkSession(session);
 }
