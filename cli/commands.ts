@@ -15,9 +15,11 @@ import { CHANGE_COMMAND } from "./ctl/cluster/change_outcome.ts";
 import { FAILOVER_COMMAND } from "./ctl/cluster/failover.ts";
 import { JOB_COMMANDS } from "./ctl/cluster/jobs.ts";
 import { MAINTENANCE_COMMANDS } from "./ctl/cluster/maintenance.ts";
-import { MEMBER_TASK_COMMANDS } from "./ctl/cluster/member_tasks.ts";
 import { DEMOTE_VOTER_COMMAND, NODES_COMMANDS, PROMOTE_LEARNER_COMMAND } from "./ctl/cluster/nodes.ts";
 import { LEADERSHIP_COMMANDS } from "./ctl/cluster/raft.ts";
+import { REINIT_COMMAND } from "./ctl/cluster/reinit.ts";
+import { RELOAD_COMMAND } from "./ctl/cluster/reload.ts";
+import { REPLICATION_PASSWORD_COMMAND } from "./ctl/cluster/replication_password.ts";
 import { RESTART_COMMAND } from "./ctl/cluster/restart.ts";
 import { JOIN_TOKEN_COMMAND, SECRET_COMMANDS } from "./ctl/cluster/secret.ts";
 import { DEMOTE_COMMAND, SWITCHOVER_COMMAND } from "./ctl/cluster/switchover.ts";
@@ -155,7 +157,9 @@ const COMMANDS: readonly CliCommand[] = [
   ...JOB_COMMANDS,
   ...NODES_COMMANDS,
   TAGS_COMMAND,
-  ...MEMBER_TASK_COMMANDS,
+  RELOAD_COMMAND,
+  REPLICATION_PASSWORD_COMMAND,
+  REINIT_COMMAND,
   ...MAINTENANCE_COMMANDS,
   ...ROUTER_COMMANDS,
   ...BACKUP_COMMANDS,
