@@ -1,6 +1,13 @@
 /**
- * Starts the services that need cluster membership: status reports, the failover policy, scheduled jobs, backups and
+ * The services that need cluster membership: status reports, the failover policy, scheduled jobs, backups and
  * the PostgreSQL agent. The API and the router start earlier, in node.ts.
+ *
+ * They stop in this order:
+ *
+ * 1. The backups prepare for the stop, while everything still runs. A node that has failed skips this.
+ * 2. The agent stops. It reports what becomes of PostgreSQL, and may need the policy for a switchover.
+ * 3. The policy stops, and then the backups.
+ * 4. Raft stops, and last the scheduled jobs and the placement, which may be waiting for it.
  *
  * @module
  */
@@ -23,47 +30,59 @@ interface Features {
   readonly sql: SqlServices;
   /** Returns what happens to PostgreSQL when the node stops. That is decided only at the stop. */
   onStop(): OnStop;
-  /** Collects work that must precede a graceful stop, while all services still run. */
-  readonly beforeStop: (() => Promise<void>)[];
 }
 
-/**
- * Starts what runs on a node once it has joined its cluster, and resolves when the agent runs. Close `scope` while Raft
- * still runs: the agent must report what becomes of PostgreSQL, and may need the policy for a switchover.
- */
-export async function startMember({ ha, routing, sql, onStop, beforeStop }: Features, scope: Scope): Promise<void> {
-  const { node, local } = ha;
-  node.raft.onChange(() => {
-    if (!node.signal.aborted) sql.onClusterChange();
-  });
-  sql.onClusterChange();
-  await sql.settings.writeDefaults();
-  // The node began to stop during the write, so nothing more may start.
-  if (node.signal.aborted) return;
+/** What runs on a node once it has joined its cluster. */
+export class MemberServices {
+  /** Null until the start, and on a witness. */
+  #backups: BackupService | null = null;
 
-  // The scope stops these in reverse order: the agent first, while the policy and the backups still run.
-  ha.reports.start();
-  const backups = local === null ? null : scope.use(new BackupService(ha, local, () => exportKeys(node.state(KV))));
-  // The policy has its own scope, so that it is not aborted until the agent has stopped.
-  const policyScope = scope.use(new Scope());
-  policyScope.spawn((signal) => ha.policy.run(signal));
-  node.background.spawn(() => runScheduledJobs(ha));
-  node.background.spawn(() => new Placement(ha).run());
+  constructor(private readonly features: Features) {}
 
-  // A witness only votes in Raft. It has no PostgreSQL, and so neither backups nor an agent.
-  if (backups === null) return;
-  beforeStop.push(() => backups.prepareStop());
-  scope.defer(() => ha.agent.stop(onStop()));
-  const started = ha.agent.start({
-    ...backups.ports,
-    hasArchive: () => node.state(ARCHIVE).archive !== null,
-    keepsUnarchivedWal: () => node.state(ARCHIVE).command !== null,
-    configurationLoaded: () => sql.configurationLoaded(),
-    takeReloadRequest: () => sql.settings.takeReloadRequest(),
-    routerReport: () => routing.report(),
-  });
+  /** Resolves when the agent runs. Closing `scope` does steps 2 and 3 of the stop, so Raft must still run then. */
+  async start(scope: Scope): Promise<void> {
+    const { ha, sql } = this.features;
+    const { node, local } = ha;
+    node.raft.onChange(() => {
+      if (!node.signal.aborted) sql.onClusterChange();
+    });
+    sql.onClusterChange();
+    await sql.settings.writeDefaults();
+    // The node began to stop during the write, so nothing more may start.
+    if (node.signal.aborted) return;
 
-  // A stop must wait for the agent's start to finish.
-  scope.spawn(() => endOf(started));
-  await started;
+    // The scope stops its parts in the reverse order of their start.
+    ha.reports.start();
+    if (local !== null) this.#backups = scope.use(new BackupService(ha, local, () => exportKeys(node.state(KV))));
+    // A scope aborts its own tasks before it stops any part, so the policy is a part with a scope of its own.
+    scope.use(new Scope()).spawn((signal) => ha.policy.run(signal));
+    node.background.spawn(() => runScheduledJobs(ha));
+    node.background.spawn(() => new Placement(ha).run());
+
+    // A witness only votes in Raft. It has no PostgreSQL, and so neither backups nor an agent.
+    if (this.#backups !== null) await this.#startAgent(this.#backups, scope);
+  }
+
+  /** The first step of a graceful stop. */
+  async prepareStop(): Promise<void> {
+    await this.#backups?.prepareStop();
+  }
+
+  async #startAgent(backups: BackupService, scope: Scope): Promise<void> {
+    const { ha, routing, sql, onStop } = this.features;
+    const { node } = ha;
+    scope.defer(() => ha.agent.stop(onStop()));
+    const started = ha.agent.start({
+      ...backups.ports,
+      hasArchive: () => node.state(ARCHIVE).archive !== null,
+      keepsUnarchivedWal: () => node.state(ARCHIVE).command !== null,
+      configurationLoaded: () => sql.configurationLoaded(),
+      takeReloadRequest: () => sql.settings.takeReloadRequest(),
+      routerReport: () => routing.report(),
+    });
+
+    // A stop must wait for the agent's start to finish.
+    scope.spawn(() => endOf(started));
+    await started;
+  }
 }

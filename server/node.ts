@@ -23,7 +23,7 @@ import { WEBHOOK } from "./health/webhook/state.ts";
 import { KV, REPLICATED_LOG } from "./kv/state.ts";
 import { defineKvMetrics, keyUsageOf } from "./kv/usage.ts";
 import { WatchHub } from "./kv/watch_hub.ts";
-import { startMember } from "./member.ts";
+import { MemberServices } from "./member.ts";
 import { refuseSecondBootstrap } from "./members/bootstrap.ts";
 import { USED_JOIN_TOKENS } from "./members/credentials/join_token_state.ts";
 import { tryToRenewCertificate } from "./members/credentials/node_certificate.ts";
@@ -82,7 +82,7 @@ export const STATE_PARTS: readonly StatePart[] = [
   REPLICATED_LOG,
 ];
 
-/** A node with all its features. It serves the API from its start, and calls `startMember()` once it has joined. */
+/** A node with all its features. It serves the API from its start, and starts its `MemberServices` once it has joined. */
 export class Node {
   readonly local: LocalNode;
   readonly routes: readonly Route[];
@@ -94,7 +94,7 @@ export class Node {
   readonly #health: Health;
   readonly #warming: Warming;
   readonly #forkNotice: ForkNotice;
-  readonly #beforeStop: (() => Promise<void>)[] = [];
+  readonly #memberServices: MemberServices;
   /** The first reason to end: an error, or null for a stop. */
   readonly #endReason = Promise.withResolvers<Error | null>();
   /** Resolves with that reason when the node has ended. Rejects if the stop fails or hangs: the process must exit. */
@@ -120,6 +120,7 @@ export class Node {
     this.#health = health;
     this.#warming = new Warming(ha, extensions);
     this.sql = new SqlServices(health, hub, () => node.background.spawn(() => this.#drainAndEnd()));
+    this.#memberServices = new MemberServices({ ha, routing, sql: this.sql, onStop: () => this.#onStop });
     this.membership = new LocalMembership(members);
     this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
@@ -178,7 +179,7 @@ export class Node {
   /** The router drains while the rest of the node still runs, because its sessions depend on current routes. */
   async #drainAndEnd(): Promise<void> {
     await this.#ha.agent.announceStop(this.#onStop);
-    for (const prepare of this.#beforeStop) await prepare();
+    await this.#memberServices.prepareStop();
     await this.#routing.router?.drain(DRAIN_TIMEOUT_MS, this.local.signal);
     this.#end(null);
   }
@@ -234,8 +235,7 @@ export class Node {
     // Joining retries until it succeeds, or the node stops.
     if (!hasJoined) return;
     node.background.spawn(() => node.confirmOnce());
-    const features = { ha: this.#ha, routing: this.#routing, sql: this.sql, beforeStop: this.#beforeStop };
-    await startMember({ ...features, onStop: () => this.#onStop }, memberScope);
+    await this.#memberServices.start(memberScope);
     node.background.spawn(() => this.#warming.run());
     await registerMember(this.#members);
     await forgetRestoreOnceBootstrapped(node);
