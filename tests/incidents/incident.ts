@@ -30,6 +30,12 @@ export const DOWNTIME = {
   upgrade: 60_000 + TAKEOVER_MS,
 } as const;
 
+/** The revision of Patroni that sources cite. */
+export const PATRONI = "https://github.com/patroni/patroni/blob/de6b22c800a4e5edb351482f0bf64415271003f6";
+
+/** The longest time that a replay leaves a fault in place, before it acts as the operator. */
+export const OPERATOR_DELAY_MS = 30_000;
+
 /** The bound for a fault that ends by itself. TCP's retransmission backoff can double its duration. */
 export function stallOf(faultMs: number): number {
   return 2 * faultMs + RECONNECT_MS;
@@ -62,4 +68,9 @@ export interface Incident {
   readonly maxDowntimeMs: number;
   /** Set if the incident is expected to be handled by an operator, and not survived. */
   readonly needsOperator?: true;
+  /**
+   * Absent for the original catalog. The first results of those chosen after a code freeze estimate how pgraft does in
+   * incidents for which it was not fixed. One that was added after it had revealed a defect says nothing about that.
+   */
+  readonly added?: "first_freeze" | "second_freeze" | "known_defect";
 }

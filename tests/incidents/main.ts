@@ -6,7 +6,7 @@
 import { present } from "../../base/mod.ts";
 import { print } from "../kits/base/print.ts";
 import { enterPrivateNetwork, hasPrivateNetwork } from "../stand/system.ts";
-import { ALL_INCIDENTS } from "./all.ts";
+import { ALL_INCIDENTS } from "./catalog/mod.ts";
 import type { Incident } from "./incident.ts";
 import { note, Observer } from "./observer.ts";
 import { describeFinding, FaultNotInjectedError, type Replay, type Replays, Scene } from "./replay.ts";

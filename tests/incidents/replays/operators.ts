@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { present, quoteShellWord } from "../../../base/mod.ts";
 import { LEDGER_TABLE, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { runTool } from "../../kits/programs.ts";
-import { SETTING_REVERTED_MS } from "../additions.ts";
+import { SETTING_REVERTED_MS } from "../catalog/operators.ts";
 import { addFirewallRule, clearFirewall, crashWithDivergedWal, outcomeOf, switchOver } from "../faults.ts";
 import { note } from "../observer.ts";
 import type { Replays } from "../replay.ts";

@@ -5,12 +5,9 @@
  */
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import { ADDED_INCIDENTS } from "../../incidents/additions.ts";
-import { INCIDENTS } from "../../incidents/catalog.ts";
-import { HOLDOUT_INCIDENTS } from "../../incidents/holdout.ts";
+import { ALL_INCIDENTS } from "../../incidents/catalog/mod.ts";
 import type { Impact, Incident } from "../../incidents/incident.ts";
 import { readResults, type Result } from "../../incidents/results.ts";
-import { SECOND_HOLDOUT_INCIDENTS } from "../../incidents/second_holdout.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const PAGE = join(REPOSITORY_ROOT, "docs/concepts/incidents.md");
@@ -83,7 +80,9 @@ const runs = await readResults();
 const latest: Results = new Map(runs.map((result) => [result.id, result]));
 const validRuns = runs.filter(({ verdict }) => verdict !== "error");
 const first: Results = new Map(validRuns.toReversed().map((result) => [result.id, result]));
-const areas = Map.groupBy(INCIDENTS, ({ id }) => present(AREA_TITLES[id.replace(/\/.*/, "")], `a title for ${id}`));
+const addedAt = (when: Incident["added"]): Incident[] => ALL_INCIDENTS.filter(({ added }) => added === when);
+const original = addedAt(undefined);
+const areas = Map.groupBy(original, ({ id }) => present(AREA_TITLES[id.replace(/\/.*/, "")], `a title for ${id}`));
 const scoreRow = (label: string, incidents: readonly Incident[]): string =>
   `| ${incidents.length} ${label} | ${score(incidents, first)} | ${score(incidents, latest)} |`;
 const sections = [
@@ -91,16 +90,16 @@ const sections = [
   [
     "| Incidents | First run | Latest run |",
     "| --- | --- | --- |",
-    scoreRow("in the catalog", INCIDENTS),
-    scoreRow("chosen after the first code freeze", HOLDOUT_INCIDENTS),
-    scoreRow("added later, for known defects", ADDED_INCIDENTS),
-    scoreRow("chosen after the second code freeze", SECOND_HOLDOUT_INCIDENTS),
+    scoreRow("in the catalog", original),
+    scoreRow("chosen after the first code freeze", addedAt("first_freeze")),
+    scoreRow("added later, for known defects", addedAt("known_defect")),
+    scoreRow("chosen after the second code freeze", addedAt("second_freeze")),
   ].join("\n"),
   "The tables below show the latest runs.",
   ...Array.from(areas, ([title, incidents]) => `### ${title}\n\n${table(incidents, latest)}`),
-  `### Chosen after the first code freeze\n\n${table(HOLDOUT_INCIDENTS, latest)}`,
-  `### Added later, for known defects\n\n${table(ADDED_INCIDENTS, latest)}`,
-  `### Chosen after the second code freeze\n\n${table(SECOND_HOLDOUT_INCIDENTS, latest)}`,
+  `### Chosen after the first code freeze\n\n${table(addedAt("first_freeze"), latest)}`,
+  `### Added later, for known defects\n\n${table(addedAt("known_defect"), latest)}`,
+  `### Chosen after the second code freeze\n\n${table(addedAt("second_freeze"), latest)}`,
 ];
 const [written = ""] = (await Deno.readTextFile(PAGE)).split(MARKER);
 const generated = [MARKER, "<!-- deno-fmt-ignore-start -->", ...sections, "<!-- deno-fmt-ignore-end -->"];

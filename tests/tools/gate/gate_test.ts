@@ -181,7 +181,7 @@ Deno.test(needing("an edit repeats exactly the jobs that depend on it", "git"), 
   await t.step("an incident's replay or expected outcome: that incident", () => {
     const replay = edit(inTests("incidents/replays/network.ts"), '"network/packet-loss": {');
     assertEquals(repeatedBy(replay), ["incidents/network/packet-loss"]);
-    const outcome = edit(inTests("incidents/catalog.ts"), 'id: "hosts/frozen-manager",');
+    const outcome = edit(inTests("incidents/catalog/hosts.ts"), 'id: "hosts/frozen-manager",');
     assertEquals(repeatedBy(outcome), ["incidents/hosts/frozen-manager"]);
   });
   await t.step("a kit: the jobs that import it", () => {

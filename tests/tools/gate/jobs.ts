@@ -4,7 +4,7 @@
  * @module
  */
 import { dirname, join } from "node:path";
-import { ALL_INCIDENTS } from "../../incidents/all.ts";
+import { ALL_INCIDENTS } from "../../incidents/catalog/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { examplesJob, listFiles, planJobs, type TestJob } from "../runner/jobs.ts";
 import type { Demand } from "./schedule.ts";

@@ -1,0 +1,78 @@
+import { DOWNTIME, type Incident } from "../incident.ts";
+
+/** Incidents that begin with Kubernetes. */
+export const KUBERNETES_INCIDENTS: readonly Incident[] = [
+  {
+    id: "kubernetes/primary-dies-during-join",
+    summary: "The only node crashes and reboots while a second node is cloning it.",
+    source: ["CloudNativePG #8882", "https://github.com/cloudnative-pg/cloudnative-pg/issues/8882"],
+    expected: "The first node accepts writes again, and the second completes its join.",
+    allowed: { failovers: 1, clones: 2, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.restart,
+  },
+  {
+    id: "kubernetes/slow-fast-shutdown",
+    summary: "A fast shutdown of the primary needs more than a minute.",
+    source: ["CloudNativePG #11263", "https://github.com/cloudnative-pg/cloudnative-pg/commit/0cf3f500cdd8"],
+    expected: "A standby takes over, and the node rejoins.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover + DOWNTIME.blockedShutdown,
+  },
+  {
+    id: "kubernetes/fsgroup-changes-permissions",
+    summary: "A kubelet restart makes the data directories of running pods group-writable.",
+    source: ["Spilo #854", "https://github.com/zalando/spilo/issues/854"],
+    expected: "PostgreSQL starts again after a crash and after a pod restart.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
+  },
+  {
+    id: "kubernetes/all-pod-addresses-change",
+    summary: "All pods are recreated at once and return with the same names but new IP addresses.",
+    source: ["Consul #1580", "https://github.com/hashicorp/consul/issues/1580"],
+    expected: "The cluster forms again at the new addresses.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout + DOWNTIME.restart,
+  },
+  {
+    id: "kubernetes/terminating-pod-loses-network",
+    summary: "The primary's pod loses its network just as it begins a graceful shutdown.",
+    source: ["Calico #4518", "https://github.com/projectcalico/calico/issues/4518"],
+    expected: "A standby takes over, and the pod rejoins when it is recreated.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
+  },
+  {
+    id: "kubernetes/probe-kills-clone",
+    summary: "A liveness probe repeatedly kills a standby's pod while it is being cloned.",
+    source: ["Bitnami charts #13677", "https://github.com/bitnami/charts/issues/13677"],
+    expected: "Writes continue, and the first uninterrupted clone succeeds.",
+    allowed: { clones: 3, sessions: "standby" },
+    maxDowntimeMs: DOWNTIME.none,
+  },
+  {
+    id: "kubernetes/pod-gets-empty-volume",
+    summary: "A drained pod returns under the same name with an empty local volume.",
+    source: ["CloudNativePG #8178", "https://github.com/cloudnative-pg/cloudnative-pg/pull/8178"],
+    expected: "Writes continue, and no second cluster is created. The node rejoins, or reports how to replace it.",
+    allowed: { clones: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
+  },
+  {
+    id: "kubernetes/primary-pod-force-deleted",
+    summary: "The primary's pod is force-deleted, and its replacement starts before the failure is detected.",
+    source: ["Patroni #1872", "https://github.com/patroni/patroni/issues/1872"],
+    expected: "Writes resume.",
+    allowed: { failovers: 1, sessions: "all" },
+    maxDowntimeMs: DOWNTIME.timeout,
+  },
+  {
+    id: "kubernetes/statefulset-rolling-update",
+    summary: "A rolling update restarts every pod in turn, regardless of which one is the primary.",
+    source: ["Bitnami charts #10441", "https://github.com/bitnami/charts/issues/10441"],
+    expected: "The primary switches over, and writes continue.",
+    allowed: { sessions: "all" },
+    maxDowntimeMs: DOWNTIME.takeover,
+    added: "first_freeze",
+  },
+];
