@@ -253,7 +253,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       },
       { file: "pg/agent/observe/standby_progress.ts", old: "named?.epoch !== this.ctx.saved.epoch", new: "!named" },
       { file: "pg/agent/takeover/barrier.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
-      { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
+      { file: "tests/sim/pg/scenarios_failover.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
     seeds: 400,
   },

@@ -107,3 +107,21 @@ export async function finishScenario({ sim }: ScenarioCluster): Promise<void> {
   healPgSim(sim);
   await checkPgRecovery(sim);
 }
+
+/** Three database nodes. */
+export const THREE: SimTopology = { data: 3, witness: false };
+/** Two database nodes and a witness. */
+export const TWO: SimTopology = { data: 2, witness: true };
+
+/** Makes a node the primary, and waits until all others stream from it. */
+export async function switchTo(cluster: ScenarioCluster, id: number): Promise<SimPgNode> {
+  const node = cluster.node(id);
+  if (cluster.primary() === node) return node;
+  const epoch = cluster.openEpoch();
+  cluster.propose({ type: "switchover", epoch, target: id });
+  await cluster.until(
+    `node ${id} is the primary`,
+    () => cluster.openEpoch() > epoch && cluster.primary() === node && isFullyReplicated(cluster.sim),
+  );
+  return node;
+}

@@ -12,7 +12,7 @@ const SHAPES: Readonly<Record<string, SimTopology>> = {
 };
 
 /** What goes wrong before the claim is made, one for each seed. It is given the first and the last standby. */
-const HARDSHIPS: readonly ((cluster: ScenarioCluster, first: SimPgNode, last: SimPgNode) => void)[] = [
+const FAULTS: readonly ((cluster: ScenarioCluster, first: SimPgNode, last: SimPgNode) => void)[] = [
   () => {},
   (cluster, first, last) => first !== last && cluster.cut(first, last),
   (cluster, first) => cluster.kill(first),
@@ -37,7 +37,7 @@ async function causeClaimedLoss(cluster: ScenarioCluster, seed: number): Promise
   const [first = primary, last = first] = [standbys[0], standbys.at(-1)];
   forceSimLeader(cluster, primary);
   await cluster.until("it claims to survive the loss of the primary", () => isClaimed(cluster, [primary]));
-  HARDSHIPS[seed % HARDSHIPS.length]?.(cluster, first, last);
+  FAULTS[seed % FAULTS.length]?.(cluster, first, last);
   await cluster.wait(MAX_CONNECTION_AGE_MS + 100);
   const lost = [[primary, last], [primary], [last]].find((nodes) => isClaimed(cluster, nodes)) ?? [];
   for (const node of lost) cluster.kill(node);

@@ -1,12 +1,9 @@
 import { present } from "../../../base/mod.ts";
 import { damageWal, isFullyReplicated, reinitOf } from "./faults.ts";
 import { committedState, type SimPgNode } from "./node.ts";
-import type { SimTopology } from "./run.ts";
-import type { ScenarioCluster, SimScenario } from "./scenario_cluster.ts";
+import { type ScenarioCluster, type SimScenario, THREE } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 import { writeProbe } from "./commit.ts";
-
-const THREE: SimTopology = { data: 3, witness: false };
 
 /** Fails over from a primary with unreplicated WAL, and returns that node, which is down. */
 async function divergePrimary(cluster: ScenarioCluster): Promise<SimPgNode> {

@@ -63,7 +63,7 @@ async function upgrade(cluster: ScenarioCluster, keepsOld: boolean): Promise<voi
   await untilWritten(cluster);
 }
 
-export const PLACE_SCENARIOS: readonly SimScenario[] = [
+export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R45: writes go on without either zone",
     shape: ZONES,

@@ -1,7 +1,7 @@
 import type { PgBug } from "./patch.ts";
 
 /** Bugs that only locks, lag, recycled WAL or a damaged disk reveal. */
-export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
+export const PG_SERVER_FAULT_BUGS: readonly PgBug[] = [
   {
     name: "pg_survives_without_evidence",
     wrong: "A successor counts as reachable for as long as no member has objected.",

@@ -5,13 +5,11 @@ import { damageWal, loseDirectory, recycleWal, restartOf, setStandbysBlocked } f
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
-import { forceSimLeader, type ScenarioCluster, type SimScenario } from "./scenario_cluster.ts";
+import { forceSimLeader, type ScenarioCluster, type SimScenario, THREE, TWO } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 import { endReceiver } from "./streaming.ts";
 import { hasWalRecord, truncateWal } from "./wal.ts";
 
-const THREE: SimTopology = { data: 3, witness: false };
-const TWO: SimTopology = { data: 2, witness: true };
 const ONE: SimTopology = { data: 1, witness: false };
 
 function both(cluster: ScenarioCluster): [SimPgNode, SimPgNode] {
@@ -65,9 +63,9 @@ async function damageAboveFlushed(cluster: ScenarioCluster, behind: SimPgNode | 
 }
 
 /** What a database in use does: locks, lag, recycled WAL and bad sectors (R37 to R41). */
-export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
+export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
   {
-    name: "R37: a catalog is locked for 30 s, and nobody is deposed",
+    name: "R37: a catalog is locked for 30 s, and no failover starts",
     shape: THREE,
     play: async (cluster) => {
       await untilLocked(cluster);
@@ -118,7 +116,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       await untilWritten(cluster, 8000);
     },
   }, {
-    name: `R19: on ${shape.data}, a promotion dies for what hot standby needs`,
+    name: `R19: with ${shape.data} database nodes, a promotion fails on the limits that hot standby requires`,
     shape,
     play: async (cluster) => {
       cluster.sim.statesUntilMs.set("prepared locks", Infinity);
@@ -127,7 +125,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
     },
   }, {
-    name: `R20: on ${shape.data}, a primary opens without transaction IDs`,
+    name: `R20: with ${shape.data} database nodes, a primary opens without transaction IDs`,
     shape,
     play: async (cluster) => {
       cluster.sim.statesUntilMs.set("wraparound", Infinity);
@@ -138,7 +136,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       await cluster.until("the next epoch opens", () => cluster.openEpoch() === 2, 5000);
     },
   }, {
-    name: `R49: on ${shape.data}, a failure that follows the data ends the changes of primary`,
+    name: `R49: with ${shape.data} database nodes, a failure that follows the data ends the changes of primary`,
     shape,
     play: async (cluster) => {
       cluster.sim.statesUntilMs.set("superuser locked out", Infinity);
@@ -200,7 +198,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name: "R38: two copies are below what standbys had flushed, and the third is down",
+    name: "R38: two data directories are behind what standbys had flushed, and the third is down",
     shape: THREE,
     play: async (cluster) => {
       const [a, b] = both(cluster);
@@ -278,7 +276,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name: "R33, R39: the primary crashes during a pause, and restarts where it is",
+    name: "R33, R39: the primary crashes during a pause, and restarts in place",
     shape: THREE,
     play: async (cluster) => {
       const old = cluster.primary();
