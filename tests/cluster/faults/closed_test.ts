@@ -1,3 +1,9 @@
+/**
+ * Tests recovery when pgraft cannot log in to PostgreSQL. The node that wins the failover is promoted, but keeps
+ * rejecting connections over the network until an operator repairs the login over the local socket.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present, readTextFileIfExists } from "../../../base/mod.ts";
@@ -20,17 +26,17 @@ async function runLocally({ agent, port }: PgNode, role: string, sql: string): P
   return (await new Deno.Command(findProgram("psql"), { args, env, cwd: "/", ...nodeAccount() }).output()).success;
 }
 
-/** Waits until a winner has stayed, and admits a role that a closed server refuses. */
-function untilHeld(cluster: PgCluster, since: number): Promise<{ winner: PgNode; epoch: number }> {
+/** Waits for a winner of an epoch after `since` that stays up and admits the role `app` over its local socket. */
+function untilWinnerStays(cluster: PgCluster, since: number): Promise<{ winner: PgNode; epoch: number }> {
   return until(async () => {
     const { epoch, to } = present((await cluster.history())[0], "a record");
     return epoch > since && await runLocally(cluster.node(to), "app", "select")
       ? { winner: cluster.node(to), epoch }
       : null;
-  }, { what: "a winner stays closed", timeoutMs: 120_000 });
+  }, { what: "a winner stays up without accepting connections", timeoutMs: 120_000 });
 }
 
-/** Before PostgreSQL 16, a closed server admits only the roles that its node has saved. Later versions save none. */
+/** Before PostgreSQL 16, a server that rejects connections admits only roles that its node has saved. */
 async function untilRoleSeen(cluster: PgCluster, role: string): Promise<void> {
   const { primary } = await cluster.settled();
   const { rows } = await primary.query("show server_version_num");
@@ -44,45 +50,62 @@ async function untilRoleSeen(cluster: PgCluster, role: string): Promise<void> {
   }
 }
 
-const CAUSES = [
-  ["alter role postgres nologin", 'ALTER ROLE "postgres" LOGIN SUPERUSER'],
-  ["alter database postgres allow_connections false", "ALTER DATABASE postgres ALLOW_CONNECTIONS true"],
-] as const;
+const ROLE_CANNOT_LOG_IN = {
+  cause: "alter role postgres nologin",
+  fix: 'ALTER ROLE "postgres" LOGIN SUPERUSER',
+};
+const DATABASE_REJECTS_CONNECTIONS = {
+  cause: "alter database postgres allow_connections false",
+  fix: "ALTER DATABASE postgres ALLOW_CONNECTIONS true",
+};
+const CASES = [
+  { size: 1, ...ROLE_CANNOT_LOG_IN },
+  { size: 3, ...ROLE_CANNOT_LOG_IN },
+  { size: 3, ...DATABASE_REJECTS_CONNECTIONS },
+];
 
-for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[1]]] as const) {
-  testUnderLoad(`R49: after "${cause}" on ${size}, health fails, and a winner stays until the cure`, { size }, async (
+for (const { size, cause, fix } of CASES) {
+  testUnderLoad(`R49: after "${cause}", a ${size}-node cluster reports the fix and waits for it`, { size }, async (
     { cluster, before: { primary, epoch } },
   ) => {
     using session = await primary.connect("template1");
     await session.query("create role admin superuser login");
     await untilRoleSeen(cluster, "admin");
+
     await session.query(cause);
-    assert((await untilTrouble(cluster, primary, /cannot log in/)).endsWith(cure));
+    assert((await untilTrouble(cluster, primary, /cannot log in/)).endsWith(fix));
     assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
 
     primary.killPostmaster();
-    let held = await untilHeld(cluster, epoch);
-    assert(held.epoch <= epoch + size, `epoch ${held.epoch}`);
+    let waiting = await untilWinnerStays(cluster, epoch);
+    // Each node is tried at most once, so the epoch does not keep growing.
+    assert(waiting.epoch <= epoch + size, `epoch ${waiting.epoch}`);
+
     const { explanations: findings } = await cluster.explain();
     assertMatch(findings[0]?.text ?? "", CANNOT_ACCEPT_CONNECTIONS);
-    await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: held.winner.port, user: "app" } }));
+    await assertRejects(() =>
+      connectPostgres({ place: { host: "127.0.0.1", port: waiting.winner.port, user: "app" } })
+    );
     await untilBlockShows(
-      held.winner,
+      waiting.winner,
       docBlock("docs/runbooks/no-primary.md#login-diagnose"),
       CANNOT_ACCEPT_CONNECTIONS,
     );
 
+    // A waiting winner that dies is replaced by another one.
     if (size > 1) {
-      await held.winner.kill();
-      const lost = held;
-      held = await untilHeld(cluster, lost.epoch);
+      await waiting.winner.kill();
+      const lost = waiting;
+      waiting = await untilWinnerStays(cluster, lost.epoch);
       lost.winner.restart();
     }
-    await until(async () => await runLocally((await untilHeld(cluster, epoch)).winner, "admin", cure) || null, {
-      what: "the cure is applied",
+
+    await until(async () => await runLocally((await untilWinnerStays(cluster, epoch)).winner, "admin", fix) || null, {
+      what: "the fix is applied",
     });
-    const { primary: opened } = await cluster.settled();
-    assertEquals(await runLocally(opened, "app", "select"), false);
+
+    const { primary: recovered } = await cluster.settled();
+    assertEquals(await runLocally(recovered, "app", "select"), false);
     await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/no-primary.md#login-verify"));
   });
 }

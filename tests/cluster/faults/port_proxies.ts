@@ -2,11 +2,11 @@ import { present } from "../../../base/mod.ts";
 import type { PgNode } from "../../kits/postgres/node.ts";
 import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
 
-/** Proxies in front of the PostgreSQL ports that the members use. Clients go around them. */
+/** Proxies in front of the PostgreSQL ports, for faults between nodes. Test clients bypass them. */
 export class PortProxies implements AsyncDisposable {
   readonly #byId = new Map<number, CutProxy>();
 
-  /** For the option `advertise` of a cluster. */
+  /** Returns the address of a node's proxy. Pass this function as the `advertise` option of a cluster. */
   readonly advertise = (id: number, listen: string): string =>
     this.#byId.getOrInsertComputed(id, () => new CutProxy(listen)).address;
 
@@ -16,11 +16,12 @@ export class PortProxies implements AsyncDisposable {
     this.#byId.get(id)?.fromNode.cut();
   }
 
-  /** Lets each connection get only about so much from one node's PostgreSQL. */
+  /** Stalls each connection after it has received about `maxBytes` from one node's PostgreSQL. */
   limit({ id }: PgNode, maxBytes: number): void {
     present(this.#byId.get(id), "its proxy").fromNode.maxBytes = maxBytes;
   }
 
+  /** Undoes all cuts. */
   heal(): void {
     for (const { toNode, fromNode } of this.#byId.values()) {
       toNode.heal();

@@ -1,3 +1,8 @@
+/**
+ * Tests the detection of a primary that runs but cannot work: hung disks, system errors and hung walsenders.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
@@ -22,7 +27,7 @@ import { readOrEmpty } from "../../kits/postgres/processes.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
 
-const asRoot = CAN_MOUNT ? Deno.test : Deno.test.ignore;
+const testWithMounts = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
 /** The standby stalls this much earlier than the disk, so that its `failover_timeout` expires before the primary's. */
 const STANDBY_LEAD_MS = 3000;
@@ -45,7 +50,7 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
   };
 }
 
-/** Waits for the next primary, and prints how long that took. The figure decides nothing. */
+/** Waits for the next primary, and prints how long that took, for information only. */
 async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode> {
   const sinceMs = performance.now();
   const { primary } = await cluster.opened(epoch);
@@ -53,7 +58,8 @@ async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode>
   return primary;
 }
 
-async function failsOverWhileFrozen(
+/** Freezes the file system at `disk` until another node has become the primary. */
+async function assertFailoverWhileFrozen(
   { cluster, before }: Pick<FaultUnderLoad, "cluster" | "before">,
   disk: string,
 ): Promise<void> {
@@ -65,37 +71,45 @@ async function failsOverWhileFrozen(
   }
 }
 
-asRoot("R9: a primary whose data disk hangs is replaced, with its WAL and pgraft's files elsewhere", async () => {
-  await using disk = await mountExt4();
-  await using walDisk = await mountDisk(512);
-  const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path };
-  await withPgCluster(
-    { flagsOf: (id) => id === 1 ? flags : {} },
-    (cluster) =>
-      underLoad(cluster, async (scenario) => {
-        assertEquals(scenario.before.primary.id, 1);
-        await failsOverWhileFrozen(scenario, disk.path);
-      }, "light"),
-  );
-});
+testWithMounts(
+  "R9: a primary whose data disk hangs is replaced, with its WAL and pgraft's files elsewhere",
+  async () => {
+    await using disk = await mountExt4();
+    await using walDisk = await mountDisk(512);
+    const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path };
+    await withPgCluster(
+      { flagsOf: (id) => id === 1 ? flags : {} },
+      (cluster) =>
+        underLoad(cluster, async (scenario) => {
+          assertEquals(scenario.before.primary.id, 1);
+          await assertFailoverWhileFrozen(scenario, disk.path);
+        }, "light"),
+    );
+  },
+);
 
-asRoot("R6: of two database nodes, a primary whose WAL disk hangs is replaced, although its standby lags", async () => {
-  await using disk = await mountExt4();
-  const flags = { "postgresql-wal-dir": disk.path };
-  await withPgCluster({ size: 2, witness: true, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
-    const before = await cluster.settled();
-    assertEquals(before.primary.id, 1);
-    using session = await before.primary.connect();
-    // A hung disk also blocks reads, which a frozen file system allows.
-    await freezeTitled(before.primary, /: walsender/);
-    await session.query("set synchronous_commit = local; create table unsent ()");
-    await setTimeout(STANDBY_LEAD_MS);
-    await failsOverWhileFrozen({ cluster, before }, disk.path);
-    assertEquals((await cluster.opened(before.epoch)).primary.id, 2);
-  });
-});
+testWithMounts(
+  "R6: of two database nodes, a primary whose WAL disk hangs is replaced, although its standby lags",
+  async () => {
+    await using disk = await mountExt4();
+    const flags = { "postgresql-wal-dir": disk.path };
+    await withPgCluster({ size: 2, witness: true, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
+      const before = await cluster.settled();
+      assertEquals(before.primary.id, 1);
+      using session = await before.primary.connect();
 
-asRoot(
+      // A hung disk also blocks reads, which a frozen file system allows.
+      await freezeTitled(before.primary, /: walsender/);
+      await session.query("set synchronous_commit = local; create table unsent ()");
+      await setTimeout(STANDBY_LEAD_MS);
+
+      await assertFailoverWhileFrozen({ cluster, before }, disk.path);
+      assertEquals((await cluster.opened(before.epoch)).primary.id, 2);
+    });
+  },
+);
+
+testWithMounts(
   "R9: a primary whose data disk becomes read-only is replaced, with its WAL and pgraft's files elsewhere",
   async () => {
     await using disk = await mountExt4();
@@ -104,9 +118,12 @@ asRoot(
     await withPgCluster({ flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
       const { primary, epoch } = await cluster.settled();
       assertEquals(primary.id, 1);
+
+      // An injected error makes ext4 remount itself read-only.
       const mount = readOrEmpty("/proc/self/mounts").split("\n").find((line) => line.includes(disk.path));
       const device = present(/^\/dev\/(\w+)/.exec(mount ?? "")?.[1], "the loop device");
       await Deno.writeTextFile(`/sys/fs/ext4/${device}/trigger_fs_error`, "test");
+
       await untilFailover(cluster, epoch);
       const [record] = await cluster.history();
       assertEquals(record?.reason, "system_error");
@@ -129,6 +146,7 @@ testUnderLoad(
   POSIX_MEMORY,
   async ({ cluster, before }) => {
     await removePosixMemory(before.primary);
+
     assert(await untilFailover(cluster, before.epoch) !== before.primary);
     assertEquals((await cluster.history())[0]?.reason, "system_error");
   },
@@ -139,14 +157,18 @@ Deno.test("R9: a system error on all nodes causes no failover, even when a stand
     const before = await cluster.settled();
     const [standby] = await bothStandbys(cluster);
     using session = await before.primary.connect();
+
+    // With a limit of one process, no postmaster can fork a backend.
     for (const node of cluster.nodes) await limitProcesses(node, "1");
     assertMatch(await untilFinding(cluster, /^failover_deferred$/), /could not fork.*no standby can be promoted/);
     const { out } = await tryCtl(cluster, "status");
     assertMatch(out, /system error/);
     assertNotMatch(out, /hba/);
+
     await standby.killAgent();
     standby.restart();
     await session.query("select pg_sleep(10); create table survived ()", LONG_STATEMENT_MS);
+
     for (const node of [before.primary, ...await cluster.standbys()]) await limitProcesses(node, "4000");
     assertEquals((await cluster.opened()).epoch, before.epoch);
   }));
@@ -156,8 +178,10 @@ for (const isPrimaryLost of [false, true]) {
     withPgCluster(POSIX_MEMORY, async (cluster) => {
       const { primary, epoch } = await cluster.settled();
       const standbys = await bothStandbys(cluster);
+
       for (const node of cluster.nodes) await removePosixMemory(node);
       for (const standby of standbys) await untilTrouble(cluster, standby, /58P01/);
+
       if (isPrimaryLost) await primary.kill();
       const next = await untilFailover(cluster, epoch);
       await next.query("create table recovered ()");
@@ -170,8 +194,9 @@ Deno.test("R32: a switchover succeeds although the primary fails every login", (
     const { primary } = await cluster.settled();
     await removePosixMemory(primary);
     await until(async () => /58P01/.test((await cluster.view()).service?.text ?? "") || null, {
-      what: "status shows it",
+      what: "status shows the system error",
     });
+
     await runCtl(cluster, "switchover --yes");
     assert((await cluster.settled()).primary !== primary);
   }));
@@ -182,11 +207,13 @@ Deno.test("a deleted socket is restored without a restart, also after PostgreSQL
     const directory = join(primary.agent.directory, "run");
     const socket = join(directory, `.s.PGSQL.${primary.port}`);
     const inodeOf = async (path: string): Promise<unknown> => (await nullIfMissing(Deno.stat(path)))?.ino;
+
     for (const round of [1, 2]) {
       const inode = await inodeOf(socket);
       await until(async () => await inodeOf(join(directory, "spare_socket")) === inode || null, {
         what: "the socket has a hard link",
       });
+
       await Deno.remove(socket);
       await until(async () => await inodeOf(socket) === inode || null, { what: `socket ${round} is restored` });
       await primary.queryLocally("select 1");
@@ -194,9 +221,10 @@ Deno.test("a deleted socket is restored without a restart, also after PostgreSQL
     }
   }));
 
-Deno.test("R9: terminating the agent's sessions, again and again, causes no failover", () =>
+Deno.test("R9: repeatedly terminating the agent's sessions causes no failover", () =>
   withPgCluster({}, async (cluster) => {
     const before = await cluster.settled();
+
     await valueOn(
       before.primary,
       `do $$ begin
@@ -207,28 +235,31 @@ Deno.test("R9: terminating the agent's sessions, again and again, causes no fail
       end loop;
     end $$`,
     );
+
     assertEquals(await cluster.settled(), before);
   }));
 
 testUnderLoad("R40: a primary whose walsenders hang is replaced", {}, async ({ cluster, before }) => {
   const { rows } = await before.primary.query("select pid from pg_stat_replication");
   for (const [pid] of rows) sendSignal(Number(pid), "SIGSTOP");
+
   await untilFailover(cluster, before.epoch);
   assertEquals((await cluster.history())[0]?.reason, "unreachable");
 });
 
-asRoot("R9: a primary whose tablespace hangs is replaced", async () => {
+testWithMounts("R9: a primary whose tablespace hangs is replaced", async () => {
   await using disk = await mountExt4();
   await withPgCluster({}, (cluster) =>
     underLoad(cluster, async (scenario) => {
       // The servers share a machine, so only the primary gets the link.
       const link = join(scenario.before.primary.dataDir, "pg_tblspc/99999");
       await Deno.symlink(disk.path, link);
-      await failsOverWhileFrozen(scenario, disk.path);
+      await assertFailoverWhileFrozen(scenario, disk.path);
       await Deno.remove(link);
     }, "light"));
 });
 
+/** Sets the postmaster's soft limit on processes. With "1" it cannot fork, and "4000" lifts the restriction. */
 function limitProcesses(node: PgNode, soft: string): Promise<string> {
   const { uid } = Deno.statSync(node.dataDir);
   const limit = ["prlimit", `--pid=${present(node.postmaster(), "a postmaster")}`, `--nproc=${soft}:`];
@@ -238,13 +269,15 @@ function limitProcesses(node: PgNode, soft: string): Promise<string> {
 }
 
 testUnderLoad(
-  "R9: a postmaster that can't fork does not count as answering",
+  "R9: a postmaster that cannot fork is reported on a standby, and replaced on the primary",
   {},
   async ({ cluster, ledger, before }) => {
     const [standby] = await bothStandbys(cluster);
+
     await limitProcesses(standby, "1");
     await untilTrouble(cluster, standby, /could not fork/);
     await limitProcesses(standby, "4000");
+
     const sinceMs = performance.now();
     await limitProcesses(before.primary, "1");
     await cluster.opened(before.epoch);
@@ -253,31 +286,37 @@ testUnderLoad(
   },
 );
 
-testUnderLoad("R41: a standby that has received invalid WAL streams again", {}, async ({ cluster, ledger, before }) => {
-  const { primary, epoch } = before;
-  // The walsenders read zeros from a new file, while the server goes on writing to the one that it has open.
-  const [standby] = await bothStandbys(cluster);
-  standby.freezePostgres();
-  await ledger.untilAcknowledged(10);
-  await primary.query(
-    `select pg_terminate_backend(pid) from pg_stat_replication where application_name like 'pgraft\\_${standby.id}\\_%'`,
-  );
-  await ledger.untilAcknowledged(10);
-  const name = (await primary.query("select pg_walfile_name(pg_current_wal_lsn())")).rows[0]?.[0] ?? "";
-  const wal = join(primary.dataDir, "pg_wal");
-  assert((await listNames(wal)).includes(name));
-  const { size } = await Deno.stat(join(wal, name));
-  await Deno.rename(join(wal, name), join(wal, "aside"));
-  await runTool(["truncate", "-s", String(size), join(wal, name)]);
-  await giveToNodes(join(wal, name));
-  standby.thaw();
-  await until(
-    () => /invalid (record length|magic number)/.test(standby.serverLog().split("terminating").at(-1) ?? "") || null,
-    {
+testUnderLoad(
+  "R41: a standby resumes streaming after it has received invalid WAL",
+  {},
+  async ({ cluster, ledger, before }) => {
+    const { primary, epoch } = before;
+    const [standby] = await bothStandbys(cluster);
+
+    standby.freezePostgres();
+    await ledger.untilAcknowledged(10);
+    await primary.query(
+      `select pg_terminate_backend(pid) from pg_stat_replication where application_name like 'pgraft\\_${standby.id}\\_%'`,
+    );
+    await ledger.untilAcknowledged(10);
+
+    // The walsenders read zeros from a new file, while the server keeps writing to the one that it has open.
+    const name = (await primary.query("select pg_walfile_name(pg_current_wal_lsn())")).rows[0]?.[0] ?? "";
+    const wal = join(primary.dataDir, "pg_wal");
+    assert((await listNames(wal)).includes(name));
+    const { size } = await Deno.stat(join(wal, name));
+    await Deno.rename(join(wal, name), join(wal, "aside"));
+    await runTool(["truncate", "-s", String(size), join(wal, name)]);
+    await giveToNodes(join(wal, name));
+
+    standby.thaw();
+    const logSinceDisconnect = (): string => standby.serverLog().split("terminating").at(-1) ?? "";
+    await until(() => /invalid (record length|magic number)/.test(logSinceDisconnect()) || null, {
       what: "the standby has invalid WAL",
-    },
-  );
-  await Deno.rename(join(wal, "aside"), join(wal, name));
-  await ledger.untilAcknowledged(10);
-  assertEquals((await cluster.settled()).epoch, epoch);
-});
+    });
+
+    await Deno.rename(join(wal, "aside"), join(wal, name));
+    await ledger.untilAcknowledged(10);
+    assertEquals((await cluster.settled()).epoch, epoch);
+  },
+);

@@ -8,14 +8,15 @@ import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 
 for (const how of ["stopped", "killed"]) {
   testUnderLoad(
-    `all nodes that are ${how} at once come back in one epoch`,
+    `a cluster whose nodes are all ${how} at once restarts with a single epoch change`,
     { flags: { "postgresql-on-stop": "stop" } },
     async ({ cluster, ledger }) => {
       for (const _ of [1, 2, 3]) {
         const { epoch, primary } = await cluster.settled();
         await primary.query("drop table if exists staged; create unlogged table staged as select 1 as n");
+
         await Promise.all(cluster.nodes.map((node) => how === "killed" ? node.kill() : node.agent.terminate()));
-        // The others would not wait for it, and only it has the unlogged table.
+        // The old primary starts first: the others would not wait for it, and only it has the unlogged table.
         primary.restart();
         await until(async () => (await primary.agent.client.request("GET", "/livez")).status === 200 || null, {
           what: "the former primary's node runs",
@@ -23,43 +24,50 @@ for (const how of ["stopped", "killed"]) {
         const sinceMs = performance.now();
         for (const node of cluster.nodes) if (node !== primary) node.restart();
         await reportGap(ledger, sinceMs, `all ${how}, from the start`);
+
         const next = await cluster.settled();
         assertEquals(next.epoch, epoch + 1);
+        // Only a clean shutdown preserves the rows of an unlogged table.
         assertEquals(await valueOn(next.primary, "select count(*) from staged"), how === "killed" ? "0" : "1");
       }
     },
   );
 }
 
-Deno.test("R15: PostgreSQL starts closed without waiting for a leader", () =>
+Deno.test("R15: PostgreSQL starts without a Raft leader, but rejects client connections", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
+
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     primary.restart();
+
     await until(async () => await valueOn(primary, "select pg_is_in_recovery()") === "t" || null, {
-      what: "it has recovered",
+      what: "PostgreSQL is in recovery",
     });
     await assertRejects(() => primary.query("select 1"));
   }));
 
 testUnderLoad(
-  "a requested restart stays on its node, and the history calls it a restart",
+  "an in-place restart keeps the primary on its node, and is recorded as a restart",
   {},
   async ({ cluster, before }) => {
     await runCtl(cluster, `restart ${before.primary.id} --in-place --yes`);
+
     assertEquals((await cluster.opened(before.epoch)).primary, before.primary);
     const [{ kind, reason } = {}] = await cluster.history();
     assertEquals([kind, reason], ["restart", "restart"]);
   },
 );
 
-Deno.test("a majority that is silent is reported as lost, with the way to recover", () =>
+Deno.test("status reports a lost quorum, and suggests pgraft recover", () =>
   withPgCluster({}, async (cluster) => {
     for (const id of [2, 3]) cluster.node(id).freeze();
+
     await until(async () => {
       const { out } = await tryCtl(cluster, "status");
       return /1 of 3 nodes are reachable[^]*pgraft\s+recover/.test(out) || null;
-    }, { what: "node 1 names the missing majority" });
+    }, { what: "node 1 names the lost quorum" });
+
     const { out } = await tryCtl(cluster, "node list --json");
     assertEquals(JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active), [true, false, false]);
   }));
@@ -71,14 +79,18 @@ Deno.test("T40: health fails on a subscription that would lose rows in a failove
       "create subscription orders connection 'host=127.0.0.1 port=1' publication orders with (connect = false)",
     );
     await primary.query("alter subscription orders enable");
+
     await untilTrouble(cluster, primary, /subscription "orders"/);
     const { code, out } = await tryCtl(cluster, "health");
     assertEquals(code, 1);
-    await runCtl(cluster, present(/pgraft ctl (sql query .*)/.exec(out)?.[1], "a command"));
+
+    const suggestedCommand = present(/pgraft ctl (sql query .*)/.exec(out)?.[1], "a command");
+    await runCtl(cluster, suggestedCommand);
     await until(async () => {
       const { findings } = await cluster.view();
       return String(findings.map(({ title }) => title)) === "the subscription orders is failing" || null;
-    }, { what: "all that is left is that its publisher does not answer", timeoutMs: CHANGE_TIMEOUT_MS });
+    }, { what: "the only remaining finding is the unreachable publisher", timeoutMs: CHANGE_TIMEOUT_MS });
+
     await primary.query("alter subscription orders disable");
     await runCtl(cluster, "health --wait");
   }));

@@ -9,32 +9,40 @@ import { type PgCluster, type PrimaryEpoch, withPgCluster } from "../../kits/pos
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
 
-Deno.test("a reload that has failed is not reported as done", () =>
+Deno.test("config reload fails if the postmaster does not respond", () =>
   withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     const pid = present(primary.postmaster(), "a postmaster");
+
     Deno.kill(pid, "SIGSTOP");
     const { code, out, err } = await tryCtl(cluster, `config reload ${primary.id}`).finally(() =>
       Deno.kill(pid, "SIGCONT")
     );
+
     assertEquals(code, 1, out + err);
   }));
 
-Deno.test("a stop ends although a read of the node's directory never returns", () =>
+Deno.test("a node's shutdown times out if a read in its directory hangs", () =>
   withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     const { agent } = primary;
     await agent.terminate();
+
+    // Reading a FIFO that has no writer blocks forever.
     const path = join(agent.directory, "webhook.json");
     await removeIfExists(path);
     await runTool(["mkfifo", "-m", "666", path]);
     agent.restart();
     await agent.ready();
-    assertEquals(await agent.terminate(45_000), 1);
+
+    const exitCode = await agent.terminate(45_000);
+
+    assertEquals(exitCode, 1);
     assertMatch(agent.process().output(), /Shutdown timed out after/);
   }));
 
-const MODE_OFF = {
+/** Asynchronous replication, in which a failover may lose commits. */
+const ASYNCHRONOUS_CLUSTER = {
   size: 2,
   witness: true,
   flags: { "cluster-synchronous-mode": "off", "raft-election-timeout": "2s" },
@@ -48,28 +56,34 @@ async function untilStreaming(cluster: PgCluster): Promise<PrimaryEpoch> {
   return await cluster.opened();
 }
 
-Deno.test("R30: in mode off, a stopping node waits until its primary has sealed, so that a standby takes over", () =>
-  withPgCluster(MODE_OFF, async (cluster) => {
+Deno.test("R30: in mode off, a stopping primary's node waits for the seal, so that a standby can take over", () =>
+  withPgCluster(ASYNCHRONOUS_CLUSTER, async (cluster) => {
     const { primary, epoch } = await untilStreaming(cluster);
     const run = await localCommandOf(primary.agent);
     using session = await primary.connect();
     const pid = Number((await session.query("select pg_backend_pid()")).rows[0]?.[0]);
     const standby = present((await cluster.standbys())[0], "a standby");
+
     // The shutdown waits for this session, which delays the seal.
     Deno.kill(pid, "SIGSTOP");
     const stopping = run("stop --postgres");
-    await until(async () => await valueOn(standby, "show primary_conninfo") === "" || null, { what: "it seals" })
+    await until(async () => await valueOn(standby, "show primary_conninfo") === "" || null, {
+      what: "the standby has stopped streaming",
+    })
       .finally(() => Deno.kill(pid, "SIGCONT"));
     await stopping;
+
     assertEquals((await cluster.opened(epoch)).primary, standby);
   }));
 
 Deno.test("R30: in mode off, a primary that has lost its disk is replaced by a forced failover", () =>
-  withPgCluster(MODE_OFF, async (cluster) => {
+  withPgCluster(ASYNCHRONOUS_CLUSTER, async (cluster) => {
     const { primary, epoch } = await untilStreaming(cluster);
+
     await Deno.remove(join(primary.dataDir, "global/pg_control"));
     primary.killPostmaster();
     await untilFinding(cluster, /^commits_may_be_missing$/);
+
     await runCtl(cluster, "failover --allow-data-loss --yes");
     await cluster.opened(epoch);
   }));

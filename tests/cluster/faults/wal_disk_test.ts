@@ -1,3 +1,8 @@
+/**
+ * Tests `wal_dir`, which keeps the WAL on a separate disk. pg_wal is then a symlink to a directory on that disk.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { basename, dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
@@ -12,17 +17,19 @@ import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 const DISK_MB = 512;
-const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
+const testWithMounts = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
-function walOf({ dataDir }: PgNode): Promise<string> {
+function realWalPath({ dataDir }: PgNode): Promise<string> {
   return Deno.realPath(join(dataDir, "pg_wal"));
 }
 
-/** Waits until a disk has the WAL of the node's copy, and of no other. */
+/** Waits until a disk holds the node's current WAL directory, and no leftover one. */
 async function untilOnlyWal(node: PgNode, disk: string): Promise<void> {
-  assertEquals(dirname(await walOf(node)), disk);
-  const expected = ["lost+found", basename(await walOf(node))].join();
-  await until(async () => (await listNames(disk)).join() === expected || null, { what: `${disk} has one copy's WAL` });
+  assertEquals(dirname(await realWalPath(node)), disk);
+  const expected = ["lost+found", basename(await realWalPath(node))].join();
+  await until(async () => (await listNames(disk)).join() === expected || null, {
+    what: `${disk} has only the current WAL directory`,
+  });
 }
 
 /** Like a new volume in Kubernetes: it belongs to root, and has lost+found. */
@@ -32,11 +39,13 @@ async function mountVolume(): ReturnType<typeof mountDisk> {
   return disk;
 }
 
-async function untilSaid(cluster: PgCluster, text: RegExp): Promise<void> {
-  await until(async () => text.test(JSON.stringify(await cluster.view())) || null, { what: `a node says ${text}` });
+async function untilStatusShows(cluster: PgCluster, text: RegExp): Promise<void> {
+  await until(async () => text.test(JSON.stringify(await cluster.view())) || null, {
+    what: `the status shows ${text}`,
+  });
 }
 
-test("WAL stays on its own disk through a failover, a rewind, clones and the loss of that disk", async () => {
+testWithMounts("WAL stays on its own disk through a failover, a rewind, clones and the loss of that disk", async () => {
   await using first = await mountVolume();
   await using second = await mountVolume();
   await using third = await mountVolume();
@@ -45,48 +54,52 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
     { flagsOf: (id) => ({ "postgresql-wal-dir": diskOf({ id }) }) },
     (cluster) =>
       underLoad(cluster, async (scenario) => {
-        const old = scenario.before.primary;
-        const disk = diskOf(old);
+        const oldPrimary = scenario.before.primary;
+        const disk = diskOf(oldPrimary);
         for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node));
-        const rewound = await walOf(old);
+
+        // A rewind keeps the WAL directory.
+        const originalWal = await realWalPath(oldPrimary);
         await killWithUnreplicatedWal(scenario, 1);
         await cluster.opened(scenario.before.epoch);
-        old.restart();
+        oldPrimary.restart();
         await cluster.settled();
-        assertMatch(old.agent.process().output(), AGENT.rewound);
-        assertEquals(await walOf(old), rewound);
+        assertMatch(oldPrimary.agent.process().output(), AGENT.rewound);
+        assertEquals(await realWalPath(oldPrimary), originalWal);
 
-        await completeMemberTask(cluster, old, "reinit");
+        // A clone creates a new WAL directory, and deletes the old one.
+        await completeMemberTask(cluster, oldPrimary, "reinit");
         await cluster.settled();
-        assertNotEquals(await walOf(old), rewound);
-        await untilOnlyWal(old, disk);
+        assertNotEquals(await realWalPath(oldPrimary), originalWal);
+        await untilOnlyWal(oldPrimary, disk);
 
-        // A disk that is not mounted is waited for.
-        const [cloned, aside] = [await walOf(old), join(cluster.root, "aside")];
-        await old.kill();
+        // The node waits for a disk that is not mounted, and writes nothing to its mount point.
+        const [cloned, aside] = [await realWalPath(oldPrimary), join(cluster.root, "aside")];
+        await oldPrimary.kill();
         await Deno.mkdir(aside);
         await runTool(["mount", "--bind", disk, aside]);
         try {
           await runTool(["umount", "--lazy", disk]);
           await Deno.chmod(disk, 0o777);
-          old.restart();
-          await untilSaid(cluster, /No separate file system is mounted/);
+          oldPrimary.restart();
+          await untilStatusShows(cluster, /No separate file system is mounted/);
           assertEquals(await listNames(disk), []);
           await runTool(["mount", "--bind", aside, disk]);
         } finally {
           await runTool(["umount", "--lazy", aside]);
         }
         const { primary, epoch } = await cluster.settled();
-        assertEquals(await walOf(old), cloned);
+        assertEquals(await realWalPath(oldPrimary), cloned);
 
         // The primary comes back with an empty disk.
         await primary.kill();
-        await Deno.remove(await walOf(primary), { recursive: true });
+        await Deno.remove(await realWalPath(primary), { recursive: true });
         primary.restart();
         assertNotEquals((await cluster.opened(epoch)).primary.id, primary.id);
         const next = await cluster.settled();
         await untilOnlyWal(primary, diskOf(primary));
 
+        // The primary's WAL disk fills up.
         const filler = join(diskOf(next.primary), "filler");
         await fillDisk(filler);
         assertNotEquals((await cluster.opened(next.epoch)).primary.id, next.primary.id);
@@ -96,21 +109,25 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
   );
 });
 
-test("The WAL of a node with data moves to wal_dir and back, also after a crash in the middle", async () => {
+testWithMounts("existing WAL moves to wal_dir and back, even after a crash during the move", async () => {
   await using disk = await mountVolume();
   await withPgCluster({}, (cluster) =>
     underLoad(cluster, async () => {
       const [node] = await bothStandbys(cluster);
       const { configFile } = node.agent;
-      const [plain, wal] = [await Deno.readTextFile(configFile), await walOf(node)];
-      await Deno.writeTextFile(configFile, plain.replace(/^\[postgresql\]$/m, `$&\nwal_dir = ${disk.path}`));
+      const [originalConfig, wal] = [await Deno.readTextFile(configFile), await realWalPath(node)];
+
+      await Deno.writeTextFile(configFile, originalConfig.replace(/^\[postgresql\]$/m, `$&\nwal_dir = ${disk.path}`));
       await node.killAgent();
       node.restart();
-      await until(async () => /wal_dir/.test(node.agent.process().output()) || await walOf(node) !== wal || null, {
-        what: "wal_dir waits for a restart, or the guard has stopped PostgreSQL",
-      });
+      await until(
+        async () => /wal_dir/.test(node.agent.process().output()) || await realWalPath(node) !== wal || null,
+        {
+          what: "wal_dir waits for a restart, or the guard has stopped PostgreSQL",
+        },
+      );
 
-      // A move has ended between its two renames.
+      // Simulates a crash between the two renames of a move.
       await node.kill();
       const unfinished = join(disk.path, "pgraft-wal-00000000");
       await Deno.mkdir(unfinished);
@@ -118,25 +135,26 @@ test("The WAL of a node with data moves to wal_dir and back, also after a crash 
       await Deno.symlink(unfinished, `${wal}.pgraft-new`);
       await Deno.rename(wal, `${wal}.pgraft-old`);
       node.restart();
-      await untilStreams(cluster, node);
+      await untilStreamsWithoutClone(cluster, node);
       await untilOnlyWal(node, disk.path);
 
+      // Without wal_dir, the WAL moves back into the data directory.
       await node.kill();
-      await Deno.writeTextFile(configFile, plain);
+      await Deno.writeTextFile(configFile, originalConfig);
       node.restart();
-      await untilStreams(cluster, node);
-      assertEquals([await walOf(node), await listNames(disk.path)], [wal, ["lost+found"]]);
+      await untilStreamsWithoutClone(cluster, node);
+      assertEquals([await realWalPath(node), await listNames(disk.path)], [wal, ["lost+found"]]);
       assertEquals((await listNames(node.dataDir)).filter((name) => name.startsWith("pg_wal")), ["pg_wal"]);
     }, "light"));
 });
 
-async function untilStreams(cluster: PgCluster, node: PgNode): Promise<void> {
+async function untilStreamsWithoutClone(cluster: PgCluster, node: PgNode): Promise<void> {
   await until(() => node.postmaster(), { what: "PostgreSQL runs" });
   await cluster.settled();
   assert(!AGENT.cloning.test(node.agent.process().output()));
 }
 
-test("A backup of a cluster with WAL disks is restored onto WAL disks", async () => {
+testWithMounts("a backup of a cluster with WAL disks is restored onto WAL disks", async () => {
   await using target = await makeTestTarget();
   await using source = await mountVolume();
   await withPgCluster({ size: 1, flags: { ...target.flags, "postgresql-wal-dir": source.path } }, async (cluster) => {
@@ -144,6 +162,7 @@ test("A backup of a cluster with WAL disks is restored onto WAL disks", async ()
     await untilRestorable(cluster);
     await untilOnlyWal(cluster.node(1), source.path);
   });
+
   await using first = await mountVolume();
   await using second = await mountVolume();
   await using third = await mountVolume();
@@ -152,6 +171,7 @@ test("A backup of a cluster with WAL disks is restored onto WAL disks", async ()
     flags: target.flags,
     flagsOf: (id: number) => ({ "postgresql-wal-dir": diskOf(id) }),
   };
+
   await withRestoredCluster(options, "pgraft restore --to latest --unverified", async (cluster) => {
     await cluster.settled();
     assertEquals(await onPrimary(cluster, "select number from ledger"), "7");
