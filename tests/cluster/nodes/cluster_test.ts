@@ -1,3 +1,8 @@
+/**
+ * Tests the bootstrap, restart and shutdown of a Raft cluster of real processes, without PostgreSQL.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { pathExists } from "../../../base/mod.ts";
 import {
@@ -12,21 +17,23 @@ import {
 import { getMembers, getStatus, logOf, untilWritable, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
-Deno.test("F7: three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
+Deno.test("three nodes that start simultaneously form one cluster, which keeps its data when all are killed", () =>
   withCluster({}, async (cluster) => {
     const views = await Promise.all(cluster.nodes.map(getMembers));
+    const [firstView] = views;
     for (const view of views) {
       assertEquals(
         view.map(({ id, incarnation, role }) => [id, incarnation, role]),
-        views[0]?.map(({ id, incarnation }) => [id, incarnation, "voter"]),
+        firstView?.map(({ id, incarnation }) => [id, incarnation, "voter"]),
       );
     }
-    assertEquals(views[0]?.map(({ id }) => id), [1, 2, 3]);
+    assertEquals(firstView?.map(({ id }) => id), [1, 2, 3]);
 
     for (const { id, client } of cluster.nodes) {
       okValue(await client.put(`from ${id}`, `value ${id}`));
       okValue(await client.append(`entry ${id}`));
     }
+
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     for (const node of cluster.nodes) node.restart();
     await cluster.ready();
@@ -37,29 +44,30 @@ Deno.test("F7: three nodes that start at the same moment form one cluster, which
         assertEquals(read?.value, `value ${id}`);
       }
     }
-    const before = await getMembers(cluster.node(1));
-    assertEquals(before.map(({ incarnation }) => incarnation), views[0]?.map(({ incarnation }) => incarnation));
+
+    const members = await getMembers(cluster.node(1));
+    assertEquals(members.map(({ incarnation }) => incarnation), firstView?.map(({ incarnation }) => incarnation));
     await until(async () => (await logOf(cluster.node(3))).length === 3 || null, {
       what: "node 3 has applied the log",
     });
     assertEquals(await logOf(cluster.node(3)), ["entry 1", "entry 2", "entry 3"]);
   }));
 
-/** Writes without pause, each write to whichever node takes it, until it is told to stop. */
+/** A writer that appends log entries continuously, through whichever node accepts them. */
 interface Load {
   stop(): Promise<{ written: string[]; repeated: number }>;
 }
 
 const MAX_TRIES = 200;
 
-/** Every node has had its own client made, so that a broken connection of one is nobody else's. */
+/** Starts a writer whose entries are `name-0`, `name-1` and so on. */
 function startLoad(cluster: NodeCluster, name: string): Load {
-  let isOn = true;
+  let isRunning = true;
   const clients = cluster.nodes.map(({ client }) => client);
   const written: string[] = [];
   let repeated = 0;
   const run = (async (): Promise<void> => {
-    for (let n = 0; isOn; n++) {
+    for (let n = 0; isRunning; n++) {
       const data = `${name}-${n}`;
       repeated += await appendOnce(clients, data);
       written.push(data);
@@ -67,14 +75,14 @@ function startLoad(cluster: NodeCluster, name: string): Load {
   })();
   return {
     async stop(): Promise<{ written: string[]; repeated: number }> {
-      isOn = false;
+      isRunning = false;
       await run;
       return { written, repeated };
     },
   };
 }
 
-/** Appends an entry with one key until a node has acknowledged it; returns how many tries failed. */
+/** Retries an append with one idempotency key until a node acknowledges it. Returns the number of failed tries. */
 async function appendOnce(clients: readonly NodeClient[], data: string): Promise<number> {
   let last: NodeClientResult<number> | null = null;
   for (let at = 0; at < MAX_TRIES; at++) {
@@ -90,7 +98,7 @@ async function appendOnce(clients: readonly NodeClient[], data: string): Promise
   throw new Error(`${data} was never written: ${JSON.stringify(last)}`);
 }
 
-Deno.test("nodes that are restarted one after the other under load lose no write and repeat none", () =>
+Deno.test("a rolling restart under load neither loses nor duplicates a write", () =>
   withCluster({}, async (cluster) => {
     const loads = ["a", "b", "c"].map((name) => startLoad(cluster, name));
 
@@ -99,9 +107,9 @@ Deno.test("nodes that are restarted one after the other under load lose no write
       node.restart();
       await node.ready();
     }
-    const done = await Promise.all(loads.map((load) => load.stop()));
+    const results = await Promise.all(loads.map((load) => load.stop()));
 
-    const written = done.flatMap((load) => load.written);
+    const written = results.flatMap((load) => load.written);
     assert(written.length > 30, `only ${written.length} writes were made`);
     for (const node of cluster.nodes) {
       const log = await until(async () => {
@@ -113,7 +121,7 @@ Deno.test("nodes that are restarted one after the other under load lose no write
   }));
 
 Deno.test(
-  "a follower that lags behind the snapshot comes back",
+  "a follower that is behind the compacted log catches up from a snapshot",
   () =>
     withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
       const leader = await cluster.leader();
@@ -128,7 +136,8 @@ Deno.test(
       await until(async () => {
         const { raft } = await getStatus(leader);
         return raft && before && raft.first_index > before.last_index + 1 || null;
-      }, { what: "the leader has cut its log beyond the follower's" });
+      }, { what: "the leader has compacted its log beyond the follower's" });
+
       follower.restart();
       await follower.ready();
 
@@ -136,72 +145,75 @@ Deno.test(
         const { raft: after } = await getStatus(follower);
         return after && before && after.snapshot_index > before.last_index || null;
       }, { what: "the follower has installed a snapshot" });
+
+      // The last 20 writes are the current values of the 20 keys.
       for (let n = 280; n < 300; n++) {
         const read = okValue(await follower.client.get(`key ${n % 20}`));
         assertEquals(read?.value, `value ${n}`);
       }
-      const [a, b] = await Promise.all(
+      const [leaderData, followerData] = await Promise.all(
         [leader, follower].map(async ({ client }) => okValue(await client.request("GET", "/v1/kv"))),
       );
-      assertEquals(a, b);
+      assertEquals(leaderData, followerData);
     }),
 );
 
 function otherThan(cluster: NodeCluster, node: ClusterNode): ClusterNode {
-  const [other] = cluster.up().filter((one) => one !== node);
+  const [other] = cluster.up().filter((candidate) => candidate !== node);
   assert(other);
   return other;
 }
 
-Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leaves nothing behind", () =>
+Deno.test("on SIGTERM, the leader transfers leadership, exits with 0, and leaves no temporary file or open port", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
     const { raft: before } = await getStatus(leader);
     const other = otherThan(cluster, leader);
     okValue(await leader.client.put("a", "1"));
 
-    // A node that was late at the bootstrap may have asked in this term already.
-    const asked = `code=raft_role_changed role=pre_candidate leader=null term=${before?.term}`;
+    // A node that was late at the bootstrap may have logged a pre-vote in this term already, so that part is skipped.
+    const preVoteLine = `code=raft_role_changed role=pre_candidate leader=null term=${before?.term}`;
     await until(
       async () =>
         (await Promise.all(cluster.up().map(getStatus))).every(({ raft }) => raft?.leader_id === leader.id) || null,
-      { what: "all follow" },
+      { what: "all nodes know the leader" },
     );
-    const logged = new Map(cluster.up().map((node) => [node, node.output().length]));
+    const logOffsets = new Map(cluster.up().map((node) => [node, node.output().length]));
+
     assertEquals(await leader.terminate(), 0);
 
-    // Nobody had to find out that it is gone: its successor leads already.
+    // A successor leads already, without waiting for an election timeout.
     const views = await Promise.all(cluster.up().map(getStatus));
     const terms = views.map(({ raft }) => raft?.term ?? 0);
     const leaders = views.map(({ raft }) => raft?.leader_id);
-    assert(before && Math.max(...terms) > before.term, "the term is the old");
-    // Who is named does not have to ask whether it may stand.
+    assert(before && Math.max(...terms) > before.term, "the term has not advanced");
+    // The target of a leadership transfer skips the pre-vote.
     for (const node of cluster.up()) {
-      assert(!node.output().includes(asked, logged.get(node)), `node ${node.id} was not named`);
+      assert(!node.output().includes(preVoteLine, logOffsets.get(node)), `node ${node.id} started a pre-vote`);
     }
     assert(cluster.up().some(({ id }, at) => leaders[at] === id), `nobody leads: ${leaders}`);
     okValue(await other.client.put("a", "2"));
 
     assert(!await pathExists(`/proc/${leader.process().pid}`));
-    const left = await namesIn(leader.directory);
-    assertEquals(left.filter((name) => /\.(new|tmp|partial)$/.test(name)), []);
+    const fileNames = await listNamesRecursively(leader.directory);
+    assertEquals(fileNames.filter((name) => /\.(new|tmp|partial)$/.test(name)), []);
     const port = Number(leader.raft.split(":")[1]);
     Deno.listen({ hostname: "127.0.0.1", port }).close();
   }));
 
-async function namesIn(directory: string): Promise<string[]> {
+async function listNamesRecursively(directory: string): Promise<string[]> {
   const names: string[] = [];
   for await (const { name, isDirectory } of Deno.readDir(directory)) {
     names.push(name);
-    if (isDirectory) names.push(...await namesIn(`${directory}/${name}`));
+    if (isDirectory) names.push(...await listNamesRecursively(`${directory}/${name}`));
   }
   return names;
 }
 
-Deno.test("a second signal ends a node at once", () =>
+Deno.test("a second SIGTERM makes a node exit immediately", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
-    // Nobody answers, so the leader can't hand over and waits.
+    // The followers are frozen, so the leader's shutdown waits for a leadership transfer.
     for (const node of cluster.nodes) if (node !== leader) node.freeze();
 
     leader.process().signal("SIGTERM");
@@ -217,14 +229,14 @@ Deno.test("a second signal ends a node at once", () =>
     await untilWritable(leader);
   }));
 
-Deno.test("a node without quorum stops when it is told to", () =>
+Deno.test("a node without a quorum shuts down cleanly on SIGTERM", () =>
   withCluster({}, async (cluster) => {
-    const [one, ...others] = cluster.nodes;
-    assert(one);
+    const [candidate, ...others] = cluster.nodes;
+    assert(candidate);
     await Promise.all(others.map((node) => node.kill()));
-    await one.kill();
-    one.restart();
-    await untilWritten(one, SERVE.apiReady);
+    await candidate.kill();
+    candidate.restart();
+    await untilWritten(candidate, SERVE.apiReady);
 
-    assertEquals(await one.terminate(), 0);
+    assertEquals(await candidate.terminate(), 0);
   }));

@@ -13,7 +13,7 @@ import {
   until,
   withCluster,
 } from "../../kits/nodes/mod.ts";
-import { checkHistories, type Fault, letRun } from "./histories.ts";
+import { checkHistories, type Fault, waitForOperations } from "./histories.ts";
 
 const SIZE = 3;
 const OPERATIONS = 60;
@@ -28,70 +28,81 @@ async function leaderAmong(nodes: readonly ClusterNode[]): Promise<ClusterNode> 
     const ids = await Promise.all(nodes.map(({ client }) => client.leaderId()));
     const leader = nodes.find(({ id }) => id === ids[0]);
     return new Set(ids).size === 1 && leader ? leader : null;
-  }, { what: `nodes ${nodes.map(({ id }) => id)} have a leader of theirs` });
+  }, { what: `nodes ${nodes.map(({ id }) => id)} have elected a leader among themselves` });
 }
 
 function faultsOf(network: HostNetwork): readonly Fault[] {
-  const healed = async (cluster: NodeCluster): Promise<void> => {
+  const heal = async (cluster: NodeCluster): Promise<void> => {
     await network.heal();
     await cluster.leader();
   };
   return [
-    ["the leader is cut off", async (cluster, histories) => {
+    ["the leader is isolated", async (cluster, histories) => {
       const leader = await cluster.leader();
       const others = othersThan(cluster, leader);
+
       for (const { id } of others) await network.cutApart(leader.id, id);
       await leaderAmong(others);
-      await letRun(histories, OPERATIONS);
-      await healed(cluster);
-      await letRun(histories, OPERATIONS);
+      await waitForOperations(histories, OPERATIONS);
+
+      await heal(cluster);
+      await waitForOperations(histories, OPERATIONS);
     }],
-    ["the leader hears nobody", async (cluster, histories) => {
+    ["packets to the leader are dropped", async (cluster, histories) => {
       const leader = await cluster.leader();
       const others = othersThan(cluster, leader);
+
       for (const { id } of others) await network.cut(id, leader.id);
       await leaderAmong(others);
-      await letRun(histories, OPERATIONS);
-      await healed(cluster);
+      await waitForOperations(histories, OPERATIONS);
+
+      await heal(cluster);
     }],
-    ["nobody hears the leader", async (cluster, histories) => {
+    ["packets from the leader are dropped", async (cluster, histories) => {
       const leader = await cluster.leader();
       const others = othersThan(cluster, leader);
+
       for (const { id } of others) await network.cut(leader.id, id);
       await leaderAmong(others);
-      await letRun(histories, OPERATIONS);
-      await healed(cluster);
+      await waitForOperations(histories, OPERATIONS);
+
+      await heal(cluster);
     }],
-    ["a follower and the leader are cut apart", async (cluster, histories) => {
+    ["one follower is partitioned from the leader", async (cluster, histories) => {
       const leader = await cluster.leader();
       const [follower] = othersThan(cluster, leader);
       assert(follower);
+
       await network.cutApart(leader.id, follower.id);
-      await letRun(histories, OPERATIONS);
-      await healed(cluster);
+      await waitForOperations(histories, OPERATIONS);
+
+      await heal(cluster);
     }],
-    ["a leader that is cut off is killed", async (cluster, histories) => {
+    ["an isolated leader is killed", async (cluster, histories) => {
       const leader = await cluster.leader();
       const others = othersThan(cluster, leader);
+
       for (const { id } of others) await network.cutApart(leader.id, id);
       await leaderAmong(others);
       await leader.kill();
-      await letRun(histories, OPERATIONS);
+      await waitForOperations(histories, OPERATIONS);
+
       await network.heal();
       leader.restart();
       await cluster.ready();
-      await letRun(histories, OPERATIONS);
+      await waitForOperations(histories, OPERATIONS);
     }],
-    ["all are cut apart", async (cluster, histories) => {
+    ["every node is isolated", async (cluster, histories) => {
       await network.cutApart(1, 2);
       await network.cutApart(2, 3);
       await network.cutApart(1, 3);
       await until(async () => {
         const ids = await Promise.all(cluster.nodes.map(({ client }) => client.leaderId()));
         return ids.every((id) => id === 0) || null;
-      }, { what: "nobody claims to lead" });
-      await healed(cluster);
-      await letRun(histories, OPERATIONS);
+      }, { what: "no node knows a leader" });
+
+      await heal(cluster);
+      await waitForOperations(histories, OPERATIONS);
     }],
   ];
 }

@@ -2,14 +2,15 @@ import { assert } from "@std/assert";
 import { join } from "node:path";
 import { canMakeNetworks, runInOwnNetwork } from "../../kits/nodes/mod.ts";
 
-const STORY = join(import.meta.dirname ?? ".", "cut_off_scenario.ts");
+const SCENARIO_SCRIPT = join(import.meta.dirname ?? ".", "cut_off_scenario.ts");
 
 Deno.test({
-  name:
-    "what clients see is linearizable while nodes are cut off, one way and both (needs root, iproute2 and nftables)",
+  name: "client histories are linearizable during one-way and two-way partitions (needs root, iproute2 and nftables)",
   ignore: !canMakeNetworks(),
   fn: async () => {
-    const { success, output } = await runInOwnNetwork(STORY);
+    // The script changes firewall rules, so it runs in a private network namespace.
+    const { success, output } = await runInOwnNetwork(SCENARIO_SCRIPT);
+
     assert(success, output);
   },
 });

@@ -3,24 +3,25 @@ import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritable } from "../../kits/nodes/node_kit.ts";
 
-async function untilDisk(node: ClusterNode, isFull: boolean): Promise<void> {
+async function untilDisk(node: ClusterNode, { isFull }: { isFull: boolean }): Promise<void> {
   await until(async () => (await getStatus(node)).disk_full === isFull || null, {
-    what: `the node says disk_full: ${isFull}`,
+    what: `the node reports disk_full: ${isFull}`,
   });
 }
 
 Deno.test({
-  name: "a node whose disk is full goes on reading, and writes again when there is space",
+  name: "a node with a full disk keeps serving reads, and accepts writes again once space is freed",
   ignore: !CAN_MOUNT,
   async fn(): Promise<void> {
     await using disk = await mountDisk(64);
     await withCluster({ size: 1, directory: disk.path }, async (cluster) => {
       const node = cluster.node(1);
       okValue(await node.client.put("a", "before"));
+
       const ballast = `${disk.path}/ballast`;
       await fillDisk(ballast);
 
-      // What has its space already is still written; then a write waits.
+      // Writes succeed until the log's preallocated space is used up.
       const value = "x".repeat(500_000);
       let refusals = 0;
       await until(async () => {
@@ -28,12 +29,13 @@ Deno.test({
         if (answer.kind !== "ok") refusals += 1;
         return refusals > 0 || null;
       }, { what: "a write is not acknowledged" });
-      await untilDisk(node, true);
+      await untilDisk(node, { isFull: true });
+
       assertEquals(okValue(await node.client.get("a"))?.value, "before");
       assertEquals(okValue(await node.client.get("a", { isStale: true }))?.value, "before");
 
       await Deno.remove(ballast);
-      await untilDisk(node, false);
+      await untilDisk(node, { isFull: false });
       await untilWritable(node);
       okValue(await node.client.put("a", "after"));
 

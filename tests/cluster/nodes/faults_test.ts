@@ -1,12 +1,22 @@
+/**
+ * Tests Raft's consistency under process faults. `checkHistories()` runs random clients against every node while it
+ * injects each fault, and then checks their histories for linearizability.
+ *
+ * @module
+ */
 import { assert } from "@std/assert";
 import { withCluster } from "../../kits/nodes/mod.ts";
-import { checkHistories, type Fault, letRun } from "./histories.ts";
+import { checkHistories, type Fault, waitForOperations } from "./histories.ts";
+
+/** How many client operations to record in each phase of a fault. */
+const OPERATIONS = 60;
 
 const FAULTS: readonly Fault[] = [
   ["the leader is killed", async (cluster, histories) => {
     const leader = await cluster.leader();
     await leader.kill();
-    await letRun(histories, 60);
+    await waitForOperations(histories, OPERATIONS);
+
     leader.restart();
     await leader.ready();
   }],
@@ -14,31 +24,36 @@ const FAULTS: readonly Fault[] = [
     const leader = await cluster.leader();
     leader.freeze();
     await cluster.leader();
-    await letRun(histories, 60);
+    await waitForOperations(histories, OPERATIONS);
+
     leader.thaw();
-    await letRun(histories, 60);
+    await waitForOperations(histories, OPERATIONS);
   }],
   ["a follower is frozen and another killed", async (cluster, histories) => {
     const leader = await cluster.leader();
-    const [one, two] = cluster.up().filter((node) => node !== leader);
-    assert(one && two);
-    one.freeze();
-    await letRun(histories, 60);
-    await two.kill();
-    one.thaw();
-    await letRun(histories, 30);
-    two.restart();
+    const [frozen, killed] = cluster.up().filter((node) => node !== leader);
+    assert(frozen && killed);
+
+    frozen.freeze();
+    await waitForOperations(histories, OPERATIONS);
+
+    await killed.kill();
+    frozen.thaw();
+    await waitForOperations(histories, OPERATIONS / 2);
+
+    killed.restart();
     await cluster.ready();
   }],
-  ["all are killed", async (cluster, histories) => {
+  ["all nodes are killed", async (cluster, histories) => {
     await Promise.all(cluster.nodes.map((node) => node.kill()));
+
     for (const node of cluster.nodes) node.restart();
     await cluster.ready();
-    await letRun(histories, 60);
+    await waitForOperations(histories, OPERATIONS);
   }],
 ];
 
-Deno.test("what clients see is linearizable while nodes are killed, frozen and thawed", () =>
+Deno.test("client histories are linearizable while nodes are killed and frozen", () =>
   withCluster(
     { flags: { "raft-election-timeout": "600" } },
     (cluster) => checkHistories(cluster, [...FAULTS, ...FAULTS]),

@@ -1,3 +1,8 @@
+/**
+ * Records what concurrent clients of the key-value store and the log observe, and checks it for linearizability.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
@@ -38,10 +43,10 @@ async function record<I, O>(
   history: HistoryOperation<I, O>[],
   client: number,
   input: I,
-  ask: () => Promise<NodeClientResult<O>>,
+  send: () => Promise<NodeClientResult<O>>,
 ): Promise<O | null> {
   const calledAt = performance.now();
-  const answer = await ask();
+  const answer = await send();
   if (answer.kind === "ok") {
     const returnedAt = performance.now();
     const output = answer.value;
@@ -54,7 +59,7 @@ async function record<I, O>(
   return null;
 }
 
-async function askKv(client: NodeClient, input: KvInput): Promise<NodeClientResult<KvOutput>> {
+async function sendKv(client: NodeClient, input: KvInput): Promise<NodeClientResult<KvOutput>> {
   switch (input.type) {
     case "get":
       return mapResult(await client.get(input.key), (found) => ({ type: "value", value: found?.value ?? null }));
@@ -64,6 +69,7 @@ async function askKv(client: NodeClient, input: KvInput): Promise<NodeClientResu
       throw new Error("No client deletes");
     case "compare_and_set": {
       const { key, expected, value } = input;
+      // Revision 0 means that the key must not exist.
       const condition = expected === null ? { if_revision: 0 } : { if_value: expected };
       const answer = await client.request("PUT", `/v1/kv/${key}`, { value: value ?? "", ...condition });
       if (answer.kind === "refused" && answer.status === 412) {
@@ -75,7 +81,7 @@ async function askKv(client: NodeClient, input: KvInput): Promise<NodeClientResu
   }
 }
 
-async function askLog(client: NodeClient, input: LogModelInput): Promise<NodeClientResult<LogModelOutput>> {
+async function sendLog(client: NodeClient, input: LogModelInput): Promise<NodeClientResult<LogModelOutput>> {
   if (input.type === "append") {
     return mapResult(await client.append(input.value), (position) => ({ type: "appended", position }));
   }
@@ -86,12 +92,13 @@ async function askLog(client: NodeClient, input: LogModelInput): Promise<NodeCli
   return mapResult(answer, (value) => ({ type: "entry", value: (value as { data: string }).data }));
 }
 
-function nextKvInput(random: Random, value: string, last: ReadonlyMap<string, string | null>): KvInput {
+function nextKvInput(random: Random, value: string, lastSeen: ReadonlyMap<string, string | null>): KvInput {
   const key = present(KEYS[randomBelow(random, KEYS.length)], "key");
+  // 40% reads, 30% writes, 30% compare-and-set.
   const choice = randomBelow(random, 10);
   if (choice < 4) return { type: "get", key };
   if (choice < 7) return { type: "put", key, value };
-  const expected = last.get(key) ?? null;
+  const expected = lastSeen.get(key) ?? null;
   return { type: "compare_and_set", key, expected, value };
 }
 
@@ -101,46 +108,56 @@ function clientOf({ api, token }: ClusterNode): NodeClient {
 }
 
 /** Runs random key-value operations through one node while `isOn` returns true. */
-async function runKvClient(histories: Histories, id: number, node: ClusterNode, isOn: () => boolean): Promise<void> {
+async function runKvClient(
+  histories: Histories,
+  id: number,
+  node: ClusterNode,
+  isRunning: () => boolean,
+): Promise<void> {
   using client = clientOf(node);
   const random = seededRandom(id);
-  const last = new Map<string, string | null>();
-  for (let n = 0; isOn(); n++) {
-    const input = nextKvInput(random, `${id}.${n}`, last);
-    const output = await record(histories.kv, id, input, () => askKv(client, input));
-    if (output?.type === "value") last.set(input.key, output.value);
+  const lastSeen = new Map<string, string | null>();
+  for (let n = 0; isRunning(); n++) {
+    const input = nextKvInput(random, `${id}.${n}`, lastSeen);
+    const output = await record(histories.kv, id, input, () => sendKv(client, input));
+    if (output?.type === "value") lastSeen.set(input.key, output.value);
     else if (output && input.type !== "get" && input.type !== "delete") {
-      last.set(input.key, input.value);
+      lastSeen.set(input.key, input.value);
     }
-    if (output === null) await breathe();
+    if (output === null) await backOff();
   }
 }
 
 /** Appends and reads around the end of the log. */
-async function runLogClient(histories: Histories, id: number, node: ClusterNode, isOn: () => boolean): Promise<void> {
+async function runLogClient(
+  histories: Histories,
+  id: number,
+  node: ClusterNode,
+  isRunning: () => boolean,
+): Promise<void> {
   using client = clientOf(node);
   const random = seededRandom(id);
   let end = 0;
-  for (let n = 0; isOn(); n++) {
+  for (let n = 0; isRunning(); n++) {
     const input: LogModelInput = randomBelow(random, 2) === 0
       ? { type: "append", value: `${id}.${n}` }
       : { type: "read", position: end + 1 + randomBelow(random, 3) };
-    const output = await record(histories.log, id, input, () => askLog(client, input));
+    const output = await record(histories.log, id, input, () => sendLog(client, input));
     if (output?.type === "appended") end = output.position;
     if (output?.type === "entry" && output.value !== null) end += 1;
-    if (output === null) await breathe();
+    if (output === null) await backOff();
   }
 }
 
 /** Pauses after a failure. Immediate retries would take CPU time from the nodes. */
-function breathe(): Promise<void> {
+function backOff(): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, 20));
 }
 
 /** Waits until `count` more operations are recorded. */
-export async function letRun({ kv, log }: Histories, count: number): Promise<void> {
-  const aim = kv.length + log.length + count;
-  await until(() => kv.length + log.length >= aim || null, { what: `${count} more operations are answered` });
+export async function waitForOperations({ kv, log }: Histories, count: number): Promise<void> {
+  const target = kv.length + log.length + count;
+  await until(() => kv.length + log.length >= target || null, { what: `${count} more operations are answered` });
 }
 
 /** Reads everything at the end, through every node. */
@@ -148,7 +165,7 @@ async function readAll(cluster: NodeCluster, histories: Histories): Promise<void
   for (const { id, client } of cluster.nodes) {
     for (const key of KEYS) {
       const input = { type: "get", key } as const;
-      const output = await record(histories.kv, 100 + id, input, () => askKv(client, input));
+      const output = await record(histories.kv, 100 + id, input, () => sendKv(client, input));
       assert(output !== null, `node ${id} does not answer`);
     }
   }
@@ -167,9 +184,10 @@ function assertLinearizable({ kv, log }: Histories): void {
 async function assertSameLogs(cluster: NodeCluster, { log }: Histories): Promise<void> {
   const [first = [], ...others] = await until(async () => {
     const logs = await Promise.all(cluster.nodes.map(logOf));
-    return new Set(logs.map((one) => one.length)).size === 1 ? logs : null;
+    return new Set(logs.map((entries) => entries.length)).size === 1 ? logs : null;
   }, { what: "all nodes have applied the same log" });
   for (const other of others) assertEquals(other, first);
+
   for (const operation of log) {
     if (operation.type !== "completed") continue;
     const { input, output } = operation;
@@ -185,23 +203,27 @@ async function assertSameLogs(cluster: NodeCluster, { log }: Histories): Promise
  */
 export async function checkHistories(cluster: NodeCluster, faults: readonly Fault[]): Promise<void> {
   const histories: Histories = { kv: [], log: [] };
-  let on = true;
-  const isOn = (): boolean => on;
+  let running = true;
+  const isRunning = (): boolean => running;
+
+  // Each node gets three clients. The offsets only keep their IDs distinct.
   const clients = cluster.nodes.flatMap((node) => [
-    runKvClient(histories, node.id, node, isOn),
-    runKvClient(histories, 10 + node.id, node, isOn),
-    runLogClient(histories, 20 + node.id, node, isOn),
+    runKvClient(histories, node.id, node, isRunning),
+    runKvClient(histories, 10 + node.id, node, isRunning),
+    runLogClient(histories, 20 + node.id, node, isRunning),
   ]);
+
   try {
-    for (const [what, strike] of faults) {
-      await strike(cluster, histories).catch((cause) => {
+    for (const [what, inject] of faults) {
+      await inject(cluster, histories).catch((cause) => {
         throw new Error(`While ${what}`, { cause });
       });
     }
   } finally {
-    on = false;
+    running = false;
     await Promise.all(clients);
   }
+
   await cluster.ready();
   await readAll(cluster, histories);
 

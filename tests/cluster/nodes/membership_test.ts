@@ -1,3 +1,8 @@
+/**
+ * Tests joining, removal and rejection of Raft members, on nodes without PostgreSQL.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
@@ -17,18 +22,19 @@ import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { RECOVER } from "../../wording/patterns/recover.ts";
 
+/** Waits until `observer` lists node `id` in a state that satisfies `predicate`. */
 async function untilMember(
-  at: ClusterNode,
+  observer: ClusterNode,
   id: number,
-  holds: (member: NodeJson) => boolean,
+  predicate: (member: NodeJson) => boolean,
 ): Promise<NodeJson> {
   return await until(async () => {
-    const members = await getMembers(at);
-    return members.find((member) => member.id === id && holds(member)) ?? null;
-  }, { what: `node ${at.id} sees node ${id} as expected` });
+    const members = await getMembers(observer);
+    return members.find((member) => member.id === id && predicate(member)) ?? null;
+  }, { what: `node ${observer.id} sees node ${id} as expected` });
 }
 
-Deno.test("a member whose disk was wiped comes back as a learner of a new incarnation and is promoted", () =>
+Deno.test("a member whose disk was wiped rejoins as a new incarnation, and is promoted to voter", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
     const wiped = present(cluster.nodes.find((node) => node !== leader), "node");
@@ -46,17 +52,20 @@ Deno.test("a member whose disk was wiped comes back as a learner of a new incarn
     const read = okValue(await wiped.client.get("a"));
     assertEquals(read?.value, "kept");
 
-    // Its vote counts: without the third member the two must be able to elect.
+    // Its vote counts: without the third member, it is needed for the quorum.
     const third = present(cluster.nodes.find((node) => node !== leader && node !== wiped), "node");
     await third.kill();
-    await until(async () => (await wiped.client.put("a", "2")).kind === "ok" || null, { what: "the two write" });
+    await until(async () => (await wiped.client.put("a", "2")).kind === "ok" || null, {
+      what: "the remaining two nodes commit",
+    });
+
     await wiped.terminate();
     wiped.restart();
     await wiped.ready();
     assertEquals((await getMembers(wiped)).length, 3);
   }));
 
-Deno.test("a fourth node joins, is removed, says so, and takes no part any more", () =>
+Deno.test("a node that joins and is then removed reports its removal, and rejects writes", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
     okValue(await leader.client.put("a", "1"));
@@ -82,7 +91,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     assert(put.kind === "refused", JSON.stringify(put));
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
 
-    // Also after it was started again.
+    // The removal survives a restart.
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
     await untilWritten(fourth, MEMBERS.servingAfterRemoval);
@@ -90,7 +99,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
 
-    // Emptied by hand, it is a member again, and its old removal allows no wipe.
+    // Without its Raft directory it joins anew, and its former removal no longer permits a wipe.
     await Deno.remove(`${fourth.directory}/raft`, { recursive: true });
     fourth.restart();
     await fourth.ready();
@@ -99,17 +108,17 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
   }));
 
 Deno.test(
-  "a node with another secret, name or directory is turned away, and says why",
+  "a node with the wrong secret, cluster name or data directory is rejected, and reports why",
   () =>
     withCluster({}, async (cluster) => {
-      const [one, two] = cluster.nodes;
-      assert(one && two);
+      const [node1, node2] = cluster.nodes;
+      assert(node1 && node2);
       const peers = cluster.nodes.map(({ raft }) => raft).join(",");
-      const secret = join(one.directory, "..", "another-secret");
+      const secret = join(node1.directory, "..", "another-secret");
       await Deno.writeTextFile(secret, crypto.randomUUID(), { mode: 0o600 });
       await giveToNodes(secret);
 
-      const cases: [string, Record<string, string | null>, RegExp][] = [
+      const cases: [mismatch: string, flags: Record<string, string | null>, error: RegExp][] = [
         [
           "secret",
           { "cluster-secret-file": secret },
@@ -121,8 +130,8 @@ Deno.test(
           /Requesting to join through \S+: .*the peer belongs to another cluster/,
         ],
       ];
-      for (const [at, [what, flags, pattern]] of cases.entries()) {
-        const joiner = cluster.add(10 + at, { "cluster-join": peers, ...flags });
+      for (const [index, [what, flags, pattern]] of cases.entries()) {
+        const joiner = cluster.add(10 + index, { "cluster-join": peers, ...flags });
         await untilWritten(joiner, pattern);
         const { state, waiting_for } = await getStatus(joiner);
         assertEquals(state, "joining", what);
@@ -131,42 +140,43 @@ Deno.test(
         assertEquals(await joiner.terminate(), 0);
       }
 
-      // An initial member hears the same.
-      await two.kill();
+      // An initial member with the wrong secret cannot bootstrap either.
+      await node2.kill();
       const members = cluster.nodes.slice(0, 3).map(({ id, raft }) => `${id}@${raft}`).join(",");
-      const firstNode = cluster.add(2, {
+      const initialMember = cluster.add(2, {
         "cluster-members": members,
         "cluster-secret-file": secret,
-        "node-data-dir": `${two.directory}-fresh`,
-        "raft-listen": two.raft,
+        "node-data-dir": `${node2.directory}-fresh`,
+        "raft-listen": node2.raft,
       });
       await untilWritten(
-        firstNode,
+        initialMember,
         /Waiting for node 1, 3 to bootstrap the cluster; .*the cluster secrets do not match/,
       );
-      assertEquals((await getStatus(firstNode)).state, "bootstrapping");
-      assertEquals(await firstNode.terminate(), 0);
+      assertEquals((await getStatus(initialMember)).state, "bootstrapping");
+      assertEquals(await initialMember.terminate(), 0);
 
+      // A node refuses to start on a data directory of another cluster.
       const foreign = cluster.add(2, {
-        "cluster-join": one.raft,
+        "cluster-join": node1.raft,
         "cluster-name": "another",
-        "node-data-dir": two.directory,
+        "node-data-dir": node2.directory,
         "raft-auto-tls": "true",
       });
       assertEquals((await foreign.process().ended).code, 1);
-      assertEquals(await pathExists(`${two.directory}/${AUTO_TLS_DIRECTORY}`), false, "it made no certificate there");
+      assertEquals(await pathExists(`${node2.directory}/${AUTO_TLS_DIRECTORY}`), false, "no certificate was created");
       assertMatch(
         foreign.output(),
         /belongs to node 2 of cluster \\?"pgraft_cluster\\?", not to node 2 of cluster \\?"another\\?"/,
       );
 
-      two.restart();
-      await two.ready();
-      assertEquals((await getMembers(one)).map(({ id }) => id), [1, 2, 3]);
+      node2.restart();
+      await node2.ready();
+      assertEquals((await getMembers(node1)).map(({ id }) => id), [1, 2, 3]);
     }),
 );
 
-Deno.test("initial members without a secret refuse to start, also on one machine, and say how to make one", async () => {
+Deno.test("initial members refuse to start without a secret, and explain how to create one", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-open-" });
   try {
     await using process = startProcess({

@@ -1,3 +1,9 @@
+/**
+ * Tests the Raft transport over real sockets. A node's `evidence` lists what its transport has reported about peers,
+ * such as "present 2" or "gone 2". Of a pair, `low` is node 1 and `high` is node 2.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { Socket } from "node:net";
 import { setImmediate } from "node:timers/promises";
@@ -31,7 +37,7 @@ const LONG_TIMEOUTS: Partial<HttpTransportLimits> = {
 interface Node extends TransportTestNode {
   /** How many connections its listener has. */
   accepted(): number;
-  /** How many it has closed for lack of room. */
+  /** How many connections it has closed to stay within its limits. */
   displaced(): number;
 }
 
@@ -68,6 +74,7 @@ async function start(
   return { ...node, accepted: () => stats()?.connections ?? 0, displaced: () => stats()?.disconnects.displaced ?? 0 };
 }
 
+/** Builds an append message that is identified by `index`, with a payload of `bytes`. */
 function append(from: number, to: number, index: number, bytes = 10): Message {
   const data = new Uint8Array(bytes).fill(index);
   return {
@@ -83,7 +90,7 @@ function receives(node: Node, from: Node): boolean {
   return peer !== undefined && peer.receivingSinceMs !== null;
 }
 
-/** Each has the other's stream, and no connection of an earlier attempt. */
+/** Waits until each node receives the other's stream, and no connection of an earlier attempt is left. */
 function untilSettled(low: Node, high: Node): Promise<void> {
   return waitFor(
     "one connection each way",
@@ -92,9 +99,9 @@ function untilSettled(low: Node, high: Node): Promise<void> {
 }
 
 /** Sends until a message arrives. */
-async function untilHeard(from: Node, to: Node): Promise<void> {
+async function untilDelivered(from: Node, to: Node): Promise<void> {
   const before = to.messages.length;
-  await waitFor(`node ${from.id} is heard`, () => {
+  await waitFor(`node ${from.id} is delivering messages`, () => {
     from.transport.send(append(from.id, to.id, 0));
     return to.messages.length > before;
   });
@@ -112,20 +119,23 @@ async function assertCarriesInOrder(options: NodeOptions): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const low = await start(stack, 1, options);
   const high = await start(stack, 2, options);
-  const ways = [[low, high], [high, low]] as const;
+  const directions = [[low, high], [high, low]] as const;
   let sent = 0;
   const send = (bytes: number): void => {
-    for (const [from, to] of ways) {
+    for (const [from, to] of directions) {
       from.transport.send(append(from.id, to.id, sent, bytes));
     }
     sent += 1;
   };
+
   introduce([low, high]);
   await untilSettled(low, high);
+
   for (const bytes of [1000, 3_000_000, 1, 3_000_000, 70_000]) send(bytes);
-  for (const [from, to] of ways) {
-    await waitFor("all have come", () => to.messages.length >= sent);
-    assertEquals(to.messages.map((one) => one.kind === "append" && one.prevIndex), [...Array(sent).keys()]);
+
+  for (const [from, to] of directions) {
+    await waitFor("all messages have arrived", () => to.messages.length >= sent);
+    assertEquals(to.messages.map((message) => message.kind === "append" && message.prevIndex), [...Array(sent).keys()]);
     assertEquals(to.evidence, [`present ${from.id}`]);
   }
 }
@@ -151,27 +161,31 @@ function withTlsStore(run: (tls: TlsStore) => Promise<void>): Promise<void> {
 
 Deno.test("two nodes keep one stream each way over TLS", () => withTlsStore((tls) => assertCarriesInOrder({ tls })));
 
+// Each test runs in both directions. The other node of the pair has the ID `3 - id`.
 for (const id of [1, 2]) {
-  Deno.test(`node ${id} is reported gone when it stops, and talks again when it is back`, async () => {
+  Deno.test(`node ${id} is reported as gone when it stops, and reconnects after a restart`, async () => {
     await using stack = new AsyncDisposableStack();
     const [low, high] = await startPair(stack);
     const [leaving, staying] = id === 1 ? [low, high] : [high, low];
     const { port } = present(leaving.transport.address(), "an address");
+
     await leaving.transport.stop();
-    await waitFor("it is gone", () => staying.evidence.includes(`gone ${id}`));
-    const back = await start(stack, id, { port });
-    introduce([back, staying]);
-    await (id === 1 ? untilSettled(back, high) : untilSettled(low, back));
-    await untilHeard(back, staying);
-    await untilHeard(staying, back);
+    await waitFor("the peer is reported as gone", () => staying.evidence.includes(`gone ${id}`));
+
+    const restarted = await start(stack, id, { port });
+    introduce([restarted, staying]);
+    await (id === 1 ? untilSettled(restarted, high) : untilSettled(low, restarted));
+    await untilDelivered(restarted, staying);
+    await untilDelivered(staying, restarted);
   });
 
-  Deno.test(`messages reach node ${id} while those from it are cut`, async () => {
+  Deno.test(`messages still reach node ${id} while packets from it are dropped`, async () => {
     await using stack = new AsyncDisposableStack();
-    // Only the node that hears nothing may give up: a break during the cut would be for good.
+    // Only the node that receives nothing may time out: a stream that broke during the cut could not reconnect.
     const limitsOf = (own: number): NodeOptions => ({
       limits: own === id ? {} : { silenceMs: 300, openTimeoutMs: 1000 },
     });
+
     const low = await start(stack, 1, limitsOf(1));
     const high = await start(stack, 2, limitsOf(2));
     const [mute, other] = id === 1 ? [low, high] : [high, low];
@@ -180,45 +194,51 @@ for (const id of [1, 2]) {
     mute.transport.setPeers(new Map([[other.id, toOther.address]]));
     other.transport.setPeers(new Map([[mute.id, toMute.address]]));
     await untilSettled(low, high);
+
     const fromMute = [toMute.fromNode, toOther.toNode];
-    for (const valve of fromMute) valve.cut();
-    await waitFor("it is silent", () => !receives(other, mute));
-    await untilHeard(other, mute);
+    for (const direction of fromMute) direction.cut();
+    await waitFor("the stream has timed out", () => !receives(other, mute));
+    await untilDelivered(other, mute);
     assertEquals([other.messages, other.refusals], [[], []]);
-    for (const valve of fromMute) valve.heal();
-    await untilHeard(mute, other);
+
+    for (const direction of fromMute) direction.heal();
+    await untilDelivered(mute, other);
     await untilSettled(low, high);
     assert(!other.evidence.includes(`gone ${id}`), other.evidence.join());
   });
 
-  Deno.test(`node ${id} is no longer heard once it is no member`, async () => {
+  Deno.test(`messages from node ${id} are dropped once it is no longer a member`, async () => {
     await using stack = new AsyncDisposableStack();
     const [low, high] = await startPair(stack);
     const [former, member] = id === 1 ? [low, high] : [high, low];
+
     member.transport.setPeers(new Map());
     former.transport.send(append(id, member.id, 0));
-    await waitFor("it sends no more", () => former.transport.stats().get(member.id)?.sending === false);
+
+    await waitFor("its stream is closed", () => former.transport.stats().get(member.id)?.sending === false);
     assertEquals(member.messages, []);
   });
 
-  Deno.test(`node ${id} hears a peer that cannot call it, and is not heard`, async () => {
+  Deno.test(`node ${id} receives from a peer that cannot connect to it, but cannot send to that peer`, async () => {
     await using stack = new AsyncDisposableStack();
     const caller = await start(stack, id);
-    const called = await start(stack, 3 - id);
-    caller.transport.setPeers(new Map([[called.id, called.address]]));
-    called.transport.setPeers(new Map([[id, `127.0.0.1:${freePort()}`]]));
-    await untilHeard(called, caller);
-    assertEquals(caller.transport.stats().get(called.id)?.sending, false);
-    assertEquals([called.messages, called.evidence], [[], []]);
+    const callee = await start(stack, 3 - id);
+    caller.transport.setPeers(new Map([[callee.id, callee.address]]));
+    callee.transport.setPeers(new Map([[id, `127.0.0.1:${freePort()}`]]));
+
+    await untilDelivered(callee, caller);
+    assertEquals(caller.transport.stats().get(callee.id)?.sending, false);
+    assertEquals([callee.messages, callee.evidence], [[], []]);
   });
 
-  Deno.test(`node ${id} talks both ways to a peer that has no front`, async () => {
+  Deno.test(`node ${id} exchanges messages with a peer that uses the plain dialer`, async () => {
     await using stack = new AsyncDisposableStack();
     const node = await start(stack, id);
     const plain = await start(stack, 3 - id, { wire: PLAINTEXT_DIALER });
     introduce([node, plain]);
-    await untilHeard(node, plain);
-    await untilHeard(plain, node);
+
+    await untilDelivered(node, plain);
+    await untilDelivered(plain, node);
     assertEquals([node.refusals, plain.refusals], [[], []]);
   });
 }
@@ -227,10 +247,11 @@ function portOf({ transport }: Node): Deno.ConnectOptions {
   return { hostname: "127.0.0.1", port: present(transport.address(), "an address").port };
 }
 
-Deno.test("the peer port serves HTTP/2, and checks the name that was asked for", async () => {
+Deno.test("the peer port serves HTTP/1.1 and HTTP/2, and rejects a foreign host name", async () => {
   await using stack = new AsyncDisposableStack();
   const { port } = portOf(await start(stack, 1));
   const proxy = { transport: "tcp", hostname: "127.0.0.1", port } as const;
+
   for (const http2 of [true, false]) {
     using client = Deno.createHttpClient({ http1: !http2, http2, proxy });
     for (const [host, status] of [["localhost", 204], ["evil.example", 421]] as const) {
@@ -241,51 +262,61 @@ Deno.test("the peer port serves HTTP/2, and checks the name that was asked for",
   }
 });
 
-Deno.test("an unauthenticated client loses its connection for many HTTP/2 requests, and members keep theirs", async () => {
+Deno.test("an unauthenticated client is disconnected after many HTTP/2 requests, and members are not", async () => {
   await using stack = new AsyncDisposableStack();
   const [low, high] = await startPair(stack);
   using client = Deno.createHttpClient({ http1: false, http2: true });
   const url = `http://${low.address}${CHALLENGE_PATH}`;
-  const ask = (): Promise<unknown> => fetch(url, { client }).then((response) => response.bytes(), () => {});
+  const request = (): Promise<unknown> => fetch(url, { client }).then((response) => response.bytes(), () => {});
+
   for (let round = 0; round < 3; round++) {
-    await Promise.all(Array.from({ length: 100 }, ask));
+    await Promise.all(Array.from({ length: 100 }, request));
   }
+
   assert(low.displaced() > 0);
-  await untilHeard(low, high);
+  await untilDelivered(low, high);
   assertEquals([low.evidence, high.evidence], [["present 2"], ["present 1"]]);
 });
 
 Deno.test("a message that was written just before a stop still arrives", async () => {
   await using stack = new AsyncDisposableStack();
   const [low, high] = await startPair(stack);
+
   low.transport.send(append(1, 2, 0));
   while (low.transport.stats().get(2)?.queuedMessages) await setImmediate();
   await low.transport.stop();
-  await waitFor("it has come", () => high.messages.length === 1);
+
+  await waitFor("the message has arrived", () => high.messages.length === 1);
 });
 
-Deno.test("calls that follow each other share a connection, which is then closed", async () => {
+Deno.test("consecutive calls reuse a connection, which is closed when idle", async () => {
   await using stack = new AsyncDisposableStack();
   const caller = await start(stack, 1);
-  const called = await start(stack, 2);
-  const peer = { id: null, address: called.address };
+  const callee = await start(stack, 2);
+  const peer = { id: null, address: callee.address };
+
   for (let count = 0; count < 20; count++) {
     await caller.transport.call(peer, "echo", new Uint8Array(), { timeoutMs: 60_000 });
   }
-  assert(called.accepted() < 20);
-  await waitFor("it is closed", () => called.accepted() === 0);
+
+  assert(callee.accepted() < 20);
+  await waitFor("the connection is closed", () => callee.accepted() === 0);
 });
 
-Deno.test("a download that fails at its source fails at its reader", async () => {
+Deno.test("a download that fails on the sender rejects on the receiver", async () => {
   await using stack = new AsyncDisposableStack();
   const caller = await start(stack, 1);
   const { id, address } = await start(stack, 2);
+
   const chunks = caller.transport.download({ id, address }, "broken", { idleTimeoutMs: 60_000 });
   await assertRejects(() => Array.fromAsync(chunks), TypeError);
 });
 
-/** Asks its own peer port with 1 to 6 free files, which fails at each step of a connection in turn, and then with enough. */
-const SHORT_OF_FILES = `
+/**
+ * Sends a request to its own peer port with 1 to 6 free file descriptors, so that each step of a connection fails in
+ * turn. After each failure it prints the response to a request with enough descriptors.
+ */
+const OUT_OF_FILES_SCRIPT = `
   import { systemClock } from "${import.meta.resolve("../../../base/mod.ts")}";
   import { createPeerDialer } from "${import.meta.resolve("../../../server/platform/peers/dialer.ts")}";
   // A node has one too. Deno needs files to set up signals, and would do so at the first Deno.serve.
@@ -307,12 +338,13 @@ const SHORT_OF_FILES = `
   Deno.exit();
 `;
 
-Deno.test("the peer port serves again after it has run out of files", async () => {
+Deno.test("the peer port recovers after running out of file descriptors", async () => {
   const { stdout, stderr } = await new Deno.Command("prlimit", {
-    args: ["--nofile=256", Deno.execPath(), "eval", "--ext=ts", "--no-check", SHORT_OF_FILES],
+    args: ["--nofile=256", Deno.execPath(), "eval", "--ext=ts", "--no-check", OUT_OF_FILES_SCRIPT],
   }).output();
-  const [said, errors] = [stdout, stderr].map((bytes) => new TextDecoder().decode(bytes));
-  assertEquals(said, "served\n".repeat(6), errors);
+
+  const [output, errors] = [stdout, stderr].map((bytes) => new TextDecoder().decode(bytes));
+  assertEquals(output, "served\n".repeat(6), errors);
 });
 
 /** Records a weak reference to each socket that connects. */
@@ -335,6 +367,7 @@ Deno.test("a TLS connection that its peer has closed is garbage collected", () =
     const { address } = await start(stack, 1, { tls });
     const sockets = trackSockets(stack);
     const { cert, key, ca } = tls.current();
+
     for (let round = 0; round < 5; round++) {
       using client = Deno.createHttpClient({ cert, key, caCerts: [present(ca, "the CA")], http2: false });
       await (await fetch(`https://${address}${CHALLENGE_PATH}`, { client })).bytes();

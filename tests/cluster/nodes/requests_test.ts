@@ -1,3 +1,8 @@
+/**
+ * Tests API requests whose outcome depends on the leader: joins, leadership transfers and cancelled changes.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
@@ -9,15 +14,15 @@ import { MEMBERS } from "../../wording/patterns/members.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
 const INCARNATION = 4_711;
-/** The name of a cluster that nobody has named. */
+/** The default cluster name. */
 const CLUSTER_ID = "pgraft_cluster";
 
 function followersOf(cluster: NodeCluster, leader: ClusterNode): [ClusterNode, ClusterNode] {
-  const [one, two] = cluster.nodes.filter((node) => node !== leader);
-  return [present(one, "a follower"), present(two, "another follower")];
+  const [first, second] = cluster.nodes.filter((node) => node !== leader);
+  return [present(first, "a follower"), present(second, "another follower")];
 }
 
-/** What a member leaves that heard a leader's term, and ended before it heard of any member. */
+/** Writes the Raft log of a node that learned the leader's term, and died before it learned the membership. */
 async function leaveTermOnly(directory: string, id: number): Promise<void> {
   await markDirectory(directory);
   const store = createFileLogStore(join(directory, "raft"));
@@ -29,27 +34,30 @@ async function leaveTermOnly(directory: string, id: number): Promise<void> {
 }
 
 Deno.test(
-  "a node that was killed after it was let in, before it heard of any member, comes in when it is back",
+  "a node that was killed after being added, before it learned the membership, joins after a restart",
   () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       okValue(await leader.client.put("a", "kept"));
-      const [door] = followersOf(cluster, leader);
-      await door.kill();
-      const fourth = cluster.add(4, { "cluster-join": door.raft });
+      const [contact] = followersOf(cluster, leader);
+      await contact.kill();
+
+      const fourth = cluster.add(4, { "cluster-join": contact.raft });
       await fourth.kill();
       await Deno.remove(fourth.directory, { recursive: true }).catch(() => {});
       await leaveTermOnly(fourth.directory, 4);
-      // Its door is down, so it hears of no member.
+      // The node that it joins through is down, so it cannot learn the membership.
       fourth.restart();
+
       await until(async () => {
         const member = { id: 4, raft_address: fourth.raft };
         await leader.client.request("POST", "/v1/nodes", member);
         return (await getMembers(leader)).some(({ id }) => id === 4) || null;
       }, { what: "node 4 is added" });
+
       await fourth.kill();
-      door.restart();
-      await door.ready();
+      contact.restart();
+      await contact.ready();
 
       fourth.restart();
       await fourth.ready();
@@ -62,20 +70,20 @@ Deno.test(
 );
 
 Deno.test(
-  "a transfer requested at a follower answers with the intended leader",
+  "a leadership transfer requested at a follower responds with the new leader",
   () =>
     withCluster({}, async (cluster) => {
       for (let round = 0; round < 6; round++) {
         const leader = await cluster.leader();
-        const [asked, target] = followersOf(cluster, leader);
-        const answer = await asked.client.request("POST", "/v1/transfer", { target: target.id });
+        const [follower, target] = followersOf(cluster, leader);
+        const answer = await follower.client.request("POST", "/v1/transfer", { target: target.id });
         const { leader_id } = okValue(answer) as { leader_id: number };
         assertEquals(leader_id, target.id);
       }
     }),
 );
 
-/** Waits until so many requests are under way at a node, of which the question itself is one. */
+/** Waits until a node has `count` requests in flight, including the request for this metric. */
 async function untilInFlight({ client }: ClusterNode, count: number, what: string): Promise<void> {
   const line = new RegExp(`^pgraft_http_requests_in_flight ${count}$`, "m");
   await until(async () => {
@@ -84,29 +92,32 @@ async function untilInFlight({ client }: ClusterNode, count: number, what: strin
   }, { what });
 }
 
-/** A change that has reached a leader can't be taken back, only cancelled. */
+/** A change that has reached a leader has an unknown outcome. Once cancelled, it must never be applied. */
 async function cancelAtFrozenLeader(cluster: NodeCluster): Promise<void> {
   const leader = await cluster.leader();
-  const [asked, other] = followersOf(cluster, leader);
-  const changes = "/v1/changes/pause-1";
-  okValue(await asked.client.put("through", "the leader"));
+  const [follower, other] = followersOf(cluster, leader);
+  const changePath = "/v1/changes/pause-1";
+  okValue(await follower.client.put("through", "the leader"));
+
   // Without the third node no successor can take the change, however long the call waits.
   for (const node of [other, leader]) node.freeze();
-  const answer = await asked.client.fetch("/v1/pause", {
+  const answer = await follower.client.fetch("/v1/pause", {
     method: "POST",
     headers: { "idempotency-key": "pause-1", "x-pgraft-timeout-ms": "1000" },
   });
   assertEquals((await answer.json()).code, "outcome_unknown");
+
   other.thaw();
   const cancelled = { id: "pause-1", state: "cancelled" };
-  const said = await until(async () => okValue(await other.client.request("DELETE", changes)), {
-    what: "another leader has the change cancelled",
+  const cancellation = await until(async () => okValue(await other.client.request("DELETE", changePath)), {
+    what: "a new leader has cancelled the change",
   });
-  assertEquals(said, cancelled);
+  assertEquals(cancellation, cancelled);
+
   leader.thaw();
   await cluster.leader();
   for (const { client } of cluster.nodes) {
-    assertEquals(okValue(await client.request("GET", changes)), cancelled);
+    assertEquals(okValue(await client.request("GET", changePath)), cancelled);
   }
   assertEquals(await isPaused(leader), false);
 }
@@ -116,61 +127,66 @@ async function isPaused({ client }: ClusterNode): Promise<boolean> {
   return (view as { readonly paused: boolean }).paused;
 }
 
-/** What no leader was given is dropped where it waits. */
-async function giveUpWithoutMajority(cluster: NodeCluster): Promise<void> {
+/** Changes that time out or are aborted while they wait for a leader must not be applied later. */
+async function abandonWithoutQuorum(cluster: NodeCluster): Promise<void> {
   const leader = await cluster.leader();
-  const [asked, other] = followersOf(cluster, leader);
+  const [follower, other] = followersOf(cluster, leader);
   await Promise.all([leader.kill(), other.kill()]);
-  await until(async () => await asked.client.leaderId() === 0 || null, { what: "the node left knows no leader" });
+  await until(async () => await follower.client.leaderId() === 0 || null, {
+    what: "the remaining node knows no leader",
+  });
+
   const caller = new AbortController();
   const { signal } = caller;
   const headers = { "x-pgraft-timeout-ms": "200" };
-  const late: Promise<Response>[] = [];
-  const gone: Promise<unknown>[] = [];
+  const timedOut: Promise<Response>[] = [];
+  const aborted: Promise<unknown>[] = [];
   const changes = [["DELETE", `/v1/nodes/${other.id}`], ["POST", "/v1/pause"]];
   for (const [method = "", path = ""] of changes) {
-    late.push(asked.client.fetch(path, { method, headers }));
-    gone.push(asked.client.fetch(path, { method, signal }).catch(() => "gone"));
+    timedOut.push(follower.client.fetch(path, { method, headers }));
+    aborted.push(follower.client.fetch(path, { method, signal }).catch(() => "gone"));
   }
 
-  for (const response of await Promise.all(late)) {
+  for (const response of await Promise.all(timedOut)) {
     const { code, detail } = await response.json();
     assertEquals([response.status, code], [503, "no_quorum"]);
     assertMatch(detail, SERVE.requestHadNoEffect);
   }
-  await untilInFlight(asked, 3, "the others wait for a leader");
+
+  await untilInFlight(follower, 3, "the two requests without a short timeout wait for a leader");
   caller.abort();
-  assertEquals(await Promise.all(gone), ["gone", "gone"]);
+  assertEquals(await Promise.all(aborted), ["gone", "gone"]);
 
   leader.restart();
   other.restart();
   await Promise.all([leader.ready(), other.ready()]);
-  await untilInFlight(asked, 1, "all changes have ended");
-  okValue(await asked.client.put("a", "b"));
-  const ids = (await getMembers(asked)).map(({ id }) => id);
+  await untilInFlight(follower, 1, "all changes have ended");
+  okValue(await follower.client.put("a", "b"));
+  const ids = (await getMembers(follower)).map(({ id }) => id);
   assertEquals(ids.toSorted(), [1, 2, 3]);
-  assertEquals(await isPaused(asked), false);
+  assertEquals(await isPaused(follower), false);
 }
 
-Deno.test("no change happens after its caller was told that it did not:", (t) =>
+Deno.test("an abandoned change is never applied", (t) =>
   withCluster({}, async (cluster) => {
-    await t.step("one that a frozen leader has, once it is cancelled", () => cancelAtFrozenLeader(cluster));
-    await t.step("those that wait for a majority when it comes back", () => giveUpWithoutMajority(cluster));
+    await t.step("when it was cancelled while a frozen leader held it", () => cancelAtFrozenLeader(cluster));
+    await t.step("when it timed out or was aborted while the quorum was lost", () => abandonWithoutQuorum(cluster));
   }));
 
-Deno.test("a request that the leader dies with has an unknown outcome", () =>
+Deno.test("a request has an unknown outcome if the leader dies while handling it", () =>
   // The frozen leader stays the leader, however slow the machine is.
   withCluster({ flags: { "raft-election-timeout": "1min" } }, async (cluster) => {
     const leader = await cluster.leader();
-    const [asked, target] = followersOf(cluster, leader);
+    const [follower, target] = followersOf(cluster, leader);
+
     leader.freeze();
     // Unlike a removal, this goes to the leader at once, so no successor can get it.
-    const answer = asked.client.request("POST", "/v1/transfer", { target: target.id });
-    await untilInFlight(asked, 2, "the order is under way");
+    const answer = follower.client.request("POST", "/v1/transfer", { target: target.id });
+    await untilInFlight(follower, 2, "the transfer is in flight");
     await leader.kill();
 
-    const refused = await answer;
-    assert(refused.kind === "unknown", JSON.stringify(refused));
-    assertEquals(refused.code, "outcome_unknown");
-    assertMatch(refused.detail, /did not respond: .*Check \/v1\/nodes/);
+    const result = await answer;
+    assert(result.kind === "unknown", JSON.stringify(result));
+    assertEquals(result.code, "outcome_unknown");
+    assertMatch(result.detail, /did not respond: .*Check \/v1\/nodes/);
   }));

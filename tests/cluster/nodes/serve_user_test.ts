@@ -1,3 +1,8 @@
+/**
+ * Tests how `pgraft serve`, started as root, switches to the node's OS user, and which files it trusts before that.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
@@ -12,14 +17,14 @@ const grantReadAccessMessage = (user: string | undefined): RegExp => new RegExp(
 const IS_ROOT = Deno.uid() === 0;
 const LOW_PORT = 623;
 
-interface Place {
+interface Fixture {
   readonly root: string;
   readonly config: string;
   readonly secret: string;
 }
 
-/** A configuration and its secret as root makes them, in a directory of root's. */
-async function inPlace(run: (place: Place) => Promise<void>): Promise<void> {
+/** Creates a configuration file and a secret that belong to root, in a directory that belongs to root. */
+async function withFixture(run: (fixture: Fixture) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-etc-" });
   try {
     await Deno.chmod(root, 0o755);
@@ -46,101 +51,107 @@ os_user = ${nodeAccount()?.name}
   }
 }
 
-async function run(words: readonly string[]): Promise<{ code: number; said: string }> {
-  const { code, stdout, stderr } = await tryTool(words);
-  return { code, said: stdout + stderr };
+async function run(args: readonly string[]): Promise<{ code: number; output: string }> {
+  const { code, stdout, stderr } = await tryTool(args);
+  return { code, output: stdout + stderr };
 }
 
-function check({ config }: Place, ...more: string[]): Promise<{ code: number; said: string }> {
-  const serve = ["serve", "--check", "--config", config, ...more];
+/** Runs `pgraft serve --check` on the fixture's configuration. */
+function serveCheck({ config }: Fixture, ...extraArgs: string[]): Promise<{ code: number; output: string }> {
+  const serve = ["serve", "--check", "--config", config, ...extraArgs];
   return run([Deno.execPath(), ...RUN_PGRAFT, ...serve]);
 }
 
 Deno.test({
-  name: "serve --check says how to let the node's user read a secret, and passes once that is done",
+  name: "serve --check prints a command that makes the secret readable, and passes after it has run",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async (place) => {
-      const { root, secret } = place;
-      const refused = await check(place);
-      assertEquals(refused.code, 2, refused.said);
-      const [, command = ""] = /has no read permission: (chown root:\S+ \S+ && chmod 640 [^\s"]+)/.exec(refused.said) ??
-        [];
-      assertEquals((await run(["sh", "-c", command])).code, 0, refused.said);
-      const taken = await check(place);
-      assertEquals(taken.code, 0, taken.said);
+    withFixture(async (fixture) => {
+      const { root, secret } = fixture;
+      const refused = await serveCheck(fixture);
+      assertEquals(refused.code, 2, refused.output);
+
+      const suggestion = /has no read permission: (chown root:\S+ \S+ && chmod 640 [^\s"]+)/;
+      const [, command = ""] = suggestion.exec(refused.output) ?? [];
+      assertEquals((await run(["sh", "-c", command])).code, 0, refused.output);
+
+      const accepted = await serveCheck(fixture);
+      assertEquals(accepted.code, 0, accepted.output);
 
       await Deno.chmod(secret, 0o644);
-      assertMatch((await check(place)).said, /mode 644.*run chmod 640/);
+      assertMatch((await serveCheck(fixture)).output, /mode 644.*run chmod 640/);
       await Deno.chmod(secret, 0o640);
 
       await Deno.chmod(root, 0o700);
-      const closed = await check(place);
-      assertMatch(closed.said, directoryInaccessibleMessage(root));
-      const left = await Array.fromAsync(Deno.readDir(root));
-      assertEquals(left.map(({ name }) => name).sort(), ["pgraft.conf", "secret"]);
+      const denied = await serveCheck(fixture);
+      assertMatch(denied.output, directoryInaccessibleMessage(root));
+      const entries = await Array.fromAsync(Deno.readDir(root));
+      assertEquals(entries.map(({ name }) => name).sort(), ["pgraft.conf", "secret"]);
     }),
 });
 
 Deno.test({
-  name: "root refuses to switch users by a configuration that others can change",
+  name: "root refuses to switch users based on a configuration that others can modify",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async (place) => {
-      const { root, config, secret } = place;
+    withFixture(async (fixture) => {
+      const { root, config, secret } = fixture;
       await giveToNodes(secret);
-      assertEquals((await check(place)).code, 0);
+      assertEquals((await serveCheck(fixture)).code, 0);
 
       await Deno.chmod(config, 0o666);
-      const open = await check(place);
-      assertEquals(open.code, 1, open.said);
-      assertMatch(open.said, /other users can modify .*pgraft\.conf\. Run chown root/);
+      const writable = await serveCheck(fixture);
+      assertEquals(writable.code, 1, writable.output);
+      assertMatch(writable.output, /other users can modify .*pgraft\.conf\. Run chown root/);
       await Deno.chmod(config, 0o644);
 
-      // Whose directory it is puts another file there.
+      // The owner of the directory could replace the file, so root switches to no other user than that owner.
       await giveToNodes(root);
-      assertEquals((await check(place)).code, 0);
-      const named = await check(place, "--postgresql-os-user=daemon");
-      assertEquals(named.code, 1, named.said);
-      assertMatch(named.said, /other users can modify \/.*\. Run chown root/);
+      assertEquals((await serveCheck(fixture)).code, 0);
+      const otherUser = await serveCheck(fixture, "--postgresql-os-user=daemon");
+      assertEquals(otherUser.code, 1, otherUser.output);
+      assertMatch(otherUser.output, /other users can modify \/.*\. Run chown root/);
     }),
 });
 
 Deno.test({
-  name: "root gives a directory to the node's user only by a configuration that root controls",
+  name: "root changes the owner of the data directory only if root owns the configuration",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async ({ root, config, secret }) => {
+    withFixture(async ({ root, config, secret }) => {
       await giveToNodes(secret);
       // As /usr/local/sbin often is: empty, and the first place where root's shell looks for programs.
       const victim = join(root, "node");
       await Deno.mkdir(victim, { mode: 0o755 });
       const ownerAfterStart = async (): Promise<number | null> => {
-        // It ends by itself once it has become that user: there are no such certificates.
+        // The certificates do not exist, so the node exits right after it has switched users.
         const serve = ["serve", "--config", config, "--raft-tls-cert=/none"];
-        const more = ["--raft-tls-key=/none", "--raft-tls-ca=/none"];
-        const { code, said } = await run([...[Deno.execPath(), ...RUN_PGRAFT], ...[...serve, ...more]]);
-        assertEquals(code !== 0, true, said);
+        const extraArgs = ["--raft-tls-key=/none", "--raft-tls-ca=/none"];
+        const { code, output } = await run([Deno.execPath(), ...RUN_PGRAFT, ...serve, ...extraArgs]);
+        assertEquals(code !== 0, true, output);
         return (await Deno.stat(victim)).uid;
       };
+
       await giveToNodes(config);
       assertEquals(await ownerAfterStart(), 0);
+
       await Deno.chown(config, 0, 0);
       assertEquals(await ownerAfterStart(), nodeAccount()?.uid);
     }),
 });
 
 Deno.test({
-  name: "root runs no node as root, nor as an unknown user",
+  name: "a node runs neither as root nor as an unknown user",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async (place) => {
-      const none = await check(place, "--postgresql-os-user=no-such-user");
-      assertEquals(none.code, 1);
-      assertMatch(none.said, /OS user no-such-user does not exist.*useradd/);
-      const root = await check(place, "--postgresql-os-user=root");
+    withFixture(async (fixture) => {
+      const unknownUser = await serveCheck(fixture, "--postgresql-os-user=no-such-user");
+      assertEquals(unknownUser.code, 1);
+      assertMatch(unknownUser.output, /OS user no-such-user does not exist.*useradd/);
+
+      const root = await serveCheck(fixture, "--postgresql-os-user=root");
       assertEquals(root.code, 1);
-      assertMatch(root.said, SERVE.rootRefused);
+      assertMatch(root.output, SERVE.rootRefused);
     }),
 });
 
@@ -148,55 +159,63 @@ Deno.test({
   name: "an ordinary user cannot run a node as another user",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async (place) => {
+    withFixture(async (fixture) => {
       const { uid } = nodeAccount() ?? { uid: 0 };
-      const as = ["unshare", "--user", `--map-user=${uid}`];
-      const words = [Deno.execPath(), ...RUN_PGRAFT, "serve", "--check"];
-      const own = await run([...as, ...words, "--config", place.config]);
-      assertEquals(own.code, 0, own.said);
-      const other = await run([...[...as, ...words, "--config", place.config], "--postgresql-os-user=daemon"]);
+      const asNodeUser = ["unshare", "--user", `--map-user=${uid}`];
+      const args = [...asNodeUser, Deno.execPath(), ...RUN_PGRAFT, "serve", "--check", "--config", fixture.config];
+
+      const sameUser = await run(args);
+      assertEquals(sameUser.code, 0, sameUser.output);
+
+      const other = await run([...args, "--postgresql-os-user=daemon"]);
       assertEquals(other.code, 2);
-      assertMatch(other.said, /os_user is daemon, but pgraft is running as \w+\. Start pgraft as daemon or root/);
-      const first = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
-      if (Number(first) <= LOW_PORT) return;
-      const low = `--api-listen=127.0.0.1:${LOW_PORT}`;
-      const closed = await run([...[...as, ...words, "--config", place.config], low]);
-      assertMatch(closed.said, /api\.listen uses a privileged port.*CAP_NET_BIND_SERVICE/);
-      await giveToNodes(place.secret);
-      assertEquals((await check(place, low)).code, 0);
+      assertMatch(other.output, /os_user is daemon, but pgraft is running as \w+\. Start pgraft as daemon or root/);
+
+      // Only root can bind a privileged port, if this kernel has any.
+      const firstUnprivilegedPort = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+      if (Number(firstUnprivilegedPort) <= LOW_PORT) return;
+      const lowPortFlag = `--api-listen=127.0.0.1:${LOW_PORT}`;
+      const denied = await run([...args, lowPortFlag]);
+      assertMatch(denied.output, /api\.listen uses a privileged port.*CAP_NET_BIND_SERVICE/);
+
+      await giveToNodes(fixture.secret);
+      assertEquals((await serveCheck(fixture, lowPortFlag)).code, 0);
     }),
 });
 
 Deno.test({
-  name: "root reads no configuration through a link that the node's user could have made",
+  name: "root does not read a configuration through a symlink that the node's user could have created",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async (place) => {
-      const theirs = join(place.root, "theirs");
-      const config = join(theirs, "pgraft.conf");
-      await Deno.writeTextFile(place.secret, "hunter2=");
-      await Deno.mkdir(theirs);
-      await Deno.symlink(place.secret, config);
-      await giveToNodes(theirs);
-      const { said } = await check({ ...place, config });
-      assertEquals(said.includes("hunter2"), false, said);
-      assertMatch(said, /links in it are not followed as root/);
+    withFixture(async (fixture) => {
+      const userDirectory = join(fixture.root, "theirs");
+      const config = join(userDirectory, "pgraft.conf");
+      await Deno.writeTextFile(fixture.secret, "hunter2=");
+      await Deno.mkdir(userDirectory);
+      await Deno.symlink(fixture.secret, config);
+      await giveToNodes(userDirectory);
+
+      const { output } = await serveCheck({ ...fixture, config });
+      assertEquals(output.includes("hunter2"), false, output);
+      assertMatch(output, /links in it are not followed as root/);
     }),
 });
 
 Deno.test({
-  name: "root reads no archive by a node's file unless it can become that node's user",
+  name: "archive list, run as root, reads the repository only as the node's user",
   ignore: !IS_ROOT,
   fn: () =>
-    inPlace(async ({ root, config }) => {
+    withFixture(async ({ root, config }) => {
       const target = join(root, "target");
       await Deno.mkdir(target, { mode: 0o700 });
       await Deno.writeTextFile(config, `[backup]\nrepository = ${target}\n`, { append: true });
       const list = (): ReturnType<typeof run> =>
         run([Deno.execPath(), ...RUN_PGRAFT, "archive", "list", "--unverified", "--config", config]);
+
       // The node's directory is missing, and only root may read the target.
-      assertMatch((await list()).said, grantReadAccessMessage(nodeAccount()?.name));
+      assertMatch((await list()).output, grantReadAccessMessage(nodeAccount()?.name));
+
       await Deno.writeTextFile(config, "[raft]\nelection_timeout = soon\n", { append: true });
-      assertMatch((await list()).said, /Could not switch from root to the node's OS user.*election_timeout/s);
+      assertMatch((await list()).output, /Could not switch from root to the node's OS user.*election_timeout/s);
     }),
 });

@@ -9,11 +9,11 @@ const RELOADED_UNCHANGED = /code=config_reloaded changes=0/;
 /** Deno starts to listen for SIGUSR1 this long after the program has started. */
 const DEBUGGER_SIGNAL_DELAY_MS = 500;
 
-async function writes(node: ClusterNode, text: RegExp): Promise<void> {
+async function untilOutputMatches(node: ClusterNode, text: RegExp): Promise<void> {
   await until(() => text.test(node.output()) || null, { what: `the node writes ${text}` });
 }
 
-Deno.test("M2: SIGHUP has a node read its configuration again and say what changed, and never ends it", () => {
+Deno.test("SIGHUP reloads the configuration and logs what changed, and an invalid file does not stop the node", () => {
   let file = "";
   const configure = (...lines: readonly string[]): Promise<void> => Deno.writeTextFile(file, lines.join("\n"));
   return withCluster({
@@ -25,32 +25,35 @@ Deno.test("M2: SIGHUP has a node read its configuration again and say what chang
     ownFlags: () => ({ config: file }),
   }, async (cluster) => {
     const node = cluster.node(1);
-    const hangUp = (): void => node.process().signal("SIGHUP");
-    hangUp();
-    await writes(node, RELOADED_UNCHANGED);
+    const sendSighup = (): void => node.process().signal("SIGHUP");
+
+    sendSighup();
+    await untilOutputMatches(node, RELOADED_UNCHANGED);
 
     await configure("[log]", "level = debug", "[node]", "nice = -3");
-    hangUp();
-    await writes(node, /code=config_reloaded .*applied=log\.level.*needs_restart=node\.nice/);
+    sendSighup();
+    await untilOutputMatches(node, /code=config_reloaded .*applied=log\.level.*needs_restart=node\.nice/);
     const level = okValue(await node.client.request("GET", "/v1/log-level"));
     assertEquals(level, { level: "debug", configured: "debug" });
 
     await configure("[log]", "level = loud");
-    hangUp();
-    await writes(node, /code=config_invalid .*log\.level/);
+    sendSighup();
+    await untilOutputMatches(node, /code=config_invalid .*log\.level/);
     assert(node.isUp());
     await node.ready();
   });
 });
 
-Deno.test("SIGHUP has a node open its log file again after a rotation", () =>
+Deno.test("SIGHUP reopens the log file after a rotation", () =>
   withCluster({ size: 1, ownFlags: ({ directory }) => ({ "log-file": `${directory}.log` }) }, async (cluster) => {
     const node = cluster.node(1);
     const path = `${node.directory}.log`;
+
     await Deno.rename(path, `${path}.1`);
     node.process().signal("SIGHUP");
+
     await until(async () => (await Deno.readTextFile(path)).includes("code=config_reloaded") || null, {
-      what: "the new file gets lines",
+      what: "the node logs to the new file",
     });
     assert(SERVE.apiReady.test(await Deno.readTextFile(`${path}.1`)));
   }));
@@ -59,9 +62,13 @@ Deno.test("SIGUSR1 does not open a debugger port", () =>
   withCluster({ size: 1 }, async (cluster) => {
     const node = cluster.node(1);
     await delay(DEBUGGER_SIGNAL_DELAY_MS);
+
     node.process().signal("SIGUSR1");
     await node.ready();
+
+    // The logged reload shows that the node has handled the earlier signal.
     node.process().signal("SIGHUP");
-    await writes(node, RELOADED_UNCHANGED);
+    await untilOutputMatches(node, RELOADED_UNCHANGED);
+
     assertEquals(node.output().match(/.*(debugger|inspector).*/i), null);
   }));

@@ -1,3 +1,8 @@
+/**
+ * Tests TLS on a node's HTTP API, and `ctl` as its client.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import tls from "node:tls";
@@ -42,15 +47,15 @@ async function withApiNode(
   }
 }
 
-interface Said {
+interface CommandResult {
   readonly code: number;
   readonly out: string;
   readonly err: string;
 }
 
-async function ctl(words: readonly string[]): Promise<Said> {
+async function ctl(args: readonly string[]): Promise<CommandResult> {
   const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: [...RUN_PGRAFT, "ctl", ...words],
+    args: [...RUN_PGRAFT, "ctl", ...args],
     stdin: "null",
   }).output();
   const decoder = new TextDecoder();
@@ -69,8 +74,8 @@ async function untilReady({ api }: ApiNode, client: Deno.HttpClient): Promise<vo
   }, { what: "the node is ready" });
 }
 
-/** The name on the certificate that a new connection is shown. */
-async function shownTo({ api }: ApiNode, ca: string): Promise<string> {
+/** Returns the common name of the certificate that a new connection receives. */
+async function servedCommonName({ api }: ApiNode, ca: string): Promise<string> {
   const [host = "", port = ""] = api.split(":");
   const { promise, resolve, reject } = Promise.withResolvers<string>();
   const socket = tls.connect({ host, port: Number(port), ca }, () => {
@@ -131,23 +136,25 @@ async function putKey({ api }: ApiNode, key: string, token: string, client: Deno
 const OLD_TOKEN = "an-old-token-of-some-length";
 const NEW_TOKEN = "a-new-token-of-some-length";
 
-Deno.test("the API speaks TLS, and takes new certificates and tokens while a stream runs, and ends those of a replaced token", () =>
+Deno.test("the API reloads its certificate and token, and ends only the streams of the replaced token", () =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const names = "IP:127.0.0.1";
-    const own = await authority.issue("old", { names });
+    const certificate = await authority.issue("old", { names });
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
     await giveToNodes(tokenFile);
     const ca = await Deno.readTextFile(authority.ca);
+
     await withApiNode(directory, [
-      `--api-tls-cert=${own.cert}`,
-      `--api-tls-key=${own.key}`,
+      `--api-tls-cert=${certificate.cert}`,
+      `--api-tls-key=${certificate.key}`,
       `--api-tls-ca=${authority.ca}`,
       `--api-token-file=${tokenFile}`,
     ], async (node) => {
       using client = Deno.createHttpClient({ caCerts: [ca] });
       await untilReady(node, client);
+
       const created = await fetch(`https://${node.api}/v1/tokens`, {
         client,
         method: "POST",
@@ -156,43 +163,47 @@ Deno.test("the API speaks TLS, and takes new certificates and tokens while a str
       });
       assertEquals(created.status, 201);
       const { token: readToken } = await created.json();
-      const watch = await watchKeys(node, readToken, client);
-      const leaked = await watchKeys(node, OLD_TOKEN, client);
+      const readerWatch = await watchKeys(node, readToken, client);
+      const oldTokenWatch = await watchKeys(node, OLD_TOKEN, client);
+
       assertEquals(await putKey(node, "before", OLD_TOKEN, client), 200);
-      assertEquals(await shownTo(node, ca), "old");
-      await assertCtlSpeaksTls(node, authority.ca, await ownToken(node));
+      assertEquals(await servedCommonName(node, ca), "old");
+      await assertCtlSpeaksTls(node, authority.ca, await writeCallerToken(node));
 
       await Deno.writeTextFile(tokenFile, NEW_TOKEN);
-      await replaceFiles(await authority.issue("new", { names }), own);
-      await until(async () => await shownTo(node, ca) === "new" || null, {
-        what: "new connections are shown the new certificate",
+      await replaceFiles(await authority.issue("new", { names }), certificate);
+      await until(async () => await servedCommonName(node, ca) === "new" || null, {
+        what: "new connections receive the new certificate",
       });
       await until(async () => await putKey(node, "after", NEW_TOKEN, client) === 200 || null, {
-        what: "the new token is taken",
+        what: "the new token is accepted",
       });
+
       assertEquals(await putKey(node, "never", OLD_TOKEN, client), 401);
-      await until(() => /"after"/.test(watch.text()) || null, { what: "the old connection's stream goes on" });
-      await until(() => leaked.hasEnded() || /"after"/.test(leaked.text()) || null, {
-        what: "the replaced token's stream has had its turn",
+      await until(() => /"after"/.test(readerWatch.text()) || null, {
+        what: "the stream of the other token continues",
       });
-      await Promise.all([watch.stop(), leaked.stop()]);
-      assertEquals(/"after"/.test(leaked.text()), false, "a replaced token reads no more");
+      await until(() => oldTokenWatch.hasEnded() || /"after"/.test(oldTokenWatch.text()) || null, {
+        what: "the replaced token's stream has ended, or has received the write",
+      });
+      await Promise.all([readerWatch.stop(), oldTokenWatch.stop()]);
+      assertEquals(/"after"/.test(oldTokenWatch.text()), false, "the replaced token still receives changes");
     });
   }));
 
-/** A token of the caller's own: the node's belongs to the node's user. */
-async function ownToken({ directory }: ApiNode): Promise<string> {
+/** Writes a token file for ctl, because the node's own file belongs to the node's user. */
+async function writeCallerToken({ directory }: ApiNode): Promise<string> {
   const path = join(directory, "caller.token");
   await Deno.writeTextFile(path, OLD_TOKEN, { mode: 0o600 });
   return path;
 }
 
 async function assertCtlSpeaksTls({ api }: ApiNode, ca: string, tokenFile: string): Promise<void> {
-  const trusting = await ctl(["--ca-file", ca, "--token-file", tokenFile, "--api", api, "status"]);
-  assertEquals(trusting.code, 0, trusting.err);
+  const trusted = await ctl(["--ca-file", ca, "--token-file", tokenFile, "--api", api, "status"]);
+  assertEquals(trusted.code, 0, trusted.err);
   const port = api.split(":")[1];
-  const quick = ["--timeout", "1", "status"];
-  const failures: [words: string[], says: RegExp][] = [
+  const statusArgs = ["--timeout", "1", "status"];
+  const failures: [args: string[], message: RegExp][] = [
     [["--api", api], /requires HTTPS; specify --ca-file/],
     [["--api", `https://${api}`], /the server certificate is not signed by a trusted CA; check --ca-file/],
     [
@@ -200,24 +211,25 @@ async function assertCtlSpeaksTls({ api }: ApiNode, ca: string, tokenFile: strin
       /the server certificate does not match the host name/,
     ],
   ];
-  for (const [words, says] of failures) {
-    const { code, err } = await ctl([...words, ...quick]);
+  for (const [args, message] of failures) {
+    const { code, err } = await ctl([...args, ...statusArgs]);
     assertEquals(code, 1);
-    assertMatch(err, says);
+    assertMatch(err, message);
   }
 }
 
-Deno.test("an API that verifies its callers serves members of its authority only", () =>
+Deno.test("with tls_verify_clients, the API requires both a client certificate and a token", () =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
-    const own = await authority.issue("server", { purposes: "serverAuth" });
+    const certificate = await authority.issue("server", { purposes: "serverAuth" });
     const caller = await authority.issue("caller", { purposes: "clientAuth" });
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
     await giveToNodes(tokenFile);
+
     await withApiNode(directory, [
-      `--api-tls-cert=${own.cert}`,
-      `--api-tls-key=${own.key}`,
+      `--api-tls-cert=${certificate.cert}`,
+      `--api-tls-key=${certificate.key}`,
       `--api-tls-ca=${authority.ca}`,
       "--api-tls-verify-clients=true",
       `--api-token-file=${tokenFile}`,
@@ -228,43 +240,53 @@ Deno.test("an API that verifies its callers serves members of its authority only
         key: await Deno.readTextFile(caller.key),
       });
       await untilReady(node, client);
-      const place = ["--ca-file", authority.ca, "--api", node.api];
-      const shown = ["--cert-file", caller.cert, "--key-file", caller.key];
-      const words = [...place, ...shown, "status"];
-      const member = await ctl([...words, "--token-file", await ownToken(node)]);
-      assertEquals(member.code, 0, member.err);
-      // A certificate takes the place of no token.
-      const bare = await ctl(words);
-      assertEquals(bare.code, 1);
-      assertMatch(bare.err, /\(unauthorized\)/);
-      const untrusting = await ctl([...place, "--timeout", "1", "status"]);
-      assertEquals(untrusting.code, 1);
-      // An alert, an end or a reset, whichever is there first.
-      assertMatch(untrusting.err, /Could not connect to pgraft at/);
-      const half = await ctl([...place, ...shown.slice(0, 2), "status"]);
-      assertEquals(half.code, 2);
-      assertMatch(half.err, /must be specified together/);
+      const connection = ["--ca-file", authority.ca, "--api", node.api];
+      const clientCertificate = ["--cert-file", caller.cert, "--key-file", caller.key];
+      const args = [...connection, ...clientCertificate, "status"];
+
+      const authorized = await ctl([...args, "--token-file", await writeCallerToken(node)]);
+      assertEquals(authorized.code, 0, authorized.err);
+
+      // A certificate does not replace the token.
+      const withoutToken = await ctl(args);
+      assertEquals(withoutToken.code, 1);
+      assertMatch(withoutToken.err, /\(unauthorized\)/);
+
+      const withoutCertificate = await ctl([...connection, "--timeout", "1", "status"]);
+      assertEquals(withoutCertificate.code, 1);
+      // The failure may be a TLS alert, an EOF or a reset, so only the general message is checked.
+      assertMatch(withoutCertificate.err, /Could not connect to pgraft at/);
+
+      const withoutKey = await ctl([...connection, "--cert-file", caller.cert, "status"]);
+      assertEquals(withoutKey.code, 2);
+      assertMatch(withoutKey.err, /must be specified together/);
     });
   }));
 
-Deno.test("serve and serve --check say what is wrong with certificates, and nothing starts", () =>
+Deno.test("serve and serve --check reject a certificate for another host, and create no data directory", () =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const { cert, key } = await authority.issue("a", { names: "DNS:a" });
     const data = join(directory, "data");
-    const words = [
+    const args = [
       ...["serve", "--node-id=1", `--node-data-dir=${data}`],
       "--cluster-members=1@127.0.0.1:7400",
       ...["--raft-listen=127.0.0.1:7400", "--postgresql-managed=false"],
       ...[`--raft-tls-cert=${cert}`, `--raft-tls-key=${key}`],
       `--raft-tls-ca=${authority.ca}`,
     ];
-    for (const [more, code] of [[["--check"], 2], [[], 1]] as const) {
-      const said = await new Deno.Command(Deno.execPath(), { args: [...RUN_PGRAFT, ...words, ...more], stdin: "null" })
+
+    for (const [extraArgs, code] of [[["--check"], 2], [[], 1]] as const) {
+      const result = await new Deno.Command(Deno.execPath(), {
+        args: [...RUN_PGRAFT, ...args, ...extraArgs],
+        stdin: "null",
+      })
         .output();
-      const text = new TextDecoder().decode(said.stdout) + new TextDecoder().decode(said.stderr);
-      assertEquals(said.code, code, text);
+      const text = new TextDecoder().decode(result.stdout) + new TextDecoder().decode(result.stderr);
+      assertEquals(result.code, code, text);
       assertMatch(text, /raft\.tls_cert: the certificate in .* is for DNS:a/);
     }
-    assert(await Deno.stat(data).then(() => false, () => true));
+
+    const hasDataDirectory = await Deno.stat(data).then(() => true, () => false);
+    assert(!hasDataDirectory);
   }));

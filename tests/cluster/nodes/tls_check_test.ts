@@ -1,3 +1,8 @@
+/**
+ * Tests the validation and reloading of TLS certificate files.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { configureLogging } from "../../../server/platform/observe/logging.ts";
 import { firstExpiry } from "../../../server/platform/tls/chain.ts";
@@ -18,114 +23,121 @@ const UNTRUSTED = "not trusted";
 const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isClientCertificate: true };
 const HOUR_MS = 3_600_000;
 
-interface Ground {
+interface Fixture {
   readonly directory: string;
+  /** The CA that the node trusts. */
   readonly ours: Authority;
+  /** A CA that it does not trust. */
   readonly theirs: Authority;
+  /** A valid certificate from `ours`. */
   readonly good: CertificateFiles;
 }
 
-/** Whose files to check, and what is said of them. */
+/** Invalid files, and the error that they must cause. */
 interface Case {
   readonly what: string;
-  readonly files: (ground: Ground) => Promise<CertificateFiles & { readonly ca?: string }>;
-  readonly says: RegExp;
+  readonly files: (fixture: Fixture) => Promise<CertificateFiles & { readonly ca?: string }>;
+  readonly message: RegExp;
 }
 
 const CASES: readonly Case[] = [
   {
-    what: "a file that is not there",
+    what: "a missing file",
     files: ({ good }) => Promise.resolve({ ...good, cert: "/nowhere/a.pem" }),
-    says: /^raft\.tls_cert: the file \/nowhere\/a\.pem could not be read \(.*\); check the path/,
+    message: /^raft\.tls_cert: the file \/nowhere\/a\.pem could not be read \(.*\); check the path/,
   },
   {
     what: "a key in place of a certificate",
     files: ({ good }) => Promise.resolve({ ...good, cert: good.key }),
-    says: /^raft\.tls_cert: the file .* contains no PEM certificate; specify a file/,
+    message: /^raft\.tls_cert: the file .* contains no PEM certificate; specify a file/,
   },
   {
     what: "a certificate in place of a key",
     files: ({ good }) => Promise.resolve({ ...good, key: `${good.cert}.640` }),
-    says: /^raft\.tls_key: the file .* contains no PEM private key; specify the key/,
+    message: /^raft\.tls_key: the file .* contains no PEM private key; specify the key/,
   },
   {
-    what: "a torn certificate",
+    what: "a corrupt certificate",
     files: async ({ directory, good }) => {
       const cert = `${directory}/torn.pem`;
       const text = await Deno.readTextFile(good.cert);
       await Deno.writeTextFile(cert, text.replace(/\n.{20}/, "\n"));
       return { ...good, cert };
     },
-    says: /^raft\.tls_cert: could not parse the certificate in .*; provide a complete/,
+    message: /^raft\.tls_cert: could not parse the certificate in .*; provide a complete/,
   },
   {
-    what: "a key that everybody can read",
+    what: "a world-readable key",
     files: async ({ directory, good }) => {
       const key = `${directory}/open.key`;
       await Deno.copyFile(good.key, key);
       await Deno.chmod(key, 0o644);
       return { ...good, key };
     },
-    says: /^raft\.tls_key: the key .* has mode 644, .*; run chmod 640/,
+    message: /^raft\.tls_key: the key .* has mode 644, .*; run chmod 640/,
   },
   {
-    what: "a key under a passphrase",
+    what: "a key that is protected by a passphrase",
     files: async ({ directory, good }) => {
       const key = `${directory}/locked.key`;
       await runTool(["openssl", ...["pkey", "-in", good.key, "-aes256", "-passout", "pass:secret"], ...["-out", key]]);
       return { ...good, key };
     },
-    says: /^raft\.tls_key: the key in .* is protected by a passphrase.*openssl pkey/,
+    message: /^raft\.tls_key: the key in .* is protected by a passphrase.*openssl pkey/,
   },
   {
     what: "the key of another certificate",
     files: async ({ ours, good }) => ({ ...good, key: (await ours.issue("other")).key }),
-    says: /^raft\.tls_key: the key in .* does not match the first certificate in/,
+    message: /^raft\.tls_key: the key in .* does not match the first certificate in/,
   },
   {
     what: "an expired certificate",
     files: ({ ours }) => ours.issue("old", { lifeMs: -HOUR_MS }),
-    says:
+    message:
       /^raft\.tls_cert: the certificate of CN=old in .* expired on \d{4}-\d\d-\d\d \d\d:\d\d UTC; renew the certificate/,
   },
   {
-    what: "a certificate of tomorrow",
+    what: "a certificate that is not yet valid",
     files: ({ ours }) => ours.issue("early", { fromMs: HOUR_MS, lifeMs: 2 * HOUR_MS }),
-    says: /CN=early in .* is not valid before .*; check the system clock/,
+    message: /CN=early in .* is not valid before .*; check the system clock/,
   },
   {
-    what: "a foreign certificate",
+    what: "a certificate from another CA",
     files: ({ theirs }) => theirs.issue("foreign"),
-    says:
+    message:
       /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which contains CN=ours; use a certificate/,
   },
   {
     what: "a certificate for another address",
     files: ({ ours }) => ours.issue("elsewhere", { names: "IP:10.0.0.1,DNS:node1" }),
-    says:
+    message:
       /is for IP:10\.0\.0\.1, DNS:node1, but this node's advertised address is 127\.0\.0\.1 \(raft\.advertise\); issue one for IP:127\.0\.0\.1, or correct/,
   },
   {
-    what: "a certificate that names nobody",
+    what: "a certificate without subject alternative names",
     files: ({ ours }) => ours.issue("127.0.0.1", { names: "" }),
-    says: /has no subject alternative names, but this node's/,
+    message: /has no subject alternative names, but this node's/,
   },
   {
     what: "a certificate for servers only",
     files: ({ ours }) => ours.issue("server", { purposes: "serverAuth" }),
-    says: /is not valid for clientAuth; issue one/,
+    message: /is not valid for clientAuth; issue one/,
   },
 ];
 
-function filesOf({ ours }: Ground, { cert, key, ca }: CertificateFiles & { readonly ca?: string }): ConfiguredTlsFiles {
+function filesOf(
+  { ours }: Fixture,
+  { cert, key, ca }: CertificateFiles & { readonly ca?: string },
+): ConfiguredTlsFiles {
   return { section: "raft", cert, key, ca: ca ?? ours.ca };
 }
 
-async function withGround(run: (ground: Ground) => Promise<void>): Promise<void> {
+async function withFixture(run: (fixture: Fixture) => Promise<void>): Promise<void> {
   await withCertificates(async (directory) => {
     const ours = await makeAuthority(directory, "ours");
     const theirs = await makeAuthority(directory, "theirs");
     const good = await ours.issue("good");
+    // This copy has the mode of a key file, so that it can be passed as one.
     await Deno.copyFile(good.cert, `${good.cert}.640`);
     await Deno.chmod(`${good.cert}.640`, 0o640);
     await run({ directory, ours, theirs, good });
@@ -136,72 +148,74 @@ async function check(files: ConfiguredTlsFiles): Promise<void> {
   await verifyTls(files, await readTlsFiles(files), USE);
 }
 
-Deno.test("certificates are refused before anything starts, with the remedy", (t) =>
-  withGround(async (ground) => {
-    await check(filesOf(ground, ground.good));
-    for (const { what, files, says } of CASES) {
+Deno.test("invalid certificate files are rejected with a one-line error that names the remedy", (t) =>
+  withFixture(async (fixture) => {
+    await check(filesOf(fixture, fixture.good));
+
+    for (const { what, files, message } of CASES) {
       await t.step(what, async () => {
-        const given = filesOf(ground, await files(ground));
-        const error = await assertRejects(() => check(given), TlsError);
-        assertMatch(error.message, says);
+        const configured = filesOf(fixture, await files(fixture));
+        const error = await assertRejects(() => check(configured), TlsError);
+        assertMatch(error.message, message);
         assertEquals(error.message.split("\n").length, 1);
       });
     }
   }));
 
-Deno.test("a chain over an intermediate authority is followed, and its parts may stand in either file", () =>
-  withGround(async (ground) => {
-    const { directory, ours } = ground;
-    const middle = await issueAuthority(directory, ours);
-    const leaf = await middle.issue("leaf");
-    await assertRejects(() => check(filesOf(ground, leaf)), TlsError, UNTRUSTED);
+Deno.test("verifyTls() accepts an intermediate CA in either the certificate file or the CA file", () =>
+  withFixture(async (fixture) => {
+    const { directory, ours } = fixture;
+    const intermediate = await issueAuthority(directory, ours);
+    const leaf = await intermediate.issue("leaf");
+    await assertRejects(() => check(filesOf(fixture, leaf)), TlsError, UNTRUSTED);
 
-    const [own, between, root] = await Promise.all(
-      [leaf.cert, middle.ca, ours.ca].map((path) => Deno.readTextFile(path)),
+    const [leafPem, intermediatePem, root] = await Promise.all(
+      [leaf.cert, intermediate.ca, ours.ca].map((path) => Deno.readTextFile(path)),
     );
-    await Deno.writeTextFile(leaf.cert, `${own}${between}`);
-    await check(filesOf(ground, leaf));
+    await Deno.writeTextFile(leaf.cert, `${leafPem}${intermediatePem}`);
+    await check(filesOf(fixture, leaf));
 
-    await Deno.writeTextFile(leaf.cert, `${own}`);
-    const both = `${directory}/both.pem`;
-    await Deno.writeTextFile(both, `${root}${between}`);
-    await check(filesOf(ground, { ...leaf, ca: both }));
+    await Deno.writeTextFile(leaf.cert, `${leafPem}`);
+    const bundle = `${directory}/both.pem`;
+    await Deno.writeTextFile(bundle, `${root}${intermediatePem}`);
+    await check(filesOf(fixture, { ...leaf, ca: bundle }));
 
-    const forPostgres = (ca: string) => check({ ...filesOf(ground, { ...leaf, ca }), section: "postgresql" });
-    await forPostgres(both);
-    await assertRejects(() => forPostgres(middle.ca), TlsError, UNTRUSTED);
+    // For PostgreSQL, the intermediate CA alone is not enough.
+    const forPostgres = (ca: string) => check({ ...filesOf(fixture, { ...leaf, ca }), section: "postgresql" });
+    await forPostgres(bundle);
+    await assertRejects(() => forPostgres(intermediate.ca), TlsError, UNTRUSTED);
   }));
 
-/** An authority whose certificate another one has signed. */
+/** Creates an intermediate CA that `root` has signed. */
 async function issueAuthority(directory: string, root: Authority): Promise<Authority> {
-  const middle = await makeAuthority(directory, "middle");
-  const at = (file: string): string => `${directory}/middle.${file}`;
+  const intermediate = await makeAuthority(directory, "middle");
+  const pathOf = (file: string): string => `${directory}/middle.${file}`;
   const steps = [
     [
-      ...["req", "-new", "-key", at("ca.key"), "-subj", "/CN=middle"],
-      ...["-addext", "basicConstraints=critical,CA:TRUE", "-out", at("csr")],
+      ...["req", "-new", "-key", pathOf("ca.key"), "-subj", "/CN=middle"],
+      ...["-addext", "basicConstraints=critical,CA:TRUE", "-out", pathOf("csr")],
     ],
     [
-      ...["x509", "-req", "-in", at("csr"), "-CA", root.ca, "-days", "2"],
+      ...["x509", "-req", "-in", pathOf("csr"), "-CA", root.ca, "-days", "2"],
       ...["-CAkey", root.ca.replace(/pem$/, "key"), "-CAcreateserial"],
-      ...["-copy_extensions", "copy", "-out", middle.ca],
+      ...["-copy_extensions", "copy", "-out", intermediate.ca],
     ],
   ];
   for (const args of steps) {
     await runTool(["openssl", ...args]);
   }
-  return middle;
+  return intermediate;
 }
 
-interface Told {
+interface LoggedStore {
   readonly lines: () => string[];
   readonly store: TlsStore;
 }
 
 async function withStore(
-  ground: Ground,
+  fixture: Fixture,
   files: CertificateFiles,
-  run: (told: Told) => Promise<void>,
+  run: (logged: LoggedStore) => Promise<void>,
 ): Promise<void> {
   const discard = (bytes: Uint8Array): number => bytes.length;
   const logging = configureLogging({
@@ -212,7 +226,7 @@ async function withStore(
   });
   const lines = (): string[] =>
     logging.recent().map(({ level, message }) => `${level} ${message.replace(/ expires_at=.*/, "")}`);
-  const store = await openTlsStore({ files: filesOf(ground, files), use: USE, requiresClientCertificate: true });
+  const store = await openTlsStore({ files: filesOf(fixture, files), use: USE, requiresClientCertificate: true });
   try {
     await run({ lines, store });
   } finally {
@@ -221,10 +235,10 @@ async function withStore(
   }
 }
 
-Deno.test("a store loads usable certificates, and otherwise keeps its current ones", () =>
-  withGround(async (ground) => {
-    const { ours, theirs, good } = ground;
-    await withStore(ground, good, async ({ lines, store }) => {
+Deno.test("TlsStore reloads valid certificates, and keeps the current ones if the new files are invalid", () =>
+  withFixture(async (fixture) => {
+    const { ours, theirs, good } = fixture;
+    await withStore(fixture, good, async ({ lines, store }) => {
       const first = store.current();
       let changes = 0;
       store.onChange(() => changes += 1);
@@ -239,6 +253,7 @@ Deno.test("a store loads usable certificates, and otherwise keeps its current on
       );
 
       await replaceFiles(await ours.issue("next"), good);
+      // A change is loaded only once two polls have seen it.
       await store.poll();
       assertEquals(store.current(), first);
       await store.poll();
@@ -251,23 +266,31 @@ Deno.test("a store loads usable certificates, and otherwise keeps its current on
     });
   }));
 
-Deno.test("a store opens with an expired certificate, and logs an error", () =>
-  withGround(async (ground) => {
-    await withStore(ground, await ground.ours.issue("old", { lifeMs: -HOUR_MS }), async ({ lines, store }) => {
+Deno.test("TlsStore opens with an expired certificate, and logs an error", () =>
+  withFixture(async (fixture) => {
+    await withStore(fixture, await fixture.ours.issue("old", { lifeMs: -HOUR_MS }), async ({ lines, store }) => {
       await store.poll();
       assertMatch(lines().join("\n"), /^error .* code=certificate_not_valid .* expired on .*$/);
     });
   }));
 
-Deno.test("firstExpiry() counts a certificate's issuers, and no other CA", () =>
-  withGround(async ({ directory, ours }) => {
-    const lasting = await makeAuthority(directory, "lasting", 100);
-    const middle = await issueAuthority(directory, lasting);
+Deno.test("firstExpiry() considers a certificate's own issuers, and no other CA", () =>
+  withFixture(async ({ directory, ours }) => {
+    const longLived = await makeAuthority(directory, "lasting", 100);
+    const intermediate = await issueAuthority(directory, longLived);
     const read = (...paths: string[]): string => paths.map((path) => Deno.readTextFileSync(path)).join("");
     const dayMs = 24 * HOUR_MS;
-    for (const [issuer, file, days] of [[ours, "ca", 2], [lasting, "cert", 50], [middle, "cert", 2]] as const) {
+
+    // Each leaf is valid for 50 days. `ours` and `intermediate` expire after 2 days, and `longLived` after 100.
+    const cases = [
+      { issuer: ours, file: "ca", days: 2 },
+      { issuer: longLived, file: "cert", days: 50 },
+      { issuer: intermediate, file: "cert", days: 2 },
+    ];
+    for (const { issuer, file, days } of cases) {
       const { cert } = await issuer.issue("leaf", { lifeMs: 50 * dayMs });
-      const expiry = firstExpiry({ cert: read(cert, middle.ca), ca: read(ours.ca, lasting.ca) });
+      const expiry = firstExpiry({ cert: read(cert, intermediate.ca), ca: read(ours.ca, longLived.ca) });
+
       assert(expiry);
       assertEquals([expiry.file, Math.round((expiry.expiresAtMs - Date.now()) / dayMs)], [file, days], issuer.ca);
     }

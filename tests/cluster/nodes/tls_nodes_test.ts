@@ -1,3 +1,8 @@
+/**
+ * Tests mutual TLS between the Raft ports of running nodes.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { parseHostPort, present } from "../../../base/mod.ts";
@@ -11,7 +16,7 @@ import {
 } from "../../kits/certificates/mod.ts";
 import { type ClusterOptions, okValue, RUN_PGRAFT, until, withCluster } from "../../kits/nodes/mod.ts";
 
-/** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
+/** Returns cluster options that give each node its own certificate from `directory`, all from one CA. */
 function peersOverTls(directory: string): ClusterOptions {
   return {
     ownFlags: ({ id }) => ({
@@ -22,6 +27,7 @@ function peersOverTls(directory: string): ClusterOptions {
   };
 }
 
+/** Issues a certificate for each of the three nodes. */
 async function issueAll(
   authority: Authority,
   suffix = "",
@@ -35,12 +41,12 @@ async function issueAll(
   return all;
 }
 
-async function pem({ cert, key }: CertificateFiles): Promise<{ cert: string; key: string }> {
+async function readPem({ cert, key }: CertificateFiles): Promise<{ cert: string; key: string }> {
   return { cert: await Deno.readTextFile(cert), key: await Deno.readTextFile(key) };
 }
 
 /** Asks a peer port for a challenge; returns the status, or why there is none. */
-async function askPeer(
+async function requestChallenge(
   address: string,
   scheme: "http" | "https",
   options: Deno.CreateHttpClientOptions,
@@ -55,27 +61,29 @@ async function askPeer(
   }
 }
 
-Deno.test("peers speak TLS to members of their authority and to nobody else", () =>
+Deno.test("the peer port accepts only TLS clients with a certificate from the cluster's CA", () =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
-    const [own] = await issueAll(authority);
+    const [memberFiles] = await issueAll(authority);
     const untrusted = await makeAuthority(directory, "untrusted");
     const foreign = await untrusted.issue("foreign");
+
     await withCluster(peersOverTls(directory), async (cluster) => {
       okValue(await cluster.node(2).client.put("a", "1"));
       assertEquals(okValue(await cluster.node(3).client.get("a"))?.value, "1");
+
       const { raft } = cluster.node(1);
       const caCerts = [await Deno.readTextFile(authority.ca)];
-      const member = await pem(present(own, "a certificate"));
-      assertEquals(await askPeer(raft, "https", { caCerts, ...member }), "204");
-      // An alert, an end or a reset, whichever is there first; never an answer.
-      for (
-        const refused of [
-          await askPeer(raft, "https", { caCerts }),
-          await askPeer(raft, "https", { caCerts, ...await pem(foreign) }),
-          await askPeer(raft, "http", { http1: false }),
-        ]
-      ) assert(!/^\d+$/.test(refused), refused);
+      const member = await readPem(present(memberFiles, "a certificate"));
+      assertEquals(await requestChallenge(raft, "https", { caCerts, ...member }), "204");
+
+      // The failure may be a TLS alert, an EOF or a reset, but never an HTTP status.
+      const withoutCertificate = await requestChallenge(raft, "https", { caCerts });
+      const withForeignCertificate = await requestChallenge(raft, "https", { caCerts, ...await readPem(foreign) });
+      const withoutTls = await requestChallenge(raft, "http", { http1: false });
+      for (const result of [withoutCertificate, withForeignCertificate, withoutTls]) {
+        assert(!/^\d+$/.test(result), result);
+      }
     });
   }));
 
@@ -83,13 +91,15 @@ Deno.test("a node trusts the default CAs for a webhook, but not for a peer", () 
   withCertificates(async (directory) => {
     await issueAll(await makeAuthority(directory));
     const publicCa = await makeAuthority(directory, "public");
-    const certificate = await pem(await publicCa.issue("server"));
+    const certificate = await readPem(await publicCa.issue("server"));
     const command = ["env", `DENO_CERT=${publicCa.ca}`, Deno.execPath(), ...RUN_PGRAFT];
+
     await withCluster({ ...peersOverTls(directory), command }, async (cluster) => {
       const paths: string[] = [];
       const { raft } = cluster.node(3);
       await cluster.node(3).kill();
 
+      // An impostor with a certificate from the default CAs takes over the address of node 3.
       const { host: hostname, port } = present(parseHostPort(raft), "the peer address");
       await using _impostor = Deno.serve({ hostname, port, ...certificate, onListen: () => {} }, (request) => {
         paths.push(new URL(request.url).pathname);
@@ -112,12 +122,13 @@ Deno.test("a node trusts the default CAs for a webhook, but not for a peer", () 
 /** Long enough for a cluster to form, short enough to wait for its end. */
 const SHORT_LIFE_MS = 15_000;
 
-Deno.test("certificates may expire under streams, and renewed ones are taken while the nodes run", () =>
+Deno.test("open streams survive the expiry of certificates, and renewed ones are loaded without a restart", () =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
-    const short = await issueAll(authority, "", { lifeMs: SHORT_LIFE_MS });
+    const shortLived = await issueAll(authority, "", { lifeMs: SHORT_LIFE_MS });
     // A certificate is valid through the last second of its validity period.
     const endsAtMs = Date.now() + SHORT_LIFE_MS + 1000;
+
     await withCluster(peersOverTls(directory), async (cluster) => {
       okValue(await cluster.node(1).client.put("a", "before"));
       await until(() => Date.now() > endsAtMs || null, { what: "the certificates have expired" });
@@ -132,8 +143,8 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
       assert((await restarted.client.put("a", "rejected")).kind !== "ok");
 
       const renewed = await issueAll(authority, "new");
-      for (const [at, files] of renewed.entries()) {
-        await replaceFiles(files, present(short[at], "what it renews"));
+      for (const [index, files] of renewed.entries()) {
+        await replaceFiles(files, present(shortLived[index], "the expired certificate"));
       }
       for (const node of cluster.nodes) {
         await until(() => /code=certificates_reloaded listener=peers/.test(node.output()) || null, {
@@ -141,7 +152,8 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
         });
       }
       okValue(await cluster.node(2).client.put("a", "renewed"));
-      // Its new streams are made with, and to, renewed certificates only.
+
+      // After a restart, its streams can only use the renewed certificates.
       await cluster.node(3).kill();
       cluster.node(3).restart();
       await cluster.node(3).ready();

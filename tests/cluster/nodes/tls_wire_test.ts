@@ -1,3 +1,8 @@
+/**
+ * Tests calls and downloads between two Raft transports, with matching and mismatched TLS settings.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { formatHostPort, PEER_ADDRESSES, systemClock } from "../../../base/mod.ts";
 import { createHttpTransport, HandshakeRefusedError, type HttpTransport } from "../../../raft/transport/mod.ts";
@@ -11,19 +16,19 @@ const HOST = "127.0.0.1";
 const FEED_BYTES = 8 << 20;
 const CALL_TIMEOUT_MS = 5000;
 
-/** A transport with what it was told. */
+/** A transport, with the reasons for the refused handshakes that it has reported. */
 interface Peer {
   readonly id: number;
   readonly transport: HttpTransport;
   readonly refusals: string[];
 }
 
-/** How a peer takes part. */
 interface PeerOptions {
-  /** Null for one in clear. */
+  /** The CA that issues the peer's certificate, or null for plaintext. */
   readonly authority: Authority | null;
 }
 
+/** Serves the download "large": chunks of 64 kB, each filled with its own index. */
 function feedOf(name: string): ReadableStream<Uint8Array<ArrayBuffer>> | null {
   if (name !== "large") return null;
   let sentBytes = 0;
@@ -45,17 +50,17 @@ async function openStore(authority: Authority, id: number): Promise<TlsStore> {
   });
 }
 
-/** Runs something with two peers that know each other. */
+/** Runs a function with two peers that know each other's address. */
 async function withPeers(
   options: readonly [PeerOptions, PeerOptions],
-  run: (one: Peer, two: Peer) => Promise<void>,
+  run: (first: Peer, second: Peer) => Promise<void>,
 ): Promise<void> {
   const peers: Peer[] = [];
   const stores: TlsStore[] = [];
   const ports = allocatePorts(2);
   try {
-    for (const [at, { authority }] of options.entries()) {
-      const id = at + 1;
+    for (const [index, { authority }] of options.entries()) {
+      const id = index + 1;
       const tls = authority === null ? null : await openStore(authority, id);
       if (tls) stores.push(tls);
       const refusals: string[] = [];
@@ -64,7 +69,7 @@ async function withPeers(
         incarnation: id,
         clusterId: "cluster",
         secret: new TextEncoder().encode("a secret of some length"),
-        listen: { host: HOST, port: ports[at] ?? 0 },
+        listen: { host: HOST, port: ports[index] ?? 0 },
         names: [`node${id}.invalid`],
         wire: createPeerDialer({
           clock: systemClock(),
@@ -79,11 +84,12 @@ async function withPeers(
       await transport.start({ message: () => {}, gone: () => {}, present: () => {} });
       peers.push({ id, transport, refusals });
     }
-    const [one, two] = peers;
-    assert(one && two);
-    one.transport.setPeers(new Map([[2, addressOf(two)]]));
-    two.transport.setPeers(new Map([[1, addressOf(one)]]));
-    await run(one, two);
+
+    const [first, second] = peers;
+    assert(first && second);
+    first.transport.setPeers(new Map([[2, addressOf(second)]]));
+    second.transport.setPeers(new Map([[1, addressOf(first)]]));
+    await run(first, second);
   } finally {
     for (const { transport } of peers) await transport.stop();
     for (const store of stores) await store.stop();
@@ -100,13 +106,14 @@ function isConnected({ transport }: Peer): boolean {
   return [...transport.stats().values()].some((peer) => peer.receivingSinceMs !== null && peer.sending);
 }
 
-async function assertTalk(one: Peer, two: Peer): Promise<void> {
-  await until(() => (isConnected(one) && isConnected(two)) || null, { what: "both streams stand" });
+async function assertCallsBothWays(first: Peer, second: Peer): Promise<void> {
+  await until(() => (isConnected(first) && isConnected(second)) || null, { what: "both streams are open" });
+
   const limit = { timeoutMs: CALL_TIMEOUT_MS };
-  const said = new Uint8Array([1, 2, 3]);
-  for (const [from, to] of [[one, two], [two, one]] as const) {
-    const called = { id: null, address: addressOf(to) };
-    const answer = await from.transport.call(called, "echo", said, limit);
+  const payload = new Uint8Array([1, 2, 3]);
+  for (const [from, to] of [[first, second], [second, first]] as const) {
+    const callee = { id: null, address: addressOf(to) };
+    const answer = await from.transport.call(callee, "echo", payload, limit);
     assertEquals([...answer], [1, 2, 3]);
   }
 }
@@ -115,27 +122,29 @@ Deno.test("peers exchange messages and a whole download over TLS", () =>
   withCertificates(async (directory) => {
     const ours = await makeAuthority(directory);
     await withPeers([{ authority: ours }, { authority: ours }], async (first, second) => {
-      await assertTalk(first, second);
+      await assertCallsBothWays(first, second);
+
       let bytes = 0;
       const feed = first.transport.download({ id: second.id, address: addressOf(second) }, "large", {
         idleTimeoutMs: CALL_TIMEOUT_MS,
       });
-      for await (const piece of feed) {
-        assertEquals(piece[0], bytes >> 16);
-        bytes += piece.length;
+      for await (const chunk of feed) {
+        assertEquals(chunk[0], bytes >> 16);
+        bytes += chunk.length;
       }
       assertEquals(bytes, FEED_BYTES);
     });
   }));
 
-const UNTRUSTED_PEERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
-  "another authority",
-  (theirs) => ({ authority: theirs }),
-], ["no TLS", () => ({ authority: null })]];
+const UNTRUSTED_PEERS: [what: string, optionsOf: (theirs: Authority) => PeerOptions][] = [
+  ["another CA", (theirs) => ({ authority: theirs })],
+  ["no TLS", () => ({ authority: null })],
+];
 
-Deno.test("a peer without TLS is told that the other's port expects it", () =>
+Deno.test("a call without TLS fails with a hint that the port expects TLS", () =>
   withCertificates(async (directory) => {
     const peers = [{ authority: null }, { authority: await makeAuthority(directory, "ours") }] as const;
+
     await withPeers(peers, async (first, second) => {
       await assertRejects(
         () =>
@@ -148,14 +157,15 @@ Deno.test("a peer without TLS is told that the other's port expects it", () =>
     });
   }));
 
-for (const [what, two] of UNTRUSTED_PEERS) {
-  Deno.test(`a peer with ${what} is reported as untrusted once, and never talked to`, () =>
+for (const [what, optionsOf] of UNTRUSTED_PEERS) {
+  Deno.test(`a peer with ${what} is reported as untrusted once, and never connected`, () =>
     withCertificates(async (directory) => {
       const ours = await makeAuthority(directory, "ours");
       const theirs = await makeAuthority(directory, "theirs");
-      const peers = [{ authority: ours }, two(theirs)] as const;
+      const peers = [{ authority: ours }, optionsOf(theirs)] as const;
       await withPeers(peers, async (first, second) => {
-        await until(() => first.refusals.length > 0 || null, { what: "it is told" });
+        await until(() => first.refusals.length > 0 || null, { what: "the refusal is reported" });
+
         const error = await assertRejects(
           () =>
             first.transport.call({ id: 2, address: addressOf(second) }, "echo", new Uint8Array(), {
@@ -192,10 +202,13 @@ for (const tls of ["off", "required"]) {
           const peer = { id: second.id, address: addressOf(second).replace(HOST, name) };
           const feed = first.transport.download(peer, "large", { idleTimeoutMs: CALL_TIMEOUT_MS });
           let bytes = 0;
-          for await (const piece of feed) bytes += piece.length;
+          for await (const chunk of feed) bytes += chunk.length;
           return bytes;
         };
+
         assertEquals(await download("node2.invalid"), FEED_BYTES);
+
+        // Node 2's certificate does not name node 1, so the fallback must still fail the host name check.
         if (tls !== "required") return;
         const error = await assertRejects(() => download("node1.invalid"), HandshakeRefusedError);
         assertEquals(error.reason, "untrusted");
