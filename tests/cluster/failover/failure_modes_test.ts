@@ -1,3 +1,9 @@
+/**
+ * Tests compound failures, and agents that die during a failover. `runScenarios()` runs each scenario as a step under
+ * write load, and then checks that no acknowledged row is lost.
+ *
+ * @module
+ */
 import { assert } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -12,16 +18,17 @@ import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 const SCENARIOS: readonly PgTestScenario[] = [
-  ["the primary's agent is killed and stays away", async (scenario) => {
+  ["the primary's agent is killed and stays down", async (scenario) => {
     const { primary } = scenario.before;
     await primary.killAgent();
+
     const next = await untilFailedOver(scenario);
     assert(next.primary !== primary);
     // The guard stops PostgreSQL (R8).
     await primary.stopped();
     primary.restart();
   }],
-  ["the primary's agent is frozen and thaws", async (scenario) => {
+  ["the primary's agent is frozen and later resumes", async (scenario) => {
     const { primary } = scenario.before;
     primary.agent.freeze();
     try {
@@ -40,8 +47,10 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const { cluster, before } = scenario;
     await before.primary.kill();
     const second = await untilFailedOver(scenario);
+
     before.primary.restart();
     await cluster.settled();
+
     await second.primary.kill();
     await untilFailedOver({ ...scenario, before: second });
     second.primary.restart();
@@ -50,6 +59,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const { cluster, before } = scenario;
     await before.primary.kill();
     const second = await cluster.opened(before.epoch);
+
     second.primary.killPostmaster();
     await untilFailedOver({ ...scenario, before: second });
     before.primary.restart();
@@ -59,9 +69,10 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const standbys = await cluster.standbys();
     const [first] = standbys;
     assert(first);
+
     for (const standby of standbys) standby.freeze();
     try {
-      await untilClosed(before.primary);
+      await untilFenced(before.primary);
     } finally {
       for (const standby of standbys) standby.thaw();
     }
@@ -69,7 +80,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
 ];
 
 /** Waits for the fence: a primary closes to clients if no standby confirms commits and no leader is known (R28). */
-async function untilClosed(node: PgNode): Promise<void> {
+async function untilFenced(node: PgNode): Promise<void> {
   await until(async () => {
     try {
       await node.query("select 1");
@@ -77,39 +88,41 @@ async function untilClosed(node: PgNode): Promise<void> {
     } catch {
       return true;
     }
-  }, { what: `node ${node.id} has closed itself` });
+  }, { what: `node ${node.id} rejects connections` });
 }
 
-Deno.test("no acknowledged row is lost, in the long run, while", (t) =>
+Deno.test("no acknowledged row is lost in compound failures:", (t) =>
   withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
 
 /** Waits until an epoch after `since` is granted, and returns the winner. */
-async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
+async function untilGranted(cluster: PgCluster, since: number): Promise<PgNode> {
   return await until(async () => {
     const [record] = await cluster.history();
     return record && record.epoch > since && record.to !== 0 ? cluster.node(record.to) : null;
   }, { what: "an epoch is granted" });
 }
 
-/** The winner's log lines, from the grant until it opens. */
-const STATES = [
+/** What the winner logs between its selection and accepting connections. */
+const WINNER_LOG_LINES = [
   AGENT.synchronousStandbysSet,
   AGENT.promoted,
   /code=test_commit_confirmed/,
   /code=accepting_connections role=primary/,
 ];
 
-const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
-  `the winner's agent dies once it has written ${state}`,
+const WINNER_AGENT_DEATHS: readonly PgTestScenario[] = WINNER_LOG_LINES.map((logLine) => [
+  `the winner's agent dies after logging ${logLine}`,
   async (scenario) => {
     const { cluster, before } = scenario;
-    const marks = new Map(cluster.nodes.map((node) => [node, node.agent.process().output().length]));
+    const logOffsets = new Map(cluster.nodes.map((node) => [node, node.agent.process().output().length]));
+
     await before.primary.kill();
-    const winner = await granted(cluster, before.epoch);
+    const winner = await untilGranted(cluster, before.epoch);
     await until(() => {
-      const said = winner.agent.process().output();
-      return state.test(said.slice(marks.get(winner))) || null;
-    }, { what: `node ${winner.id} writes ${state}` });
+      const output = winner.agent.process().output();
+      return logLine.test(output.slice(logOffsets.get(winner))) || null;
+    }, { what: `node ${winner.id} logs ${logLine}` });
+
     await winner.killAgent();
     before.primary.restart();
     winner.restart();
@@ -118,21 +131,23 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
 ]);
 
 /** Scenarios that kill the agent that decides the failover or follows the winner. */
-const OTHERS: readonly PgTestScenario[] = [
+const OTHER_AGENT_DEATHS: readonly PgTestScenario[] = [
   /code=failover_started|code=primary_change_started/,
   /code=primary_selected/,
   /code=replication_started/,
-].map((state) => [
-  `an agent dies once it has written ${state}`,
+].map((logLine) => [
+  `an agent dies after logging ${logLine}`,
   async (scenario) => {
     const { cluster, before } = scenario;
     const others = cluster.nodes.filter((node) => node !== before.primary);
-    const marks = new Map(others.map((node) => [node, node.agent.process().output().length]));
+    const logOffsets = new Map(others.map((node) => [node, node.agent.process().output().length]));
+
     await before.primary.kill();
     const victim = await until(
-      () => others.find((node) => state.test(node.agent.process().output().slice(marks.get(node)))) ?? null,
-      { what: `a node writes ${state}` },
+      () => others.find((node) => logLine.test(node.agent.process().output().slice(logOffsets.get(node)))) ?? null,
+      { what: `a node logs ${logLine}` },
     );
+
     await victim.killAgent();
     victim.restart();
     before.primary.restart();
@@ -140,5 +155,5 @@ const OTHERS: readonly PgTestScenario[] = [
   },
 ]);
 
-Deno.test("no acknowledged row is lost when an agent dies at any state of the failover:", (t) =>
-  withPgCluster({}, (cluster) => runScenarios(t, cluster, [...DEATHS, ...OTHERS])));
+Deno.test("no acknowledged row is lost when an agent dies at any stage of a failover:", (t) =>
+  withPgCluster({}, (cluster) => runScenarios(t, cluster, [...WINNER_AGENT_DEATHS, ...OTHER_AGENT_DEATHS])));

@@ -9,80 +9,86 @@ import { findProgram } from "../../kits/programs.ts";
 
 const impostorStreamedMessage = (role: string): RegExp => new RegExp(`code=standby_impersonated role=${role}`);
 
-/** What a server says whose upstream does not have the log that comes next. */
-const HOPELESS = "could not find record while";
+/** Part of what a standby logs when its upstream lacks the WAL that it needs next. */
+const MISSING_WAL_MESSAGE = "could not find record while";
 
-/** Streams, but for another purpose. */
-export const POSER = "decoder";
+/** A role with REPLICATION that does not belong to a node. */
+export const IMPOSTOR_ROLE = "decoder";
 
-/** How long the stream stays away: longer than an agent waits before it looks for a reason. */
-const AWAY_MS = 1000;
+/** How long replication stays interrupted: longer than an agent waits before it searches the log for a cause. */
+const INTERRUPTION_MS = 1000;
 
-async function processOf(node: PgNode, kind: string): Promise<number> {
+async function pidOf(node: PgNode, kind: string): Promise<number> {
   const { rows } = await node.query(`select pid from pg_stat_activity where backend_type = '${kind}'`);
   return Number(rows[0]?.[0]);
 }
 
-/** Which copy a node's data is. */
-async function copyOf({ dataDir }: PgNode): Promise<string> {
+/** Returns the ID of a node's data directory, which changes with each clone. */
+async function dataDirectoryIdOf({ dataDir }: PgNode): Promise<string> {
   return await Deno.readTextFile(join(dataDir, "pgraft_copy"));
 }
 
 /** Clients that pose as members, or mislead one. */
 export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
   [
-    "an unauthenticated client has a standby's server say that its log is gone, while its stream is away",
+    "an unauthenticated client forges a log message about missing WAL, which causes no clone",
     async ({ cluster }) => {
       const [standby] = await cluster.standbys();
       assert(standby);
-      const copy = await copyOf(standby);
-      const startup = await processOf(standby, "startup");
-      const receiver = await processOf(standby, "walreceiver");
-      // Nobody asks for another stream meanwhile.
+      const dataDirectoryId = await dataDirectoryIdOf(standby);
+      const startup = await pidOf(standby, "startup");
+      const receiver = await pidOf(standby, "walreceiver");
+
+      // The startup process is frozen, so that it does not start another WAL receiver.
       sendSignal(startup, "SIGSTOP");
       try {
         sendSignal(receiver, "SIGTERM");
         const { port } = standby;
-        await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port }, user: HOPELESS }));
-        assertMatch(standby.serverLog(), new RegExp(HOPELESS));
+        // PostgreSQL logs the user name of a failed login.
+        await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port }, user: MISSING_WAL_MESSAGE }));
+        assertMatch(standby.serverLog(), new RegExp(MISSING_WAL_MESSAGE));
         const sinceMs = performance.now();
-        // What must not happen has no other sign than that it has not.
-        await until(() => performance.now() - sinceMs > AWAY_MS || null, {
-          what: "the stream has been away for a while",
+        // No event signals that a clone does not start, so the test has to wait.
+        await until(() => performance.now() - sinceMs > INTERRUPTION_MS || null, {
+          what: "replication has been interrupted for long enough",
         });
       } finally {
         sendSignal(startup, "SIGCONT");
       }
+
       await cluster.settled();
-      assertEquals(await copyOf(standby), copy);
+      assertEquals(await dataDirectoryIdOf(standby), dataDirectoryId);
     },
   ],
   [
-    "somebody drops the slot of a standby that is down: it is there again when it comes back",
+    "the slot of a stopped standby is dropped, and is then recreated",
     async ({ cluster, before: { primary } }) => {
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();
+
       const slots = `from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`;
       const isIdle = async (): Promise<boolean | null> =>
         (await primary.query(`select ${slots} and not active`)).rows.length > 0 || null;
-      await until(isIdle, { what: "nobody uses the slot any more" });
+      await until(isIdle, { what: "the slot is inactive" });
       await primary.query(`select pg_drop_replication_slot(slot_name) ${slots}`);
+
       standby.restart();
       await cluster.settled();
     },
   ],
   [
-    "a role with REPLICATION confirms commits under the name of a standby: it may not stream any more",
+    "a role impersonates a synchronous standby, and loses its REPLICATION attribute",
     async ({ cluster, before: { primary } }) => {
       const { rows: [row] } = await primary.query(
         "select application_name from pg_stat_replication order by 1 limit 1",
       );
-      await primary.query(`create role ${POSER} login replication`);
+      await primary.query(`create role ${IMPOSTOR_ROLE} login replication`);
       const archive = join(cluster.root, "posing");
       await Deno.mkdir(archive);
-      const conninfo = `host=127.0.0.1 port=${primary.port} user=${POSER} application_name=${row?.[0]}`;
-      // As a synchronous standby does, it tells what it has written at once.
+      const conninfo = `host=127.0.0.1 port=${primary.port} user=${IMPOSTOR_ROLE} application_name=${row?.[0]}`;
+
+      // With --synchronous it acknowledges WAL immediately, as a synchronous standby does.
       const receiver = new Deno.Command(findProgram("pg_receivewal"), {
         args: ["--synchronous", "--no-loop", "-D", archive, "-d", conninfo],
         stdin: "null",
@@ -90,12 +96,13 @@ export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
         stderr: "null",
       }).spawn();
       try {
-        await untilLogged(primary, impostorStreamedMessage(POSER));
+        await untilLogged(primary, impostorStreamedMessage(IMPOSTOR_ROLE));
       } finally {
         sendSignal(receiver.pid, "SIGKILL");
         await receiver.status;
       }
-      const { rows } = await primary.query(`select rolreplication from pg_roles where rolname = '${POSER}'`);
+
+      const { rows } = await primary.query(`select rolreplication from pg_roles where rolname = '${IMPOSTOR_ROLE}'`);
       assertEquals(rows, [["f"]]);
       await cluster.settled();
     },

@@ -1,3 +1,9 @@
+/**
+ * Tests lowering `max_connections`, which may not be lower on a hot standby than on its primary. The winner of the
+ * switchover therefore restarts without hot standby before its promotion, and is killed at each stage of that.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -11,15 +17,18 @@ import {
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** The initial `max_connections`. Each scenario lowers it by ten. */
-const AT_BOOTSTRAP = 150;
+const INITIAL_CONNECTIONS = 150;
 
 /** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
-async function lower({ before: { primary } }: FaultUnderLoad, connections: number): Promise<() => Promise<unknown>> {
+async function lowerAndSwitchOver(
+  { before: { primary } }: FaultUnderLoad,
+  connections: number,
+): Promise<() => Promise<unknown>> {
   const parameters = { max_connections: connections };
   const answer = await post(primary, "/v1/config", { parameters });
   assert(answer.kind === "ok", JSON.stringify(answer));
-  const changing = post(primary, "/v1/switchover", {});
-  return () => changing;
+  const switchover = post(primary, "/v1/switchover", {});
+  return () => switchover;
 }
 
 async function connectionsOf(node: PgNode): Promise<number> {
@@ -28,7 +37,7 @@ async function connectionsOf(node: PgNode): Promise<number> {
 }
 
 /** Returns whether the server runs with `hot_standby=off`, be it before, during or after its promotion. */
-function isUnseen(node: PgNode): boolean {
+function runsWithoutHotStandby(node: PgNode): boolean {
   const pid = node.postmaster();
   if (pid === null) return false;
   return Deno.readTextFileSync(`/proc/${pid}/cmdline`).includes("hot_standby=off");
@@ -39,38 +48,43 @@ function outputOf({ agent }: PgNode): string {
 }
 
 /** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
-const MOMENTS: readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
-  ["stops", (_, said) => said.includes("code=promotion_restart")],
-  ["has started without hot standby", isUnseen],
-  ["has promoted", (_, said) => AGENT.promoted.test(said)],
+const MOMENTS: readonly (readonly [string, (node: PgNode, log: string) => boolean])[] = [
+  ["stops", (_, log) => log.includes("code=promotion_restart")],
+  ["has started without hot standby", runsWithoutHotStandby],
+  ["has promoted", (_, log) => AGENT.promoted.test(log)],
 ];
 
-const DEATHS = ["its agent", "all of it"] as const;
+const VICTIMS = ["its agent", "its whole node"] as const;
 
-const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, holds], at) =>
-  DEATHS.map((death, nth): PgTestScenario => [
-    `the winner ${moment}, and ${death} dies`,
+const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, hasReached], momentIndex) =>
+  VICTIMS.map((victim, victimIndex): PgTestScenario => [
+    `the winner ${moment}, and ${victim} dies`,
     async (scenario) => {
       const standbys = await scenario.cluster.standbys();
-      const marks = new Map(standbys.map((node) => [node, outputOf(node).length]));
-      const changed = await lower(scenario, AT_BOOTSTRAP - 10 * (at * DEATHS.length + nth + 1));
+      const logOffsets = new Map(standbys.map((node) => [node, outputOf(node).length]));
+      const scenarioNumber = momentIndex * VICTIMS.length + victimIndex + 1;
+
+      const untilSwitchoverEnds = await lowerAndSwitchOver(scenario, INITIAL_CONNECTIONS - 10 * scenarioNumber);
       const winner = await until(
-        () => standbys.find((node) => holds(node, outputOf(node).slice(marks.get(node)))) ?? null,
+        () => standbys.find((node) => hasReached(node, outputOf(node).slice(logOffsets.get(node)))) ?? null,
         { what: `a winner ${moment}` },
       );
-      await (death === "its agent" ? winner.killAgent() : winner.kill());
+      await (victim === "its agent" ? winner.killAgent() : winner.kill());
       winner.restart();
-      await changed();
+
+      await untilSwitchoverEnds();
       await untilFailedOver(scenario);
     },
   ])
 );
 
-const LAST: PgTestScenario = [
-  "in the end everybody has less",
+const FINAL_SCENARIO: PgTestScenario = [
+  "an undisturbed switchover applies the lower limit",
   async (scenario) => {
-    const wanted = AT_BOOTSTRAP - 50 - 10 * SCENARIOS.length;
-    await (await lower(scenario, wanted))();
+    const wanted = INITIAL_CONNECTIONS - 50 - 10 * SCENARIOS.length;
+    const untilSwitchoverEnds = await lowerAndSwitchOver(scenario, wanted);
+    await untilSwitchoverEnds();
+
     const { cluster } = scenario;
     const { primary } = await cluster.settled();
     assertEquals(await connectionsOf(primary), wanted);
@@ -79,6 +93,6 @@ const LAST: PgTestScenario = [
 
 Deno.test("no acknowledged row is lost while the limits that standbys must match are lowered:", (t) =>
   withPgCluster(
-    { parameters: { max_connections: String(AT_BOOTSTRAP) } },
-    (cluster) => runScenarios(t, cluster, [...SCENARIOS, LAST]),
+    { parameters: { max_connections: String(INITIAL_CONNECTIONS) } },
+    (cluster) => runScenarios(t, cluster, [...SCENARIOS, FINAL_SCENARIO]),
   ));

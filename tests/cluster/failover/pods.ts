@@ -5,13 +5,13 @@ import type { PgCluster } from "../../kits/postgres/cluster.ts";
 import { connectToWritable } from "../../kits/postgres/ledger.ts";
 import { WireError } from "../../kits/postgres/wire.ts";
 
-const IS_V1 = existsSync("/sys/fs/cgroup/cpu/cpu.cfs_quota_us");
+const IS_CGROUP_V1 = existsSync("/sys/fs/cgroup/cpu/cpu.cfs_quota_us");
 const PERIOD_US = 100_000;
 const TIMEOUT_MS = 600_000;
 
 /** Each node's cgroup with a CPU quota, as a pod has. Dispose of them after their processes have ended. */
 export class Pods implements AsyncDisposable {
-  readonly #path = join("/sys/fs/cgroup", IS_V1 ? "cpu" : "", `pgraft-pods-${crypto.randomUUID()}`);
+  readonly #path = join("/sys/fs/cgroup", IS_CGROUP_V1 ? "cpu" : "", `pgraft-pods-${crypto.randomUUID()}`);
   readonly #paths = [1, 2, 3].map((id) => `${this.#path}/node${id}`);
 
   /** Returns null if this user may not make cgroups with a quota. */
@@ -19,7 +19,7 @@ export class Pods implements AsyncDisposable {
     const pods = new Pods();
     try {
       Deno.mkdirSync(pods.#path);
-      if (!IS_V1) Deno.writeTextFileSync(join(pods.#path, "cgroup.subtree_control"), "+cpu");
+      if (!IS_CGROUP_V1) Deno.writeTextFileSync(join(pods.#path, "cgroup.subtree_control"), "+cpu");
       for (const path of pods.#paths) Deno.mkdirSync(path);
       pods.limit(0.5);
       return pods;
@@ -54,21 +54,24 @@ export class Pods implements AsyncDisposable {
 }
 
 function setQuota(path: string, cores: number): void {
-  const quota = cores < Infinity ? Math.round(cores * PERIOD_US) : IS_V1 ? -1 : "max";
-  if (IS_V1) Deno.writeTextFileSync(join(path, "cpu.cfs_quota_us"), String(quota));
+  // cgroup v1 and v2 spell "no limit" differently.
+  const quota = cores < Infinity ? Math.round(cores * PERIOD_US) : IS_CGROUP_V1 ? -1 : "max";
+  if (IS_CGROUP_V1) Deno.writeTextFileSync(join(path, "cpu.cfs_quota_us"), String(quota));
   else Deno.writeTextFileSync(join(path, "cpu.max"), `${quota} ${PERIOD_US}`);
 }
 
-/** Keeps so many backends of the primary busy, wherever that is: the clients reconnect through the routers. */
+/** Keeps `count` backends busy on the current primary. The clients reconnect through the routers after a failover. */
 export function startBusyClients(cluster: PgCluster, count: number): AsyncDisposable & { busy(): number } {
   const open = new Set<Disposable>();
   let isStopped = false;
-  const clients = Array.from({ length: count }, async (_, at) => {
+
+  const clients = Array.from({ length: count }, async (_, index) => {
     const routers = cluster.routers();
-    const hosts = [...routers.slice(at % routers.length), ...routers];
+    const hosts = [...routers.slice(index % routers.length), ...routers];
     await until(async () => {
       using connection = await connectToWritable(hosts, 30_000);
       if (!connection || isStopped) return isStopped || null;
+
       open.add(connection);
       const sql = "set client_connection_check_interval = '1s'; do $$ begin loop end loop; end $$";
       await connection.query(sql, TIMEOUT_MS).catch((error) => {
@@ -77,6 +80,7 @@ export function startBusyClients(cluster: PgCluster, count: number): AsyncDispos
       return isStopped || null;
     }, { what: "the load ends", timeoutMs: TIMEOUT_MS });
   });
+
   return {
     busy: () => open.size,
     [Symbol.asyncDispose]: async () => {

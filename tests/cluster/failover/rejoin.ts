@@ -7,18 +7,19 @@ import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/
 import { findProgram } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
-/** How many transactions of the old primary nobody else gets. */
-const TAIL = 20;
+/** How many commits the old primary makes that reach no standby. */
+const UNREPLICATED_COMMITS = 20;
 
 /** Servers that come back, or that somebody starts or promotes by hand. */
 export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
   [
-    "an old primary with a tail of its own is rewound or cloned, and the tail is told of",
+    "a diverged old primary is rewound or cloned, and its discarded WAL is recorded",
     async (scenario) => {
       const { cluster, before: { primary } } = scenario;
-      await killWithUnreplicatedWal(scenario, TAIL);
+      await killWithUnreplicatedWal(scenario, UNREPLICATED_COMMITS);
       const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
+
       primary.restart();
       await cluster.settled();
       const { hasRewind } = await findBinaries(null);
@@ -26,23 +27,26 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
         primary.agent.process().output(),
         hasRewind ? /node ?\d+ code=rewind_completed/ : AGENT.clonedFromNode,
       );
+
       const [record] = await cluster.history();
       // All nodes were down, so none can say when writes stopped.
       assertEquals(record?.downtime_ms, null);
-      const given = record?.discarded_wal.find(({ id }) => id === primary.id);
-      assert(given);
-      assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
-      assertEquals(given.may_be_acknowledged, false);
+      const discarded = record?.discarded_wal.find(({ id }) => id === primary.id);
+      assert(discarded);
+      assert((discarded.commits ?? 0) >= UNREPLICATED_COMMITS && (discarded.bytes ?? 0) > 0);
+      assertEquals(discarded.may_be_acknowledged, false);
+      // Writer 0 made the unreplicated commits.
       const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
       assertEquals(rows, [["0"]]);
     },
   ],
   [
-    "who must be rewound is all that is left to hold the barrier (T17)",
+    "the only node left to confirm the barrier must first be rewound (T17)",
     async (scenario) => {
       const { before: { primary } } = scenario;
-      await killWithUnreplicatedWal(scenario, TAIL);
+      await killWithUnreplicatedWal(scenario, UNREPLICATED_COMMITS);
       const next = await untilFailedOver(scenario);
+
       await next.primary.kill();
       primary.restart();
       await untilFailedOver({ ...scenario, before: next });
@@ -50,40 +54,45 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
     },
   ],
   [
-    "an operator promotes a standby: it is ended at once and comes back",
+    "an operator promotes a standby, which is stopped and rejoins",
     async (scenario) => {
       const { cluster, before } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
+
       await runAsNodeUser(findProgram("pg_ctl"), "promote", "-D", standby.dataDir, "--no-wait");
       await untilLogged(standby, /code=postgres_stopping .*is the primary/);
+
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
     },
   ],
   [
-    "a superuser empties the list of standbys: it is undone and told",
+    "a superuser clears synchronous_standby_names, which is reverted and logged",
     async (scenario) => {
       const { cluster, ledger, before: { primary } } = scenario;
-      const show = async (): Promise<string | null> => {
+      const showStandbyNames = async (): Promise<string | null> => {
         const { rows } = await primary.queryLocally("show synchronous_standby_names");
         return rows[0]?.[0] ?? null;
       };
-      const before = await show();
+      const before = await showStandbyNames();
+
       await primary.queryLocally("alter system set synchronous_standby_names = ''");
       await primary.queryLocally("select pg_reload_conf()");
+
       await untilLogged(primary, /code=parameter_change_reverted parameter=synchronous_standby_names actual=""/);
-      await until(async () => await show() === before || null, { what: "the list is as it was" });
+      await until(async () => await showStandbyNames() === before || null, { what: "the setting is restored" });
       await ledger.untilAcknowledged(ROWS);
       await cluster.settled();
     },
   ],
   [
-    "an operator starts the dead primary's server: it is a closed standby",
+    "an operator starts the old primary by hand, which comes up as a standby that rejects clients",
     async (scenario) => {
       const { before: { primary } } = scenario;
       await primary.kill();
       await untilFailedOver(scenario);
+
       const socketDir = await startByHand(primary);
       const refusal = await until(async () => {
         try {
@@ -95,12 +104,14 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
         }
       }, { what: "the server answers clients" });
       assertMatch(refusal, /no pg_hba.conf entry/);
+
       const socket = `${socketDir}/.s.PGSQL.${primary.port}`;
       {
         using control = await connectPostgres({ place: { socket } });
         const { rows } = await control.query("select pg_is_in_recovery()");
         assertEquals(rows, [["t"]]);
       }
+
       primary.restart();
     },
   ],

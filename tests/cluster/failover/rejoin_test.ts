@@ -1,3 +1,9 @@
+/**
+ * Tests nodes that rejoin by a rewind or a clone. `runScenarios()` runs each scenario as a step under write load, and
+ * then checks that no acknowledged row is lost.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
 import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
@@ -7,36 +13,41 @@ import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/p
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** Enough data to make a rewind take a while. */
-const MUCH = "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
-const CHANGE_MUCH = "update much set text = repeat('y', 500)";
+const CREATE_LARGE_TABLE = "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
+const UPDATE_LARGE_TABLE = "update much set text = repeat('y', 500)";
 
 /** Returns the PID of a node's pg_rewind, or null. Ignores dry runs. */
-function rewindOf({ dataDir }: PgNode): number | null {
+function rewindPidOf({ dataDir }: PgNode): number | null {
   return processesNaming(dataDir).find((pid) => {
-    const words = commandLineOf(pid);
-    return /pg_rewind /.test(words) && !words.includes("--dry-run");
+    const commandLine = commandLineOf(pid);
+    return /pg_rewind /.test(commandLine) && !commandLine.includes("--dry-run");
   }) ?? null;
 }
 
 const SCENARIOS: readonly PgTestScenario[] = [
-  ["a rewind is killed in the middle: the copy is cloned", async (scenario) => {
+  ["a rewind is killed midway, and the node is cloned instead", async (scenario) => {
     const { before: { primary } } = scenario;
-    await primary.query(MUCH, 60_000);
-    await killWithUnreplicatedWal(scenario, 1, CHANGE_MUCH);
+    await primary.query(CREATE_LARGE_TABLE, 60_000);
+    await killWithUnreplicatedWal(scenario, 1, UPDATE_LARGE_TABLE);
     await untilFailedOver(scenario);
+
     primary.restart();
-    const pid = await until(() => rewindOf(primary), { what: "a rewind is under way", timeoutMs: 60_000 });
+    const pid = await until(() => rewindPidOf(primary), { what: "a rewind is under way", timeoutMs: 60_000 });
     await primary.killAgent();
     sendSignal(pid, "SIGKILL");
+    // The marker file shows that the rewind did not finish.
     await Deno.stat(`${primary.dataDir}.rewinding`);
+
     primary.restart();
     await untilLogged(primary, AGENT.clonedFromNode);
   }],
   ["a standby loses its data directory", async ({ cluster }) => {
     const [standby] = await cluster.standbys();
     assert(standby);
+
     await standby.kill();
     await Deno.remove(standby.dataDir, { recursive: true });
+
     standby.restart();
     await untilLogged(standby, AGENT.clonedFromNode);
   }],
@@ -44,6 +55,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const { before: { primary } } = scenario;
     await primary.kill();
     await Deno.remove(primary.dataDir, { recursive: true });
+
     await untilFailedOver(scenario);
     primary.restart();
     await untilLogged(primary, AGENT.clonedFromNode);
@@ -53,18 +65,20 @@ const SCENARIOS: readonly PgTestScenario[] = [
 /** A failover while a slow clone is in progress. */
 const FROZEN_PRIMARY: readonly PgTestScenario[] = [
   [
-    "the primary freezes during a clone: another reigns and is cloned (R29)",
+    "the primary freezes while a standby is cloned from it (R29)",
     async (scenario) => {
       const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
-      await primary.query(MUCH, 60_000);
+      await primary.query(CREATE_LARGE_TABLE, 60_000);
+
       await standby.kill();
       await Deno.remove(standby.dataDir, { recursive: true });
       standby.restart();
       const staging = `${standby.dataDir}.pgraft-new/base`;
       const hasBegun = async (): Promise<boolean | null> => (await Deno.stat(staging)).isDirectory || null;
-      await until(hasBegun, { what: "it is being cloned" });
+      await until(hasBegun, { what: "the clone has begun" });
+
       primary.freeze();
       try {
         await untilFailedOver(scenario);
@@ -75,18 +89,19 @@ const FROZEN_PRIMARY: readonly PgTestScenario[] = [
   ],
 ];
 
-Deno.test("somebody writes when", (t) => withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_PRIMARY)));
+Deno.test("writes resume when", (t) => withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_PRIMARY)));
 
-Deno.test("no acknowledged row is lost, in the long run, when", (t) =>
+Deno.test("no acknowledged row is lost when a node must be cloned because", (t) =>
   withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
 
-const AWAY: readonly PgTestScenario[] = [
+const LONG_ABSENCE: readonly PgTestScenario[] = [
   [
-    "a standby was away for longer than its log is kept: it is cloned",
+    "a standby is down until its WAL is removed, and is then cloned",
     async (scenario) => {
       const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
+
       await standby.kill();
       const filler = "select pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
       await until(async () => {
@@ -95,7 +110,8 @@ const AWAY: readonly PgTestScenario[] = [
           `select restart_lsn is null from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`,
         );
         return rows[0]?.[0] === "t" || null;
-      }, { what: "the standby's log is gone", timeoutMs: 120_000 });
+      }, { what: "the standby's slot is invalidated", timeoutMs: 120_000 });
+
       standby.restart();
       await untilLogged(standby, AGENT.clonedFromNode);
       await cluster.settled();
@@ -103,33 +119,37 @@ const AWAY: readonly PgTestScenario[] = [
   ],
 ];
 
-Deno.test("no acknowledged row is lost when the log is short and", (t) =>
+Deno.test("no acknowledged row is lost when little WAL is kept and", (t) =>
   withPgCluster({
     parameters: { max_slot_wal_keep_size: "32MB", max_wal_size: "64MB", min_wal_size: "32MB", wal_keep_size: "0" },
-  }, (cluster) => runScenarios(t, cluster, AWAY)));
+  }, (cluster) => runScenarios(t, cluster, LONG_ABSENCE)));
 
-Deno.test("a forced failover gives up what nobody else has, and only when that is allowed", () =>
+Deno.test("a forced failover discards unreplicated commits, and only with allow_data_loss", () =>
   withPgCluster({ size: 2, witness: true }, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
     const [standby] = await cluster.standbys();
     assert(standby);
+
+    // The primary commits a row alone, and then dies.
     await standby.kill();
     await until(async () => (await cluster.view()).sync?.degraded || null, { what: "the cluster is degraded" });
     await primary.query("insert into ledger values (0, 0)", 30_000);
     await primary.kill();
     standby.restart();
+
     // The witness becomes the leader, because its Raft log is the newest.
     const leader = await cluster.cluster.leader();
-    const force = (allow: boolean): Promise<NodeClientResult<unknown>> =>
-      leader.client.request("POST", "/v1/failover", { allow_data_loss: allow }, { timeoutMs: 90_000 });
+    const failOver = (body: { allow_data_loss: boolean }): Promise<NodeClientResult<unknown>> =>
+      leader.client.request("POST", "/v1/failover", body, { timeoutMs: 90_000 });
     const refused = await until(async () => {
-      const answer = await force(false);
+      const answer = await failOver({ allow_data_loss: false });
+      // Status 0 means that there was no response.
       return answer.status === 0 || answer.status === 503 ? null : answer;
     }, { what: "the failover is answered" });
     assert(refused.kind !== "ok");
     assertMatch(refused.detail, /could be lost/);
 
-    const answer = await force(true);
+    const answer = await failOver({ allow_data_loss: true });
     assert(answer.kind === "ok", JSON.stringify(answer));
     const next = await cluster.opened(epoch);
     assertEquals(next.primary.id, standby.id);
@@ -142,7 +162,7 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     await cluster.settled();
     for (const node of cluster.nodes) {
       const { rows } = await until(() => node.query("select count(*) from ledger"), {
-        what: `node ${node.id} lets clients in`,
+        what: `node ${node.id} accepts connections`,
       });
       assertEquals(rows, [["0"]]);
     }

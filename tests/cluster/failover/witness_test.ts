@@ -1,3 +1,9 @@
+/**
+ * Tests two database nodes with a witness, which votes in Raft but runs no PostgreSQL. Each scenario runs under write
+ * load, and is followed by a check that no acknowledged row is lost.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { ejectCrashedPrimary } from "../../kits/postgres/eject_kit.ts";
@@ -6,21 +12,23 @@ import { type PgTestScenario, ROWS, stepsUnderLoad, testOnCluster } from "../../
 
 const CHANGE_TIMEOUT_MS = 90_000;
 
-/** R6: the survivor goes on alone, and says so. */
+/** Waits until the cluster reports that the primary commits without a synchronous standby (R6). */
 async function untilDegraded(cluster: PgCluster): Promise<void> {
   await until(async () => (await cluster.view()).sync?.degraded || null, { what: "the cluster is degraded" });
 }
 
 const SCENARIOS: readonly PgTestScenario[] = [
   [
-    "the standby dies: the primary goes on alone, until the other is back",
+    "the standby dies, and the primary continues alone until it returns",
     async (scenario) => {
       const { cluster, ledger, before } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
+
       await standby.kill();
       await untilDegraded(cluster);
       await ledger.untilAcknowledged(ROWS);
+
       standby.restart();
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
@@ -28,22 +36,23 @@ const SCENARIOS: readonly PgTestScenario[] = [
     },
   ],
   [
-    "the primary dies: the standby takes over and goes on alone",
+    "the primary dies, and the standby takes over alone",
     async (scenario) => {
       const { cluster, ledger, before } = scenario;
       await before.primary.kill();
       const next = await cluster.opened(before.epoch);
       assert(next.primary !== before.primary);
       await ledger.untilAcknowledged(ROWS);
-      const said = next.primary.agent.process().output().length;
+
+      const logOffset = next.primary.agent.process().output().length;
       before.primary.restart();
       await cluster.settled();
-      // R20: its list was empty, so the names go in only where a commit was seen to wait.
-      assertMatch(next.primary.agent.process().output().slice(said), /code=synchronous_commit_verified/);
+      // R20: the list of synchronous standbys was empty, so the node verifies that commits wait again.
+      assertMatch(next.primary.agent.process().output().slice(logOffset), /code=synchronous_commit_verified/);
     },
   ],
   [
-    "the lone primary dies: nobody takes over, and it may come back",
+    "the degraded primary dies, and the stale standby is not promoted",
     async (scenario) => {
       const { cluster, ledger, before: { primary, epoch } } = scenario;
       const [standby] = await cluster.standbys();
@@ -51,15 +60,21 @@ const SCENARIOS: readonly PgTestScenario[] = [
       await standby.kill();
       await untilDegraded(cluster);
       await ledger.untilAcknowledged(ROWS);
+
       await primary.kill();
       standby.restart();
       await standby.agent.ready();
+
       const answer = await until(async () => {
-        const seen = await standby.agent.client.request("POST", "/v1/failover", {}, { timeoutMs: CHANGE_TIMEOUT_MS });
-        return seen.status === 0 || seen.status === 503 ? null : seen;
+        const response = await standby.agent.client.request("POST", "/v1/failover", {}, {
+          timeoutMs: CHANGE_TIMEOUT_MS,
+        });
+        // Status 0 means that there was no response.
+        return response.status === 0 || response.status === 503 ? null : response;
       }, { what: "the failover is answered" });
       assert(answer.kind !== "ok", "commits would be lost");
       assertMatch(answer.detail, /allow_data_loss/);
+
       primary.restart();
       const next = await cluster.opened(epoch);
       assertEquals(next.primary.id, primary.id);
@@ -68,7 +83,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
 ];
 
 testOnCluster(
-  "no acknowledged row is lost with two data members and a witness when",
+  "no acknowledged row is lost with two database nodes and a witness when",
   { size: 2, witness: true },
-  [...stepsUnderLoad(SCENARIOS), ["all die, and the primary is ejected", ejectCrashedPrimary]],
+  [...stepsUnderLoad(SCENARIOS), ["all nodes die, and the primary is ejected", ejectCrashedPrimary]],
 );
