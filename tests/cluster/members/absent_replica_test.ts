@@ -1,3 +1,9 @@
+/**
+ * Tests that commands do not wait for a read replica. Each machine is a network namespace with its own shell: `run()`
+ * runs a script there, and `retry()` repeats it until it succeeds.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
@@ -33,6 +39,7 @@ Deno.test(
       const listExtensions = (): Promise<string> => first.run("pgraft ctl database extension list -d app 2>&1");
 
       await t.step("while it waits for its clone", async () => {
+        // The firewall rule keeps the replica from reaching the primary's PostgreSQL.
         await replica.run(`nft add table ip blocked
           nft add chain ip blocked out '{ type filter hook output priority 0; }'
           nft add rule ip blocked out tcp dport 5432 drop

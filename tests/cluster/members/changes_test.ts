@@ -1,3 +1,8 @@
+/**
+ * Tests adding and removing database nodes while clients write.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import {
   checkLedger,
@@ -22,12 +27,13 @@ async function underGrowingLoad(
   const hosts = cluster.hosts();
   await using ledger = startLedger({ hosts });
   await ledger.untilAcknowledged(ROWS);
+
   await run(ledger, hosts);
   await ledger.untilAcknowledged(ROWS);
   assertSound(await checkLedger(cluster, ledger));
 }
 
-async function join(cluster: PgCluster, hosts: WireAddress[], id: number): Promise<void> {
+async function addNode(cluster: PgCluster, hosts: WireAddress[], id: number): Promise<void> {
   const { port } = await cluster.add(id);
   hosts.push({ host: "127.0.0.1", port });
   await cluster.settled(MEMBERS_TIMEOUT_MS);
@@ -42,32 +48,37 @@ async function retire(cluster: PgCluster, node: PgNode): Promise<void> {
     await cluster.opened(epoch);
     await cluster.settled();
   }
+
   await cluster.remove(node);
   await cluster.settled(MEMBERS_TIMEOUT_MS);
 }
 
-Deno.test("all three nodes are replaced one after the other, and no acknowledged row is lost", () =>
+Deno.test("replacing all three nodes one at a time loses no acknowledged row", () =>
   withPgCluster({}, (cluster) =>
     underGrowingLoad(cluster, async (ledger, hosts) => {
-      for (const old of [...cluster.nodes]) {
-        await join(cluster, hosts, old.id + 3);
-        await retire(cluster, old);
+      for (const original of [...cluster.nodes]) {
+        // Nodes 1 to 3 are replaced by nodes 4 to 6.
+        await addNode(cluster, hosts, original.id + 3);
+        await retire(cluster, original);
         await ledger.untilAcknowledged(ROWS);
       }
+
       assertEquals(cluster.nodes.map(({ id }) => id), [4, 5, 6]);
     })));
 
-Deno.test("a fourth and a fifth node join, and two may then be lost", () =>
+Deno.test("a cluster that has grown to five nodes survives the loss of two", () =>
   withPgCluster({}, (cluster) =>
     underGrowingLoad(cluster, async (ledger, hosts) => {
-      await join(cluster, hosts, 4);
-      await join(cluster, hosts, 5);
+      await addNode(cluster, hosts, 4);
+      await addNode(cluster, hosts, 5);
       assertEquals((await cluster.view()).sync?.required, 2);
+
       const { primary, epoch } = await cluster.settled();
       const [standby] = await cluster.standbys();
       await Promise.all([primary.kill(), standby?.kill()]);
       await cluster.opened(epoch);
       await ledger.untilAcknowledged(ROWS);
+
       primary.restart();
       standby?.restart();
       await cluster.settled(MEMBERS_TIMEOUT_MS);
