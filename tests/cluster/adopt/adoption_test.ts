@@ -1,3 +1,8 @@
+/**
+ * Tests `cluster.adopt`, with which a new cluster bootstraps from an existing data directory.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
@@ -5,23 +10,26 @@ import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
 
-/** A database of somebody else's, on timeline 2, with a row in a tablespace; stopped in order. */
-async function makeForeign(dataDir: string): Promise<void> {
+/** Creates a cleanly stopped database without pgraft: superuser "boss", timeline 2, and one row in a tablespace. */
+async function createExistingDatabase(dataDir: string): Promise<void> {
   const owner = ownerOf("postgres");
   const space = `${dataDir}.space`;
   for (const directory of [dataDir, space]) {
     await Deno.mkdir(directory, { mode: 0o700 });
     if (owner) await Deno.chown(directory, owner.uid, owner.gid);
   }
+
   await runAsNodeUser(findProgram("initdb"), "-D", dataDir, "-U", "boss", "-A", "trust", "-N");
   await Deno.writeTextFile(join(dataDir, "postgresql.conf"), "work_mem = 7MB\nsynchronous_commit = off\n", {
     append: true,
   });
+  // Starting as a standby and promoting moves it to timeline 2.
   await Deno.writeTextFile(join(dataDir, "standby.signal"), "");
   const options = `-c listen_addresses= -k ${dataDir} -p 1`;
   const log = join(dataDir, "by_hand.log");
   await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "-o", options, "-l", log, "start");
   await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "promote");
+
   {
     using boss = await connectPostgres({ place: { socket: join(dataDir, ".s.PGSQL.1") }, user: "boss" });
     await boss.query(`create tablespace space location '${space}'`);
@@ -30,36 +38,38 @@ async function makeForeign(dataDir: string): Promise<void> {
   await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-m", "fast", "-w", "stop");
 }
 
-/** A server lets clients in a moment after the cluster knows that it may. */
-async function rowsOf({ id, port }: PgNode): Promise<unknown> {
+/** Returns the row and `work_mem`. Retries, because a server accepts connections a moment after it is reported. */
+async function readRowAndWorkMem({ id, port }: PgNode): Promise<unknown> {
   return await until(async () => {
     using boss = await connectPostgres({ place: { host: "127.0.0.1", port }, user: "boss" });
     const { rows } = await boss.query(
       "select (select string_agg(id::text, ',') from kept), current_setting('work_mem')",
     );
     return rows;
-  }, { what: `node ${id} lets its superuser in` });
+  }, { what: `node ${id} accepts its superuser` });
 }
 
-Deno.test("a database that was there becomes the first primary, whoever is killed meanwhile", () =>
+Deno.test("an existing database becomes the first primary, even if its node is killed during the adoption", () =>
   withPgCluster({
     // The members start together and must find the one that has data; with pgraft init the first node bootstraps alone.
     isHandWritten: true,
-    // Without TLS PostgreSQL remarks upon this rule, which must not keep anybody from sealing.
+    // Without TLS, PostgreSQL warns about this rule. That must not block a failover.
     hba: ["hostssl all all 10.0.0.0/8 reject"],
     settle: false,
     flags: { "cluster-adopt": "true", "postgresql-superuser": "boss" },
-    prepare: (root) => makeForeign(join(root, "node2.pg")),
+    prepare: (root) => createExistingDatabase(join(root, "node2.pg")),
   }, async (cluster) => {
     const adopter = cluster.node(2);
     await until(() => /code=adoption_started/.test(adopter.agent.output()) || null, { what: "the adoption begins" });
     await adopter.kill();
     adopter.restart();
+
     const { primary } = await cluster.settled();
     assertEquals(primary.id, 2);
     for (const node of cluster.nodes) {
-      assertEquals(await rowsOf(node), [["7", "7MB"]]);
+      assertEquals(await readRowAndWorkMem(node), [["7", "7MB"]]);
     }
+
     const view = await cluster.view();
     assertEquals(view.primary?.timeline, 3);
     const [bootstrap] = await cluster.history();
@@ -68,14 +78,16 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
       await Deno.readTextFile(`${adopter.dataDir}/postgresql.conf.before-pgraft`),
       /synchronous_commit = off/,
     );
+
+    // The data and the settings survive a failover from the first epoch.
     await adopter.kill();
     const { primary: next } = await cluster.opened(1);
-    assertEquals(await rowsOf(next), [["7", "7MB"]]);
+    assertEquals(await readRowAndWorkMem(next), [["7", "7MB"]]);
     adopter.restart();
     await cluster.settled();
   }));
 
-Deno.test("of two databases none is adopted or touched", () =>
+Deno.test("if two nodes have a database, neither is adopted or modified until one is moved away", () =>
   withPgCluster({
     // Only a hand-written list of members lets two databases meet before the bootstrap.
     isHandWritten: true,
@@ -83,14 +95,15 @@ Deno.test("of two databases none is adopted or touched", () =>
     size: 2,
     flags: { "cluster-adopt": "true", "postgresql-superuser": "boss" },
     prepare: async (root) => {
-      await makeForeign(join(root, "node1.pg"));
-      await makeForeign(join(root, "node2.pg"));
+      await createExistingDatabase(join(root, "node1.pg"));
+      await createExistingDatabase(join(root, "node2.pg"));
     },
   }, async (cluster) => {
     const [first, second] = cluster.nodes;
     assert(first && second);
     const listData = (): Promise<string[][]> => Promise.all(cluster.nodes.map(({ dataDir }) => listing(dataDir)));
     const before = await listData();
+
     await until(async () => {
       const { explanations: findings } = await cluster.explain();
       return findings.some(({ text }) =>
@@ -98,6 +111,7 @@ Deno.test("of two databases none is adopted or touched", () =>
       ) || null;
     }, { what: "explain says why nothing is bootstrapped" });
     assertEquals(await listData(), before);
+
     await Deno.rename(second.dataDir, `${second.dataDir}.away`);
     const { primary } = await cluster.settled();
     assertEquals(primary.id, 1);

@@ -9,6 +9,7 @@ import { PlainServer } from "../../kits/postgres/plain_server.ts";
 import { findProgram, tryTool } from "../../kits/programs.ts";
 
 export const ADOPTION_LIMITS = { timeoutMs: 180_000, longestPauseMs: 500 };
+/** The exit code of a command that SIGKILL has terminated. */
 export const KILLED = 137;
 
 /** Stands in for `sh`, and kills the command before the step in `KILL_AT`. */
@@ -37,20 +38,23 @@ export class SourceServer extends PlainServer {
     super(binaries, root);
   }
 
-  static async start(network: string, last: number, port: number, setUp: string): Promise<SourceServer> {
+  /** Starts a server at `network.hostByte`, after running the script `setUp` in its new data directory. */
+  static async start(network: string, hostByte: number, port: number, setUp: string): Promise<SourceServer> {
     const server = new SourceServer(
       await findBinaries(dirname(findProgram("initdb"))),
       await Deno.makeTempDir({ prefix: "pgraft-adopt-" }),
       network,
-      `${network}.${last}`,
+      `${network}.${hostByte}`,
       port,
     );
+
     const { root, host } = server;
     await Deno.mkdir(join(root, "bin"));
     const pgraft = `#!/bin/sh\nexec ${quoteForShell([Deno.execPath(), ...RUN_PGRAFT])} "$@"`;
     for (const [name, text] of Object.entries({ sh: STEP_SHELL, ssh: LOCAL_SSH, pgraft })) {
       await Deno.writeTextFile(join(root, "bin", name), `${text}\n`, { mode: 0o755 });
     }
+
     await server.initdb("--encoding=UTF8", "--locale=C.UTF-8");
     await server.run(`cd pg/data
 printf '%s\\n' "listen_addresses = '${host}'" 'port = ${port}' >>postgresql.conf
@@ -58,6 +62,7 @@ echo "unix_socket_directories = '/var/run/postgresql'" >>postgresql.conf
 echo 'host all postgres 127.0.0.0/8 trust' >>pg_hba.conf
 ${setUp}
 chown -R postgres ..`);
+
     await server.control("start");
     await server.query(`create table ${LEDGER_TABLE} (writer int, number int)`);
     return server;
@@ -85,6 +90,7 @@ chown -R postgres ..`);
     return this.run(`psql -XAtq -h ${host} -p ${this.port} -U postgres -c "$SQL"`, 0, { SQL: sql });
   }
 
+  /** Runs `pgraft adopt` for node 1, checks its exit code, and returns its output. */
   adopt(flags: string, code = 0, env: Readonly<Record<string, string>> = {}): Promise<string> {
     return this.run(`pgraft adopt --dir "$ROOT/node1" ${flags}`, code, env);
   }
@@ -99,7 +105,7 @@ chown -R postgres ..`);
   kill(directory = ""): void {
     const path = join(this.root, directory);
     for (const pid of listPids()) {
-      if (cwdOf(pid)?.startsWith(path) || readCommandLine(pid).some((word) => word.startsWith(path))) {
+      if (cwdOf(pid)?.startsWith(path) || readCommandLine(pid).some((arg) => arg.startsWith(path))) {
         sendSignal(pid, "SIGKILL");
       }
     }
@@ -115,22 +121,25 @@ chown -R postgres ..`);
     }, { what: `${host} has every acknowledged row`, ...ADOPTION_LIMITS });
   }
 
-  /** Starts node 1 again, backs the cluster up, ends it, and restores it as node 4. Returns that one's address. */
+  /** Restarts node 1, takes a backup, kills the cluster, and restores it as node 4. Returns that node's address. */
   async backUpAndRestore(node: number, ledger: Ledger): Promise<string> {
     const ctl = `pgraft ctl --config "$ROOT/node${node}/pgraft.conf" backup`;
     await this.serve(1);
     await this.run("install -d -o postgres backups");
     await until(() => this.run(`${ctl} setup "$ROOT/backups"`), { what: "node 1 is back", ...ADOPTION_LIMITS });
+
     await ledger.stop();
     const host = `${this.network}.4`;
     const rows = `select count(*) from ${LEDGER_TABLE}`;
     const count = await this.query(rows, `${this.network}.${node}`);
     await until(() => this.run(`${ctl} create`), { what: "a backup is made", ...ADOPTION_LIMITS });
+
     for (const directory of ["node", "pg"]) this.kill(directory);
     await this.run(
       `pgraft restore --repository "$ROOT/backups" --to latest --backup-key-file node${node}/data/backup_keys \
   --dir "$ROOT/node4" --address ${host} --postgresql-listen ${host}:${this.port}`,
     );
+
     await this.serve(4);
     assertEquals(
       await until(() => this.query(rows, host), { what: "the restored node opens", ...ADOPTION_LIMITS }),
@@ -140,12 +149,11 @@ chown -R postgres ..`);
   }
 }
 
-/** Prints the longest time without a write since a row. */
+/** Prints the longest pause between acknowledged writes, from the row with the index `since`. */
 export function reportPause(ledger: Ledger, since: number): void {
-  const times = ledger.rows().slice(Math.max(0, since - 1)).filter(({ outcome }) => outcome === "acknowledged").map((
-    { endMs },
-  ) => endMs);
-  const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
+  const acknowledged = ledger.rows().slice(Math.max(0, since - 1)).filter(({ outcome }) => outcome === "acknowledged");
+  const times = acknowledged.map(({ endMs }) => endMs);
+  const gapMs = Math.max(...times.map((ms, index) => ms - (times[index - 1] ?? ms)));
   print(`Writes stood still for ${Math.round(gapMs)} ms`);
 }
 
