@@ -1,3 +1,9 @@
+/**
+ * Kills the server, the agent or both after every step of a promotion, a rewind and a clone. Round N kills after step
+ * N, until no step is left. The test passes its order to `step_killer.ts`, inside the node, through a file.
+ *
+ * @module
+ */
 import { assert } from "@std/assert";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -21,10 +27,10 @@ const MAX_OTHER_WINNERS = 5;
 /** How one round ended. With `other_winner`, the armed node did not do the work, so the step must be tried again. */
 type Round = { readonly kind: "killed"; readonly step: string } | { readonly kind: "no_more_steps" | "other_winner" };
 
-/** Begins some work. It calls `arm` with the node whose steps are counted, just before they begin. */
-type Work = (scenario: FaultUnderLoad, arm: (node: PgNode) => void) => Promise<void>;
+/** Begins an operation. It calls `arm` with the node whose steps are counted, just before they begin. */
+type Operation = (scenario: FaultUnderLoad, arm: (node: PgNode) => void) => Promise<void>;
 
-const takeover: Work = async ({ cluster, before: { primary } }, arm) => {
+const takeover: Operation = async ({ cluster, before: { primary } }, arm) => {
   // Among equal positions the lowest ID wins. Under load, the other standby may be ahead.
   const [first = primary] = await cluster.standbys();
   arm(first);
@@ -32,7 +38,7 @@ const takeover: Work = async ({ cluster, before: { primary } }, arm) => {
   else await primary.kill();
 };
 
-const rewind: Work = async (scenario, arm) => {
+const rewind: Operation = async (scenario, arm) => {
   const { cluster, before: { primary, epoch } } = scenario;
   await killWithUnreplicatedWal(
     scenario,
@@ -44,7 +50,7 @@ const rewind: Work = async (scenario, arm) => {
   primary.restart();
 };
 
-const clone: Work = async ({ cluster }, arm) => {
+const clone: Operation = async ({ cluster }, arm) => {
   const standby = present((await cluster.standbys())[0], "a standby");
   const before = standby.postmaster();
   arm(standby);
@@ -55,7 +61,7 @@ const clone: Work = async ({ cluster }, arm) => {
 };
 
 /** Restarts killed nodes until every node responds and all standbys stream. */
-async function untilRevived(cluster: PgCluster): Promise<void> {
+async function untilRecovered(cluster: PgCluster): Promise<void> {
   await until(async () => {
     for (const node of cluster.nodes) if (node.agent.process().status() !== null) node.restart();
     await Promise.all(cluster.nodes.map(({ agent }) => agent.client.read("/v1/cluster")));
@@ -63,10 +69,10 @@ async function untilRevived(cluster: PgCluster): Promise<void> {
   }, { what: "the cluster is healthy", timeoutMs: 120_000 });
 }
 
-/** Does the work once, and kills after a step. */
+/** Runs the operation once, kills the victim after step number `step`, and waits for the cluster to recover. */
 async function killAfter(
   scenario: FaultUnderLoad,
-  work: Work,
+  operation: Operation,
   file: string,
   step: number,
   victim: Victim,
@@ -77,23 +83,25 @@ async function killAfter(
     const order: KillOrder | null = JSON.parse(Deno.readTextFileSync(file) || "null");
     return order && "killedAfter" in order ? order.killedAfter : null;
   };
+
   let armedId = 0;
-  await work(scenario, ({ id, dataDir }) => {
+  await operation(scenario, ({ id, dataDir }) => {
     armedId = id;
     Deno.writeTextFileSync(file, JSON.stringify({ name: `node${id}`, dataDir, step, victim }));
   });
+
   await until(async () => {
     // Do not wait for a leader: the only node may have just been killed.
     const { client } = await cluster.cluster.leader(0);
     const { primary, members } = await client.read<ClusterJson>("/v1/cluster");
-    const isDone = work === takeover
+    const isDone = operation === takeover
       ? (primary?.epoch ?? 0) > before.epoch
       : members.every(({ open, state }) => open || state === "streaming");
     return isDone || null;
   }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
     if (killedAfter() === null) throw error;
   });
-  await untilRevived(cluster);
+  await untilRecovered(cluster);
 
   const disarm = (): string | null => {
     const what = killedAfter();
@@ -102,34 +110,35 @@ async function killAfter(
   };
   const earlier = disarm();
   // The node may have taken another step, and been killed, after the leader saw it streaming.
-  await untilRevived(cluster);
+  await untilRecovered(cluster);
   const what = disarm() ?? earlier;
   if (what !== null) return { kind: "killed", step: what };
 
-  const hasOtherWon = work === takeover && (await cluster.opened()).primary.id !== armedId;
+  const hasOtherWon = operation === takeover && (await cluster.opened()).primary.id !== armedId;
   return { kind: hasOtherWon ? "other_winner" : "no_more_steps" };
 }
 
-const WORKS = [
-  ["a seal, a promotion and an opening", 1, takeover],
-  ["a seal, a promotion and an opening", 3, takeover],
+const OPERATIONS: readonly [name: string, size: number, operation: Operation][] = [
+  ["a promotion", 1, takeover],
+  ["a promotion", 3, takeover],
   ["a rewind", 3, rewind],
   ["a clone", 3, clone],
-] as const;
+];
 
-for (const [name, size, work] of WORKS) {
+for (const [name, size, operation] of OPERATIONS) {
   for (const victim of VICTIMS) {
-    Deno.test(`${victim} killed after each step of ${name}, on ${size}`, async () => {
+    Deno.test(`a ${size}-node cluster recovers when killing ${victim} after each step of ${name}`, async () => {
       const file = await Deno.makeTempFile();
       await Deno.chmod(file, 0o666);
       const killer = `${import.meta.resolve("./step_killer.ts")}?file=${file}`;
       const command = [Deno.execPath(), ...RUN_PGRAFT.toSpliced(1, 0, "--preload", killer)];
       const steps: string[] = [];
       let otherWinners = 0;
+
       await withPgCluster({ size, command, flags: { "log-level": "debug" } }, async (cluster) => {
         for (let isOver = false; !isOver;) {
           await underLoad(cluster, async (scenario) => {
-            const round = await killAfter(scenario, work, file, steps.length + 1, victim);
+            const round = await killAfter(scenario, operation, file, steps.length + 1, victim);
             if (round.kind === "killed") steps.push(round.step);
             if (round.kind === "other_winner") otherWinners++;
             assert(otherWinners <= MAX_OTHER_WINNERS, "The armed standby does not take over");
@@ -137,7 +146,9 @@ for (const [name, size, work] of WORKS) {
           }, "light");
         }
       });
+
       print(`killed after: ${steps.join(", ")}`);
+      // Guards against a step killer that no longer recognizes the steps.
       assert(steps.length >= 3);
     });
   }
@@ -145,30 +156,37 @@ for (const [name, size, work] of WORKS) {
 
 for (const size of [1, 3]) {
   const parameters = { archive_mode: "on", archive_command: "true" };
-  testUnderLoad(`R19: a promotion on ${size} is killed between its history file and its first record`, {
-    size,
-    parameters,
-  }, async (
-    { cluster, ledger, before },
-  ) => {
-    // A promotion creates this file right after its history. A pipe holds it there.
-    const history = historyFileName(present((await cluster.view()).primary, "a primary").timeline + 4);
-    const pipeOf = ({ dataDir }: PgNode): string => join(dataDir, "pg_wal/archive_status", `${history}.ready`);
-    const args = ["-m", "666", ...cluster.nodes.map(pipeOf)];
-    assert((await new Deno.Command("mkfifo", { args }).output()).success);
-    before.primary.killPostmaster();
-    const winner = await until(
-      () => cluster.nodes.find(({ dataDir }) => existsSync(join(dataDir, "pg_wal", history))) ?? null,
-      {
-        what: "a promotion has written its history",
-      },
-    );
-    const sinceMs = await winner.kill();
-    for (const node of cluster.nodes) await Deno.remove(pipeOf(node));
-    winner.restart();
-    await cluster.opened(before.epoch);
-    await reportGap(ledger, sinceMs, `a kill during a promotion, on ${size}`);
-    await cluster.settled();
-    assert(!AGENT.cloning.test(winner.agent.process().output()));
-  });
+  testUnderLoad(
+    `R19: a ${size}-node cluster recovers from a kill between a promotion's history file and first record`,
+    {
+      size,
+      parameters,
+    },
+    async (
+      { cluster, ledger, before },
+    ) => {
+      // A FIFO blocks the promotion right after it has written its history file. The next timeline is 4 higher.
+      const history = historyFileName(present((await cluster.view()).primary, "a primary").timeline + 4);
+      const pipeOf = ({ dataDir }: PgNode): string => join(dataDir, "pg_wal/archive_status", `${history}.ready`);
+      const args = ["-m", "666", ...cluster.nodes.map(pipeOf)];
+      assert((await new Deno.Command("mkfifo", { args }).output()).success);
+
+      before.primary.killPostmaster();
+      const winner = await until(
+        () => cluster.nodes.find(({ dataDir }) => existsSync(join(dataDir, "pg_wal", history))) ?? null,
+        {
+          what: "a promotion has written its history",
+        },
+      );
+
+      const sinceMs = await winner.kill();
+      for (const node of cluster.nodes) await Deno.remove(pipeOf(node));
+      winner.restart();
+
+      await cluster.opened(before.epoch);
+      await reportGap(ledger, sinceMs, `a kill during a promotion, on ${size}`);
+      await cluster.settled();
+      assert(!AGENT.cloning.test(winner.agent.process().output()));
+    },
+  );
 }

@@ -1,5 +1,14 @@
+/**
+ * Combines every database state with every event on a single node. Each cell enters the state, injects the event, and
+ * checks that clients can still do what they could on a plain PostgreSQL.
+ *
+ * @module
+ */
 import { EVENTS, STATES, testCells } from "../../kits/matrix/mod.ts";
 
+const NODE_COUNT = 1;
+
 for (const state of Object.values(STATES)) {
-  testCells(`one node: ${state.name}`, 1, Object.values(EVENTS).map((event) => [state, event]));
+  const cells = Object.values(EVENTS).map((event) => [state, event] as const);
+  testCells(`one node: ${state.name}`, NODE_COUNT, cells);
 }
