@@ -1,3 +1,8 @@
+/**
+ * Tests logical replication through many changes of the primary, cycling through the kinds of change below.
+ *
+ * @module
+ */
 import { assert } from "@std/assert";
 import { parseLsn } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -20,7 +25,8 @@ const MAJOR = Number(Deno.env.get("LOGICAL_MAJOR") ?? 18);
 
 interface Round extends Subscribed, PrimaryEpoch {
   readonly standbys: readonly PgNode[];
-  readonly one: PgNode;
+  /** The standby that this round switches over to, or kills. */
+  readonly chosen: PgNode;
   /** Waits until the next primary is open and the subscriber reads from it. */
   untilReplaced(): Promise<void>;
 }
@@ -36,16 +42,16 @@ async function untilOnNewTimeline(cluster: PgCluster, standby: PgNode): Promise<
   }, { what: `node ${standby.id} has WAL of the new timeline` });
 }
 
-/** Each leaves all nodes running. A failover does not wait for copies of the slot, so the faults do. */
-const KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
-  ["a switchover", async ({ one, untilReplaced }) => {
-    await switchOverTo(one);
+/** Each kind leaves all nodes running. A failover does not wait for slot synchronization, so the faults do. */
+const CHANGE_KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
+  ["a switchover", async ({ chosen, untilReplaced }) => {
+    await switchOverTo(chosen);
     await untilReplaced();
   }],
   [
     "a switchover and back",
-    async ({ cluster, primary, one, untilReplaced }) => {
-      await switchOverTo(one);
+    async ({ cluster, primary, chosen, untilReplaced }) => {
+      await switchOverTo(chosen);
       await untilOnNewTimeline(cluster, primary);
       await cluster.settled();
       await switchOverTo(primary);
@@ -82,35 +88,39 @@ const KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
     },
   ],
   ["a standby that the subscriber has overtaken", async (round) => {
-    const { primary, standbys, one, untilReplaced } = round;
+    const { primary, standbys, chosen, untilReplaced } = round;
     await untilSlotCopied(standbys);
-    await one.kill();
+    await chosen.kill();
     await untilDelivered(round);
     await primary.kill();
-    one.restart();
+    chosen.restart();
     await untilReplaced();
     primary.restart();
   }],
 ];
 
-Deno.test(`a subscriber gets exactly the primary's rows through ${CHANGES} changes of primary on PostgreSQL ${MAJOR}`, (t) =>
+Deno.test(`a subscriber stays consistent through ${CHANGES} changes of primary on PostgreSQL ${MAJOR}`, (t) =>
   withSubscriber(MAJOR, async (subscribed) => {
     const { cluster, subscriber } = subscribed;
-    for (let at = 0; at < CHANGES; at++) {
+    for (let index = 0; index < CHANGES; index++) {
       const { primary, epoch } = await cluster.settled();
-      const isDirect = Math.floor(at / KINDS.length) % 2 === 0;
+      // Each cycle alternates between direct connections and connections through the routers.
+      const isDirect = Math.floor(index / CHANGE_KINDS.length) % 2 === 0;
       const source = sourceAt(cluster.nodes.map(({ port, router }) => isDirect ? port : router.readWrite));
       await subscriber.query(`alter subscription ${SUBSCRIPTION} connection '${source}'`);
+
       const standbys = await cluster.standbys();
-      const one = standbys[at % standbys.length];
-      const [name, change] = KINDS[at % KINDS.length] ?? [];
-      assert(one && change);
+      const chosen = standbys[index % standbys.length];
+      const [name, change] = CHANGE_KINDS[index % CHANGE_KINDS.length] ?? [];
+      assert(chosen && change);
       const untilReplaced = async (): Promise<void> => {
         await cluster.opened(epoch);
         await untilDelivered(subscribed);
       };
-      const round = { ...subscribed, primary, epoch, standbys, one, untilReplaced };
-      assert(await t.step(`${at + 1}: ${name}`, () => change(round)));
+
+      const round = { ...subscribed, primary, epoch, standbys, chosen, untilReplaced };
+      assert(await t.step(`${index + 1}: ${name}`, () => change(round)));
     }
+
     await assertSameRows(subscribed);
   }));

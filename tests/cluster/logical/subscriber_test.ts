@@ -15,15 +15,16 @@ import {
   withSubscriber,
 } from "../../kits/postgres/subscriber_kit.ts";
 
-async function mendsPlainSlot(primary: PgNode): Promise<void> {
+/** Creates a slot without `failover`, and checks that the command which the doctor suggests enables it. */
+async function assertDoctorFixesPlainSlot(primary: PgNode): Promise<void> {
   await primary.query("select pg_create_logical_replication_slot('plain', 'pgoutput')", CHANGE_TIMEOUT_MS);
   const { command } = await until(async () => {
     const answer = await primary.agent.client.request("GET", "/v1/doctor");
     if (answer.kind !== "ok") return null;
-    return (answer.value as DoctorJson).checks.flatMap(({ findings }) => findings).find(({ text }) =>
-      text.includes("plain does not have failover")
-    ) ?? null;
+    const findings = (answer.value as DoctorJson).checks.flatMap((check) => check.findings);
+    return findings.find(({ text }) => text.includes("plain does not have failover")) ?? null;
   }, { what: "the doctor names the slot", timeoutMs: CHANGE_TIMEOUT_MS });
+
   await new Deno.Command("sh", { args: ["-c", command], env: { PGPASSWORD: TEST_PASSWORD } }).output();
   const { rows } = await primary.query(
     "select failover, pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'plain'",
@@ -37,12 +38,14 @@ Deno.test("a subscriber gets exactly the primary's rows through a switchover and
     const { cluster, subscriber } = subscribed;
     const [target] = await cluster.standbys();
     assert(target);
+
     await switchOverTo(target);
     await untilDelivered(subscribed);
 
     const { primary, epoch } = await cluster.opened();
     const standbys = await cluster.standbys();
-    await mendsPlainSlot(primary);
+    await assertDoctorFixesPlainSlot(primary);
+
     await untilSlotCopied(standbys);
     await killWithUnsentRow(primary, standbys);
     await cluster.opened(epoch);
@@ -50,6 +53,7 @@ Deno.test("a subscriber gets exactly the primary's rows through a switchover and
     await untilDelivered(subscribed);
     await assertSameRows(subscribed);
 
+    // Without a subscription, the standbys drop the synchronized slots and the settings that they needed.
     await subscriber.query(`drop subscription ${SUBSCRIPTION}`, CHANGE_TIMEOUT_MS);
     for (const node of standbys) {
       await untilTrue(
@@ -67,23 +71,26 @@ Deno.test("a subscriber that is busy for longer than failover_timeout keeps its 
       withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (cluster) => {
         const [publisher, subscriber] = [cluster.node(1), other.node(1)];
         await publisher.query("create table slow (n int); create publication slow for table slow");
+
+        // The trigger keeps the apply worker busy for 15 s per row.
         await subscriber.query(
           `create table slow (n int);
          create function delay() returns trigger language plpgsql as $$ begin perform pg_sleep(15); return new; end $$;
          create trigger delay before insert on slow for each row execute function delay();
          alter table slow enable replica trigger delay`,
         );
+        const source = sourceAt([publisher.port]);
         await subscriber.query(
-          `create subscription slow connection '${
-            sourceAt([publisher.port])
-          }' publication slow with (copy_data = false)`,
+          `create subscription slow connection '${source}' publication slow with (copy_data = false)`,
           CHANGE_TIMEOUT_MS,
         );
-        const sender = "from pg_stat_replication where application_name = 'slow' and state = 'streaming'";
-        await untilTrue(publisher, `select true ${sender}`);
-        const before = await publisher.query(`select pid ${sender}`);
+
+        const walsender = "from pg_stat_replication where application_name = 'slow' and state = 'streaming'";
+        await untilTrue(publisher, `select true ${walsender}`);
+        const before = await publisher.query(`select pid ${walsender}`);
+
         await publisher.query("insert into slow values (1)");
         await untilTrue(subscriber, "select true from slow");
-        assertEquals((await publisher.query(`select pid ${sender}`)).rows, before.rows);
+        assertEquals((await publisher.query(`select pid ${walsender}`)).rows, before.rows);
       }),
   ));
