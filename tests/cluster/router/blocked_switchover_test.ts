@@ -1,3 +1,6 @@
+// No client may block a switchover. Each step connects stuck clients, both directly and through the router, and then
+// switches over.
+
 import { assert } from "@std/assert";
 import { print } from "../../kits/base/print.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
@@ -36,6 +39,7 @@ async function switchesOverDespite(cluster: PgCluster, stuck: StuckClient): Prom
   const ports = [...nodes.map(({ port }) => port), primary.router[stuck.isOnStandbys ? "readOnly" : "readWrite"]];
   const options = { user: "postgres", application_name: "stuck", ...stuck.options };
   const sessions = await Promise.all(ports.map((port) => openTestSession(port, options)));
+
   const lsn = (await primary.query("select pg_current_wal_flush_lsn()")).rows[0]?.[0] ?? "";
   using stack = new DisposableStack();
   for (const { client: { connection: { stream } } } of sessions) {
@@ -44,13 +48,16 @@ async function switchesOverDespite(cluster: PgCluster, stuck: StuckClient): Prom
     const request = protocolMessage("Q", `${stuck.sql.replace("$LSN", lsn)}\0`);
     for (let left = stuck.repeat ?? 1; left > 0; left--) stream.write(request);
   }
-  const isStuck =
+
+  const areAllStuckSql =
     "select bool_and(query > '' and (wait_event > '' or query ~ 'program')) from pg_stat_activity where application_name = 'stuck'";
   for (const node of nodes) {
-    await until(async () => (await node.query(isStuck)).rows[0]?.[0] === "t" || null, {
+    await until(async () => (await node.query(areAllStuckSql)).rows[0]?.[0] === "t" || null, {
       what: "the clients are stuck",
     });
   }
+
+  // On a standby, replaying this TRUNCATE conflicts with the lock of a stuck reader.
   await primary.query("truncate conflict; insert into conflict values (1)");
 
   const startMs = performance.now();
@@ -76,6 +83,7 @@ Deno.test("a switchover completes although a client", (t) =>
     const { primary } = await cluster.settled();
     await primary.query("create table target (n int); create table conflict (n int)");
     await primary.query("create database other");
+
     const steps = Object.entries(CLIENTS).map(([name, stuck]): ClusterStep => [
       name,
       () => switchesOverDespite(cluster, stuck),

@@ -7,59 +7,63 @@ import { runClient } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import { NODE_POSTGRES } from "../../kits/postgres/session_kit.ts";
 
-/** One of a standby's routers, so that sessions cross nodes. */
-async function doorOf(cluster: PgCluster): Promise<number> {
-  const [through] = await cluster.standbys();
-  assert(through);
-  return through.router.readWrite;
+/** Returns the read-write port of a standby's router, so that sessions cross nodes. */
+async function standbyRouterPort(cluster: PgCluster): Promise<number> {
+  const [standby] = await cluster.standbys();
+  assert(standby);
+  return standby.router.readWrite;
 }
 
-async function askPsql(port: number, words: string): Promise<string> {
-  const place = `host=127.0.0.1 port=${port} dbname=postgres ${words}`;
+/** Returns "SSL|IN_RECOVERY" for a session of psql, such as "t|f" for TLS to the primary. */
+async function queryTlsAndRecovery(port: number, parameters: string): Promise<string> {
+  const conninfo = `host=127.0.0.1 port=${port} dbname=postgres ${parameters}`;
   const sql = "select ssl, pg_is_in_recovery() from pg_stat_ssl where pid = pg_backend_pid()";
-  return await runClient("psql", [place, "-AtXc", sql]);
+  return await runClient("psql", [conninfo, "-AtXc", sql]);
 }
 
 /** Real clients that go through a router. */
 export const CLIENT_STEPS: readonly ClusterStep[] = [
-  ["psql, in clear and by TLS", async (cluster) => {
-    const port = await doorOf(cluster);
+  ["psql connects with and without TLS", async (cluster) => {
+    const port = await standbyRouterPort(cluster);
     const user = "user=postgres";
-    assertEquals(await askPsql(port, `${user} sslmode=disable`), "f|f");
-    assertEquals(await askPsql(port, `${user} sslmode=require`), "t|f");
+    assertEquals(await queryTlsAndRecovery(port, `${user} sslmode=disable`), "f|f");
+    assertEquals(await queryTlsAndRecovery(port, `${user} sslmode=require`), "t|f");
+
     const root = authorityFileOf(cluster.node(1).agent);
     const strict = `${user} sslmode=verify-ca sslrootcert=${root}`;
-    assertEquals(await askPsql(port, strict), "t|f");
+    assertEquals(await queryTlsAndRecovery(port, strict), "t|f");
   }, "psql"],
-  ["psql, by a password bound to the channel", async (cluster) => {
-    const port = await doorOf(cluster);
-    const words = "user=app sslmode=require channel_binding=require";
-    assertEquals(await askPsql(port, words), "t|f");
+  ["psql authenticates with SCRAM channel binding", async (cluster) => {
+    const port = await standbyRouterPort(cluster);
+    const parameters = "user=app sslmode=require channel_binding=require";
+    assertEquals(await queryTlsAndRecovery(port, parameters), "t|f");
   }, "psql"],
   [
-    "psql with several hosts, beside the router and through it",
+    "psql finds the primary among several hosts, directly and through the routers",
     async (cluster) => {
       const ports = cluster.nodes.map(({ port }) => port).join(",");
       const sql = "select pg_is_in_recovery()";
-      const ask = (words: string): Promise<string> =>
-        runClient("psql", [`dbname=postgres user=postgres ${words}`, "-AtXc", sql]);
+      const runPsql = (parameters: string): Promise<string> =>
+        runClient("psql", [`dbname=postgres user=postgres ${parameters}`, "-AtXc", sql]);
       const hosts = "host=127.0.0.1,127.0.0.1,127.0.0.1";
-      assertEquals(await ask(`${hosts} port=${ports} target_session_attrs=read-write`), "f");
-      const doors = cluster.nodes.map(({ router }) => router.readWrite).join(",");
-      assertEquals(await ask(`${hosts} port=${doors} target_session_attrs=read-write`), "f");
+      assertEquals(await runPsql(`${hosts} port=${ports} target_session_attrs=read-write`), "f");
+
+      const routerPorts = cluster.nodes.map(({ router }) => router.readWrite).join(",");
+      assertEquals(await runPsql(`${hosts} port=${routerPorts} target_session_attrs=read-write`), "f");
     },
     "psql",
   ],
-  ["pgbench, with prepared statements and a copy", async (cluster) => {
-    const port = await doorOf(cluster);
-    const place = ["-h", "127.0.0.1", "-p", `${port}`, "-U", "postgres"];
-    await runClient("pgbench", [...place, "-i", "-q", "postgres"]);
-    const words = ["-n", "-M", "prepared", "-c", "8", "-t", "20", "postgres"];
-    const text = await runClient("pgbench", [...place, ...words]);
+  ["pgbench runs COPY and prepared statements", async (cluster) => {
+    const port = await standbyRouterPort(cluster);
+    const connectionArgs = ["-h", "127.0.0.1", "-p", `${port}`, "-U", "postgres"];
+    await runClient("pgbench", [...connectionArgs, "-i", "-q", "postgres"]);
+
+    const args = ["-n", "-M", "prepared", "-c", "8", "-t", "20", "postgres"];
+    const text = await runClient("pgbench", [...connectionArgs, ...args]);
     assertMatch(text, /actually processed: 160\/160/);
   }, "pgbench"],
-  ["npm:postgres, in clear and by TLS", async (cluster) => {
-    const port = await doorOf(cluster);
+  ["npm:postgres connects with and without TLS", async (cluster) => {
+    const port = await standbyRouterPort(cluster);
     for (const ssl of [false, "require"] as const) {
       const sql = postgres({ host: "127.0.0.1", port, user: "postgres", database: "postgres", pass: "", ssl, max: 3 });
       try {
@@ -72,8 +76,8 @@ export const CLIENT_STEPS: readonly ClusterStep[] = [
       }
     }
   }],
-  ["npm:pg, in clear and by TLS", async (cluster) => {
-    const port = await doorOf(cluster);
+  ["npm:pg connects with and without TLS", async (cluster) => {
+    const port = await standbyRouterPort(cluster);
     const ca = await readFile(authorityFileOf(cluster.node(1).agent), "utf8");
     for (const ssl of [false, { ca, servername: "localhost" }]) {
       const client = new NODE_POSTGRES.Client({ host: "127.0.0.1", port, user: "postgres", database: "postgres", ssl });
@@ -86,16 +90,17 @@ export const CLIENT_STEPS: readonly ClusterStep[] = [
       }
     }
   }],
-  ["pg_receivewal, which replicates", async (cluster) => {
-    const port = await doorOf(cluster);
+  ["pg_receivewal streams WAL", async (cluster) => {
+    const port = await standbyRouterPort(cluster);
     const directory = join(cluster.root, "received");
     await Deno.mkdir(directory);
-    const place = ["-h", "127.0.0.1", "-p", `${port}`, "-U", "postgres"];
+    const connectionArgs = ["-h", "127.0.0.1", "-p", `${port}`, "-U", "postgres"];
     const { primary } = await cluster.settled();
     const { rows } = await primary.query("select pg_current_wal_lsn()");
     await primary.query("create table more_log (n int)");
     const end = rows[0]?.[0] ?? "";
-    await runClient("pg_receivewal", [...place, "-D", directory, `--endpos=${end}`, "--no-loop"]);
+
+    await runClient("pg_receivewal", [...connectionArgs, "-D", directory, `--endpos=${end}`, "--no-loop"]);
     const files = await Array.fromAsync(Deno.readDir(directory));
     assert(files.length > 0);
   }, "pg_receivewal"],

@@ -1,5 +1,5 @@
 /**
- * A conversation that says the same to PostgreSQL and to a router, and compares the answers.
+ * Sends the same messages to PostgreSQL and to a router, and compares the responses. See differential_test.ts.
  *
  * @module
  */
@@ -41,7 +41,7 @@ const ALLOWED = {
   report: /^S/,
   /** Each server has its own OIDs of tables, which follow the name of a column. */
   tableOid: /([^\0]+\0).{4}(.{14})/gs,
-  /** The router's answer to a cancel names no place in PostgreSQL's source. */
+  /** The router's answer to a cancel names no location in PostgreSQL's source. */
   source: /(?<=\0C57014\0M[^\0]*\0)F.*/s,
 };
 const SHOWN_STEPS = 8;
@@ -65,8 +65,8 @@ export class Side implements Disposable {
   }
 
   async logIn(name: string): Promise<void> {
-    const words = `user\0app\0database\0postgres\0application_name\0${name}\0search_path\0${name}\0\0`;
-    await this.send(encodeRawMessage("", rawInteger(PG_PROTOCOL_VERSION) + words));
+    const parameters = `user\0app\0database\0postgres\0application_name\0${name}\0search_path\0${name}\0\0`;
+    await this.send(encodeRawMessage("", rawInteger(PG_PROTOCOL_VERSION) + parameters));
     const scram = createScramClient(TEST_PASSWORD);
     while (true) {
       const last = present((await this.read("RZ"))?.at(-1), `a login: ${this.ending}`);
@@ -143,6 +143,7 @@ export interface Exchange {
 /** Unwinds a conversation whose session has ended as it may. */
 export class SessionEnd extends Error {}
 
+/** A pair of sessions, one through the router (the subject) and one to the reference server. */
 export class Conversation {
   hasMetSwitchover = false;
   /** Its unnamed statement is then stale after each move. */
@@ -150,22 +151,22 @@ export class Conversation {
   requests = 0;
   migrations = 0;
   staleErrors = 0;
-  /** The last things that were said, for the report of a difference. */
-  readonly said: string[] = [];
+  /** The most recent requests, for the report of a difference. */
+  readonly recentRequests: string[] = [];
   /** What the table may hold, if that is not simply what the reference has in the end. */
   readonly #outcomes: string[] = [];
 
   constructor(readonly name: string, readonly random: Random, readonly subject: Side, readonly reference: Side) {}
 
   note(what: string): void {
-    if (this.said.push(shown(what)) > SHOWN_STEPS) this.said.shift();
+    if (this.recentRequests.push(printable(what)) > SHOWN_STEPS) this.recentRequests.shift();
   }
 
   /** Returns the router's last answer. The reference is asked afterwards, and only what the router has answered. */
   async exchange(exchange: Exchange): Promise<Answer> {
     const { requests } = exchange;
     this.note(requests.join(""));
-    this.hasFetched ||= requests.some((one) => /P.{4}\0fetch/s.test(one));
+    this.hasFetched ||= requests.some((request) => /P.{4}\0fetch/s.test(request));
     const { whole, rest } = await this.#play(this.subject, exchange);
     const expected = await this.#play(this.reference, { ...exchange, requests: requests.slice(0, whole.length) });
     assertEquals(this.reference.ending, null);
@@ -207,7 +208,9 @@ export class Conversation {
     const hasStaleUnnamed = this.hasFetched && this.hasMetSwitchover;
     if (hasStaleUnnamed && ALLOWED.noUnnamed.test(wanted[at] ?? "") && this.#hasFailed(got.slice(at))) return;
     throw new Error(
-      `Message ${at} differs\nrouter:     ${shown(...got.slice(at))}\nPostgreSQL: ${shown(...wanted.slice(at))}`,
+      `Message ${at} differs\nrouter:     ${printable(...got.slice(at))}\nPostgreSQL: ${
+        printable(...wanted.slice(at))
+      }`,
     );
   }
 
@@ -229,7 +232,7 @@ export class Conversation {
     const ending = this.subject.ending ?? "";
     assert(
       this.hasMetSwitchover && ALLOWED.ending.test(ending),
-      `Ended after ${rest.length} messages: ${shown(ending)}`,
+      `Ended after ${rest.length} messages: ${printable(ending)}`,
     );
     this.#outcomes.push(await this.#contents(this.reference));
     if (!exchange.unblock && !/\0H(?:No statement was running|None of its statements were executed)/.test(ending)) {
@@ -266,6 +269,6 @@ export function isStale(answer: Answer): boolean {
   return answer.some((message) => ALLOWED.stale.test(message));
 }
 
-function shown(...messages: RawText[]): string {
-  return messages.slice(0, 6).map((one) => one.slice(0, 300).replaceAll(/[^ -~]+/g, "·")).join(" | ");
+function printable(...messages: RawText[]): string {
+  return messages.slice(0, 6).map((message) => message.slice(0, 300).replaceAll(/[^ -~]+/g, "·")).join(" | ");
 }

@@ -6,15 +6,17 @@ import { connectPostgres, type WireConnection, withPgCluster } from "../../kits/
 import { LONG_TIMEOUT_FLAGS, post } from "../../kits/postgres/scenario_kit.ts";
 
 const SESSIONS = 60;
-const BACKENDS = "select count(*) from pg_stat_activity where application_name like 'resting%'";
+const COUNT_IDLE_BACKENDS = "select count(*) from pg_stat_activity where application_name like 'resting%'";
 
-Deno.test("R36: a crowd of resting sessions leaves its backends before a switchover, and keeps its state", async () => {
+Deno.test("many idle sessions release their backends before a switchover, and keep their state (R36)", async () => {
   const flags = { ...LONG_TIMEOUT_FLAGS, "router-quiet-timeout": "20s" };
   await withPgCluster({ flags }, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
     using stack = new DisposableStack();
     const connect = async (): Promise<WireConnection> =>
       stack.use(await connectPostgres({ place: present(cluster.routers()[0], "a router") }));
+
+    // Each session gets a state of its own: a setting and a prepared statement.
     const sessions: WireConnection[] = [];
     for (const number of numbersBetween(0, SESSIONS)) {
       const session = await connect();
@@ -27,14 +29,20 @@ Deno.test("R36: a crowd of resting sessions leaves its backends before a switcho
       assertEquals((await session.query("execute own")).rows, [[number]]);
       assertEquals((await session.query("show application_name")).rows, [[`resting ${number}`]]);
     };
+
     // The switchover waits for this transaction.
     const working = await connect();
     await working.query("begin; insert into ledger values (1, 1)");
 
     const switching = post(primary, "/v1/switchover", {});
-    await until(async () => await valueOn(primary, BACKENDS) === "0" || null, { what: "their backends have ended" });
+    await until(async () => await valueOn(primary, COUNT_IDLE_BACKENDS) === "0" || null, {
+      what: "the idle sessions' backends have exited",
+    });
+
+    // An idle session still works while the switchover is pending.
     await assertState(present(sessions[0], "a session that wakes up"));
     assertEquals((await cluster.opened()).epoch, epoch);
+
     await working.query("commit");
     await switching;
 

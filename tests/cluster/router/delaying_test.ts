@@ -6,7 +6,7 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { authorityFileOf } from "../../kits/postgres/mod.ts";
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 
-/** The poll of a router that never learns of a stop, and asks for as much time as it may. */
+/** What the simulated router sends: it never acknowledges the primary's stop, and requests the longest delay. */
 const STUCK_POLL = {
   router: "stuck",
   levels: { min: 1, max: 1000 },
@@ -24,6 +24,7 @@ Deno.test("the status names a standalone router that delays a switchover, until 
     const { agent } = primary;
     const { token } = JSON.parse(await runCtl(cluster, "token create stuck --permission route --json"));
     using client = Deno.createHttpClient({ caCerts: [await Deno.readTextFile(authorityFileOf(agent))] });
+
     const poll = async (): Promise<number> => {
       const response = await fetch(`https://${agent.api}/v1/routers/poll`, {
         client,
@@ -34,23 +35,25 @@ Deno.test("the status names a standalone router that delays a switchover, until 
       await response.body?.cancel();
       return response.status;
     };
-    const delays = async (): Promise<FindingJson[]> => {
+
+    const delayFindings = async (): Promise<FindingJson[]> => {
       const { findings }: ClusterJson = JSON.parse((await tryCtl(cluster, "health --json")).out);
       return findings.filter(({ code }) => code === "router_delay");
     };
+
     await until(async () => await poll() === 200 || null, { what: "the token is accepted" });
 
     const switchover = tryCtl(cluster, "switchover --yes");
     const findings = await until(async () => {
       await poll();
-      const found = await delays();
+      const found = await delayFindings();
       return found.length > 0 ? found : null;
-    }, { what: "the router is named", timeoutMs: 60_000 });
+    }, { what: "a finding names the router", timeoutMs: 60_000 });
     assertEquals(findings.length, 1);
     assertStringIncludes(JSON.stringify(findings), "127.0.0.1 (token stuck)");
 
     await runCtl(cluster, "token revoke stuck --yes");
     await switchover;
     assertEquals((await cluster.settled()).epoch, epoch + 1);
-    await until(async () => (await delays()).length === 0 || null, { what: "the finding is gone" });
+    await until(async () => (await delayFindings()).length === 0 || null, { what: "the finding is cleared" });
   }));

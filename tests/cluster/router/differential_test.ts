@@ -1,5 +1,6 @@
-// Random conversations get the same answers through the router as from a PostgreSQL that never stops. ROUNDS is the
-// number of switchovers. SEED chooses what is said, but not how far each conversation is when a switchover meets it.
+// A differential fuzzer. A conversation sends the same random protocol messages to two sides: the subject, through a
+// router during switchovers, and the reference, a PostgreSQL that never stops. Their responses must be equal.
+// ROUNDS is the number of switchovers. SEED determines the messages, but not their timing relative to a switchover.
 import { assert, assertEquals } from "@std/assert";
 import { messageOf, present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
@@ -21,9 +22,11 @@ const CONVERSATIONS_AT_ONCE = 10;
 
 const pick = <T>(random: Random, choices: readonly T[]): T =>
   present(choices[randomBelow(random, choices.length)], "a choice");
+/** Returns between one and `most` generated values. */
 const some = <T>(random: Random, most: number, make: () => T): T[] =>
   Array.from({ length: 1 + randomBelow(random, most) }, make);
 
+/** This and the following functions encode frontend messages of PostgreSQL's protocol. */
 const query = (sql: string): RawText => message("Q", `${sql}\0`);
 const parse = (name: string, sql: string): RawText => message("P", `${name}\0${sql}\0\0\0`);
 const bind = (name: string, values: string[], format = 0): RawText =>
@@ -47,26 +50,27 @@ const MIGRATIONS = [
 ];
 const STATE = `concat_ws('|', current_setting('app.a', true), current_setting('app.b', true),
   current_setting('work_mem'), current_setting('TimeZone'))`;
-const BLOCKED = "insert into log select 0 from pg_sleep(600)";
+const BLOCKING_SQL = "insert into log select 0 from pg_sleep(600)";
 /** These statements never go stale. Like those that read `shape`, they have one parameter. */
-const STEADY_NAMES = ["s0", "s1", "s2"];
-const STEADY = [
+const STABLE_NAMES = ["s0", "s1", "s2"];
+const STABLE_SQL = [
   `insert into log values ($1, ${STATE}) returning *`,
   "delete from log where id = $1",
   "select * from log where id > $1 order by id limit 5",
   // It fails in Execute with any plan. A constant would fail in Bind, until the backend has chosen a generic plan.
   "select 60 / ($1::int % n) from generate_series(5, 6) as n",
 ];
-const SHAPED_NAMES = ["", "w0", "w1"];
-const SHAPED = [
+const SHAPE_NAMES = ["", "w0", "w1"];
+/** Statements that a migration of `shape` can make stale. */
+const SHAPE_SQL = [
   "select * from shape where id <= $1 order by id",
   "select * from shape where id <> $1 order by id",
   "select id from shape where a <> $1 order by id",
 ];
 
-function anySql(random: Random): string {
+function randomSql(random: Random): string {
   const n = randomBelow(random, 60);
-  const [setting, name] = [pick(random, ["app.a", "app.b"]), pick(random, STEADY_NAMES)];
+  const [setting, name] = [pick(random, ["app.a", "app.b"]), pick(random, STABLE_NAMES)];
   const often = [
     `insert into log values (${n}, ${STATE})`,
     `update log set note = ${STATE} where id % 7 = ${n % 7}`,
@@ -95,137 +99,145 @@ function anySql(random: Random): string {
   return pick(random, random.next() < 0.75 ? often : seldom);
 }
 
-function anyRun(random: Random, name: string): RawText {
+function randomBindAndExecute(random: Random, name: string): RawText {
   const executes = some(random, 2, () => execute(randomBelow(random, 3)));
   return bind(name, [`${randomBelow(random, 60)}`], randomBelow(random, 2)) + pick(random, ["", DESCRIBE_PORTAL]) +
     executes.join("");
 }
 
-function anyExtended(random: Random): RawText {
-  const name = pick(random, STEADY_NAMES);
+function randomExtendedMessages(random: Random): RawText {
+  const name = pick(random, STABLE_NAMES);
   return pick(random, [
-    unnamed(anySql(random)),
-    parse("", pick(random, STEADY)) + anyRun(random, ""),
-    close(name) + parse(name, pick(random, STEADY)),
-    anyRun(random, name),
-    anyRun(random, name),
+    unnamed(randomSql(random)),
+    parse("", pick(random, STABLE_SQL)) + randomBindAndExecute(random, ""),
+    close(name) + parse(name, pick(random, STABLE_SQL)),
+    randomBindAndExecute(random, name),
+    randomBindAndExecute(random, name),
     pick(random, [describe(name), describe(name), close(name), FLUSH]),
   ]);
 }
 
-function anyCopyData(random: Random): RawText {
+function randomCopyData(random: Random): RawText {
   const rows = some(random, 3, () => message("d", `${randomBelow(random, 200)}\tcopied\n`));
   return rows.join("") + (random.next() < 0.8 ? message("c") : message("f", "given up\0"));
 }
 
 /** Each has one ReadyForQuery, and commits once at most. */
-function anyRequest(random: Random): RawText {
+function randomRequest(random: Random): RawText {
   const kind = random.next();
-  if (kind < 0.4) return query(anySql(random));
-  if (kind < 0.5) return unnamed(anySql(random)) + SYNC;
-  if (kind < 0.55) return query(`prepare ${pick(random, STEADY_NAMES)} (int) as ${pick(random, STEADY)}`);
-  if (kind < 0.6) return query("copy log from stdin") + anyCopyData(random);
-  if (kind < 0.65) return query(`set app.b = 'm'; ${anySql(random)}`);
-  return some(random, 3, () => anyExtended(random)).join("") + SYNC;
+  if (kind < 0.4) return query(randomSql(random));
+  if (kind < 0.5) return unnamed(randomSql(random)) + SYNC;
+  if (kind < 0.55) return query(`prepare ${pick(random, STABLE_NAMES)} (int) as ${pick(random, STABLE_SQL)}`);
+  if (kind < 0.6) return query("copy log from stdin") + randomCopyData(random);
+  if (kind < 0.65) return query(`set app.b = 'm'; ${randomSql(random)}`);
+  return some(random, 3, () => randomExtendedMessages(random)).join("") + SYNC;
 }
 
-type Step = (talk: Conversation) => Promise<unknown>;
+/** One random action of a client. */
+type Step = (conversation: Conversation) => Promise<unknown>;
 
-const say = (talk: Conversation, ...requests: RawText[]): Promise<unknown> => talk.exchange({ requests });
-const sendOne: Step = (talk) => say(talk, anyRequest(talk.random));
-const sendPipeline: Step = (talk) => say(talk, ...some(talk.random, 6, () => anyRequest(talk.random)));
+const send = (conversation: Conversation, ...requests: RawText[]): Promise<unknown> =>
+  conversation.exchange({ requests });
+const sendOne: Step = (conversation) => send(conversation, randomRequest(conversation.random));
+const sendPipeline: Step = (conversation) =>
+  send(conversation, ...some(conversation.random, 6, () => randomRequest(conversation.random)));
 
-async function leaveTransaction(talk: Conversation): Promise<void> {
-  if (talk.subject.status !== "I") await say(talk, query("commit"));
+async function leaveTransaction(conversation: Conversation): Promise<void> {
+  if (conversation.subject.status !== "I") await send(conversation, query("commit"));
 }
 
-async function flushThenRun(talk: Conversation): Promise<void> {
-  const requests = [parse("", pick(talk.random, STEADY)) + describe("") + FLUSH];
-  await talk.exchange({ requests, lastTypes: "TnE" });
-  await say(talk, anyRun(talk.random, "") + SYNC);
+async function flushThenRun(conversation: Conversation): Promise<void> {
+  const requests = [parse("", pick(conversation.random, STABLE_SQL)) + describe("") + FLUSH];
+  // The response ends with RowDescription, NoData or ErrorResponse.
+  await conversation.exchange({ requests, lastTypes: "TnE" });
+  await send(conversation, randomBindAndExecute(conversation.random, "") + SYNC);
 }
 
-async function copyIn(talk: Conversation): Promise<void> {
-  const [sql, sync] = ["copy log from stdin", pick(talk.random, ["", SYNC])];
-  const answer = await talk.exchange({ requests: [sync ? unnamed(sql) + sync : query(sql)], lastTypes: "GZ" });
-  if (answer.at(-1)?.[0] === "G") await say(talk, anyCopyData(talk.random) + sync);
+async function copyIn(conversation: Conversation): Promise<void> {
+  const [sql, sync] = ["copy log from stdin", pick(conversation.random, ["", SYNC])];
+  // The response ends with CopyInResponse or ReadyForQuery.
+  const answer = await conversation.exchange({ requests: [sync ? unnamed(sql) + sync : query(sql)], lastTypes: "GZ" });
+  if (answer.at(-1)?.[0] === "G") await send(conversation, randomCopyData(conversation.random) + sync);
 }
 
-async function prepareShaped(talk: Conversation, name = pick(talk.random, SHAPED_NAMES)): Promise<void> {
-  const sql = pick(talk.random, SHAPED);
-  const isSql = name !== "" && talk.random.next() < 0.3;
-  await say(
-    talk,
+async function prepareShaped(conversation: Conversation, name = pick(conversation.random, SHAPE_NAMES)): Promise<void> {
+  const sql = pick(conversation.random, SHAPE_SQL);
+  const isSql = name !== "" && conversation.random.next() < 0.3;
+  await send(
+    conversation,
     close(name) + SYNC,
     isSql ? query(`prepare ${name} as ${sql}`) : parse(name, sql) + describe(name) + SYNC,
   );
 }
 
 /** After a stale statement's error it acts as a driver does. The failing query leaves both transactions alike. */
-async function useShaped(talk: Conversation, name = pick(talk.random, SHAPED_NAMES)): Promise<void> {
-  const run = anyRun(talk.random, name) + SYNC;
+async function useShaped(conversation: Conversation, name = pick(conversation.random, SHAPE_NAMES)): Promise<void> {
+  const run = randomBindAndExecute(conversation.random, name) + SYNC;
   const other = name === "" ? run : query(`execute ${name} ('2')`);
-  const request = pick(talk.random, [run, run, describe(name) + run, describe(name) + SYNC, other]);
-  const mayBeStale = talk.migrations > 0 || name === "" && talk.hasFetched;
-  if (!isStale(await talk.exchange({ requests: [request], mayBeStale }))) return;
-  await say(talk, query("select 1 / 0"), query("rollback"));
-  if (talk.random.next() < 0.9) await prepareShaped(talk, name);
+  const request = pick(conversation.random, [run, run, describe(name) + run, describe(name) + SYNC, other]);
+  const mayBeStale = conversation.migrations > 0 || name === "" && conversation.hasFetched;
+
+  if (!isStale(await conversation.exchange({ requests: [request], mayBeStale }))) return;
+  await send(conversation, query("select 1 / 0"), query("rollback"));
+  if (conversation.random.next() < 0.9) await prepareShaped(conversation, name);
 }
 
 /** The version makes it harmless to repeat a migration whose outcome is unknown. */
-async function migrate(talk: Conversation): Promise<void> {
-  await leaveTransaction(talk);
-  const change = pick(talk.random, MIGRATIONS);
-  talk.note(`migration: ${change}`);
-  const sql = `set search_path = ${talk.name}; do $$ begin
-    insert into versions values (${++talk.migrations}) on conflict do nothing;
+async function migrate(conversation: Conversation): Promise<void> {
+  await leaveTransaction(conversation);
+  const change = pick(conversation.random, MIGRATIONS);
+  conversation.note(`migration: ${change}`);
+  const sql = `set search_path = ${conversation.name}; do $$ begin
+    insert into versions values (${++conversation.migrations}) on conflict do nothing;
     if found then alter table shape ${change}; end if; end $$; commit`;
-  await Promise.all([talk.subject.aside(sql), talk.reference.aside(sql)]);
+  await Promise.all([conversation.subject.aside(sql), conversation.reference.aside(sql)]);
 }
 
 /** Asks the primary itself, because the router may hold all sessions. */
-async function isBackend({ name }: Conversation, { cluster }: Side, condition: string): Promise<boolean> {
+async function backendMatches({ name }: Conversation, { cluster }: Side, condition: string): Promise<boolean> {
   const { primary } = await cluster.opened();
   const sql = `select from pg_stat_activity where application_name = '${name}' and ${condition}`;
   return (await primary.query(sql)).rows.length > 0;
 }
 
-/** Cancels a statement that never ends by itself, alone or in a transaction's pipeline. */
-async function cancel(talk: Conversation, isHeld = false): Promise<void> {
-  const { random, subject } = talk;
+/** Cancels a statement that would never finish, alone or in a transaction's pipeline. */
+async function cancel(conversation: Conversation, isHeld = false): Promise<void> {
+  const { random, subject } = conversation;
   if (subject.status === "E") return;
-  const pipeline = [`begin; ${BLOCKED}`, "insert into log values (-1, 'after a cancel')"];
-  const send = (side: Side): Promise<void> => requestCancel(pick(random, side.places), bytesOfRawText(side.cancelKey));
-  await talk.exchange({
-    requests: pick(random, [[BLOCKED], pipeline]).map(query),
+  const pipeline = [`begin; ${BLOCKING_SQL}`, "insert into log values (-1, 'after a cancel')"];
+  const sendCancel = (side: Side): Promise<void> =>
+    requestCancel(pick(random, side.places), bytesOfRawText(side.cancelKey));
+
+  await conversation.exchange({
+    requests: pick(random, [[BLOCKING_SQL], pipeline]).map(query),
     unblock: async (side, isOver) => {
-      // The hold may be over already, and this request come to nothing.
-      if (isHeld && side === subject) await send(side);
-      await until(async () => isOver() || await isBackend(talk, side, "wait_event = 'PgSleep'") || null, {
+      // The hold may be over already, in which case this request has no effect.
+      if (isHeld && side === subject) await sendCancel(side);
+      await until(async () => isOver() || await backendMatches(conversation, side, "wait_event = 'PgSleep'") || null, {
         what: "the statement blocks",
       });
-      if (!isOver()) await send(side);
+      if (!isOver()) await sendCancel(side);
     },
   });
-  await say(talk, query("commit"));
+  await send(conversation, query("commit"));
 }
 
 /** Asks for more than the sockets hold, closes its sending side, and reads slowly. */
-async function halfClose(talk: Conversation): Promise<void> {
-  const large = `select repeat('x', 50000) from generate_series(1, ${100 + randomBelow(talk.random, 150)})`;
-  talk.subject.beforeRead = () => talk.reference.aside("select");
-  const requests = [query("commit"), anyRequest(talk.random), query(large)];
-  await talk.exchange({ requests, afterSending: ({ conn }) => conn.closeWrite().catch(() => {}) });
-  assertEquals([await talk.subject.read(""), talk.subject.ending], [null, "closed"]);
+async function halfClose(conversation: Conversation): Promise<void> {
+  const large = `select repeat('x', 50000) from generate_series(1, ${100 + randomBelow(conversation.random, 150)})`;
+  conversation.subject.beforeRead = () => conversation.reference.aside("select");
+  const requests = [query("commit"), randomRequest(conversation.random), query(large)];
+  await conversation.exchange({ requests, afterSending: ({ conn }) => conn.closeWrite().catch(() => {}) });
+  assertEquals([await conversation.subject.read(""), conversation.subject.ending], [null, "closed"]);
 }
 
 const COMMON_STEPS: readonly Step[] = [sendOne, sendOne, sendPipeline, sendPipeline, prepareShaped, useShaped];
 const RARE_STEPS: readonly Step[] = [flushThenRun, flushThenRun, copyIn, copyIn, migrate, migrate, cancel];
 
-async function chat(talk: Conversation, isOver: (steps: number) => boolean): Promise<void> {
-  const { random } = talk;
+async function runRandomSteps(conversation: Conversation, isOver: (steps: number) => boolean): Promise<void> {
+  const { random } = conversation;
   for (let steps = 0; !isOver(steps); steps++) {
-    await pick(random, random.next() < 0.88 ? COMMON_STEPS : RARE_STEPS)(talk);
+    await pick(random, random.next() < 0.88 ? COMMON_STEPS : RARE_STEPS)(conversation);
   }
 }
 
@@ -236,37 +248,41 @@ interface Switchover {
 }
 
 /** Gets a conversation ready for a switchover, and returns what it does during that. */
-type Plan = (talk: Conversation) => Promise<(switchover: Switchover) => Promise<unknown>>;
+type Plan = (conversation: Conversation) => Promise<(switchover: Switchover) => Promise<unknown>>;
 
-const keepTalking: Plan = (talk) => Promise.resolve((switchover) => chat(talk, () => switchover.isOver));
-const keepSilent: Plan = () => Promise.resolve(() => Promise.resolve());
+const keepSending: Plan = (conversation) =>
+  Promise.resolve((switchover) => runRandomSteps(conversation, () => switchover.isOver));
+const stayIdle: Plan = () => Promise.resolve(() => Promise.resolve());
 
+/** Runs the step while the routers are holding their sessions. */
 function whenHeld(step: Step): Plan {
-  return async (talk) => {
-    await leaveTransaction(talk);
-    return ({ stopping }) => stopping.then(() => step(talk));
+  return async (conversation) => {
+    await leaveTransaction(conversation);
+    return ({ stopping }) => stopping.then(() => step(conversation));
   };
 }
 
 /** The switchover waits for the migration's transaction, which changes the table once the session is inspected. */
-const migrateAfterInspection: Plan = async (talk) => {
-  await leaveTransaction(talk);
-  for (const name of SHAPED_NAMES.toReversed()) await prepareShaped(talk, name);
-  await talk.subject.aside("begin");
+const migrateAfterInspection: Plan = async (conversation) => {
+  await leaveTransaction(conversation);
+  for (const name of SHAPE_NAMES.toReversed()) await prepareShaped(conversation, name);
+  await conversation.subject.aside("begin");
   return async (switchover) => {
     const isInspected = (): Promise<boolean> =>
-      isBackend(talk, talk.subject, "state = 'idle' and query ~ 'pg_catalog'");
+      backendMatches(conversation, conversation.subject, "state = 'idle' and query ~ 'pg_catalog'");
     await until(async () => switchover.isOver || await isInspected() || null, { what: "the session is inspected" });
-    await migrate(talk);
+    await migrate(conversation);
     await switchover.stopping;
-    for (const name of SHAPED_NAMES) await useShaped(talk, name);
+    for (const name of SHAPE_NAMES) await useShaped(conversation, name);
   };
 };
 
 const PLANS: readonly Plan[] = [
-  ...[keepTalking, migrateAfterInspection, whenHeld((talk) => cancel(talk, true))].flatMap((plan) => [plan, plan]),
-  keepTalking,
-  keepSilent,
+  ...[keepSending, migrateAfterInspection, whenHeld((conversation) => cancel(conversation, true))].flatMap((
+    plan,
+  ) => [plan, plan]),
+  keepSending,
+  stayIdle,
   whenHeld(sendPipeline),
   whenHeld(halfClose),
 ];
@@ -280,6 +296,7 @@ async function openSide(name: string, cluster: PgCluster, places: WireAddress[],
   return side;
 }
 
+/** Keeps several conversations open, takes them through one switchover per round, and collects the differences. */
 class Fuzzer {
   readonly counts = {
     conversations: 0,
@@ -302,18 +319,20 @@ class Fuzzer {
   async round(isLast: boolean): Promise<void> {
     while (this.#open.size < CONVERSATIONS_AT_ONCE) await this.#begin();
     const actions = new Map<Conversation, Awaited<ReturnType<Plan>>>();
-    await this.#each(async (talk) => {
-      const length = randomBelow(talk.random, 40);
-      await chat(talk, (steps) => steps >= length);
-      actions.set(talk, await pick(talk.random, PLANS)(talk));
+    await this.#each(async (conversation) => {
+      const length = randomBelow(conversation.random, 40);
+      await runRandomSteps(conversation, (steps) => steps >= length);
+      actions.set(conversation, await pick(conversation.random, PLANS)(conversation));
     });
+
     await this.#switchOver(actions);
-    await this.#each(async (talk) => {
-      await chat(talk, (steps) => steps >= 20);
-      if (await talk.hasMoved()) this.counts.moved += 1;
-      if (isLast || talk.random.next() < 0.2) await halfClose(talk);
+
+    await this.#each(async (conversation) => {
+      await runRandomSteps(conversation, (steps) => steps >= 20);
+      if (await conversation.hasMoved()) this.counts.moved += 1;
+      if (isLast || conversation.random.next() < 0.2) await halfClose(conversation);
     });
-    for (const talk of this.#open) if (!this.#isAlive(talk)) await this.#finish(talk);
+    for (const conversation of this.#open) if (!this.#isAlive(conversation)) await this.#finish(conversation);
   }
 
   async #begin(): Promise<void> {
@@ -327,42 +346,48 @@ class Fuzzer {
   async #switchOver(actions: ReadonlyMap<Conversation, Awaited<ReturnType<Plan>>>): Promise<void> {
     using direct = await (await this.subject.settled()).primary.connect();
     const switchover = { stopping: direct.query("select pg_sleep(600)", 600_000).catch(() => {}), isOver: false };
-    for (const talk of actions.keys()) talk.hasMetSwitchover = true;
+    for (const conversation of actions.keys()) conversation.hasMetSwitchover = true;
     await Promise.all([
       switchOverAndSettle(this.subject).finally(() => switchover.isOver = true),
-      this.#each((talk) => present(actions.get(talk), "its plan")(switchover)),
+      this.#each((conversation) => present(actions.get(conversation), "its plan")(switchover)),
     ]);
     this.counts.met += actions.size;
     this.counts.switchovers += 1;
   }
 
-  #isAlive(talk: Conversation): boolean {
-    return talk.subject.ending === null && !this.#failed.has(talk);
+  #isAlive(conversation: Conversation): boolean {
+    return conversation.subject.ending === null && !this.#failed.has(conversation);
   }
 
   async #each(step: Step): Promise<void> {
-    const alive = [...this.#open].filter((talk) => this.#isAlive(talk));
-    await Promise.all(alive.map((talk) => step(talk).catch((error) => this.#note(talk, error))));
+    const alive = [...this.#open].filter((conversation) => this.#isAlive(conversation));
+    await Promise.all(
+      alive.map((conversation) => step(conversation).catch((error) => this.#note(conversation, error))),
+    );
   }
 
-  #note(talk: Conversation, error: unknown): void {
+  #note(conversation: Conversation, error: unknown): void {
     if (error instanceof SessionEnd) {
       this.counts.ended += 1;
       this.endings[error.message] = (this.endings[error.message] ?? 0) + 1;
     } else {
-      this.#failed.add(talk);
-      this.differences.push(`${talk.name}: ${messageOf(error)}\nafter\n  ${talk.said.join("\n  ")}`);
+      this.#failed.add(conversation);
+      this.differences.push(
+        `${conversation.name}: ${messageOf(error)}\nafter\n  ${conversation.recentRequests.join("\n  ")}`,
+      );
     }
   }
 
-  async #finish(talk: Conversation): Promise<void> {
-    using _subject = talk.subject;
-    using _reference = talk.reference;
-    this.#open.delete(talk);
-    if (!this.#failed.has(talk)) await talk.compareTables().catch((error) => this.#note(talk, error));
-    this.counts.requests += talk.requests;
-    this.counts.migrations += talk.migrations;
-    this.counts.stale += talk.staleErrors;
+  async #finish(conversation: Conversation): Promise<void> {
+    using _subject = conversation.subject;
+    using _reference = conversation.reference;
+    this.#open.delete(conversation);
+    if (!this.#failed.has(conversation)) {
+      await conversation.compareTables().catch((error) => this.#note(conversation, error));
+    }
+    this.counts.requests += conversation.requests;
+    this.counts.migrations += conversation.migrations;
+    this.counts.stale += conversation.staleErrors;
   }
 }
 
@@ -382,9 +407,10 @@ Deno.test(`the router answers as PostgreSQL does, through ${ROUNDS} switchovers 
     (reference) =>
       withSessionCluster({ flags: { "router-quiet-timeout": "1s" } }, async (subject) => {
         const { counts, endings, differences } = await fuzz(subject, reference);
+
         print(`${Deno.inspect(counts)} ${Deno.inspect(endings)}`);
         assert(differences.length === 0, `${differences.length} conversations differ\n\n${differences.join("\n\n")}`);
-        assert(counts.moved >= counts.met / 4, "too few sessions have moved and lived");
+        assert(counts.moved >= counts.met / 4, "too few sessions have survived a migration");
       }),
   );
 });

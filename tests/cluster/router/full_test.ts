@@ -4,7 +4,7 @@ import { openTestSession, withSessionCluster } from "../../kits/postgres/session
 
 const MAX_CONNECTIONS = 10;
 /** More than one address may keep open before their startup packet, and fewer than the router accepts in total. */
-const SILENT_CLIENTS = 600;
+const IDLE_CONNECTIONS = 600;
 
 Deno.test("the status reports a router at max_connections, even before a client is rejected, until sessions end", () =>
   withSessionCluster({ flags: { "router-max-connections": `${MAX_CONNECTIONS}` } }, async (cluster) => {
@@ -21,14 +21,14 @@ Deno.test("the status reports a router at max_connections, even before a client 
     await until(async () => !await isReported() || null, { what: "the finding is cleared" });
   }));
 
-Deno.test("the status reports a router whose own host's address has too many silent connections", () =>
+Deno.test("the status reports a router that has too many connections without a startup packet from its own host", () =>
   withSessionCluster(
     { flags: { "router-max-connections": `${MAX_CONNECTIONS}`, "router-startup-timeout": "1h" } },
     async (cluster) => {
       const { primary } = await cluster.settled();
       const port = primary.router.readWrite;
       using clients = new DisposableStack();
-      for (let count = 0; count < SILENT_CLIENTS; count++) {
+      for (let count = 0; count < IDLE_CONNECTIONS; count++) {
         clients.use(await Deno.connect({ hostname: "127.0.0.1", port }));
       }
 

@@ -10,39 +10,45 @@ const CLIENT_DEADLINE_MS = 15_000;
 const SHORT_SESSIONS = 100_000;
 /** The router thread's heap grows at first, until V8 has sized its generations. */
 const WARM_UP_SESSIONS = 60_000;
-const AT_ONCE = 16;
+const CONCURRENT_SESSIONS = 16;
 const PARAMETERS = { max_connections: "400" };
 
 Deno.test("200 clients through three routers survive failovers: none hangs, none is misrouted", () =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
     // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
     await using ledger = startLedger({ hosts: cluster.routers(), writers: 6, connectMs: CLIENT_DEADLINE_MS });
-    await using crowd = startRoutingProbes(cluster.routers(), CLIENTS);
-    await crowd.untilLed(CLIENTS);
+
+    // Each probe connects repeatedly, and records which server it has reached.
+    await using probes = startRoutingProbes(cluster.routers(), CLIENTS);
+    await probes.untilLed(CLIENTS);
+
+    // Even rounds kill only PostgreSQL, odd rounds the whole node.
     for (let round = 0; round < 4; round++) {
       const before = await cluster.settled();
       if (round % 2 === 0) before.primary.killPostmaster();
       else await before.primary.kill();
       const after = await cluster.opened(before.epoch);
       if (round % 2 === 1) before.primary.restart();
+
       await ledger.untilAcknowledged(ROWS);
-      await crowd.untilLed(2 * CLIENTS);
+      await probes.untilLed(2 * CLIENTS);
       for (const node of cluster.nodes.filter(({ agent }) => agent.isUp())) {
-        await onlyAt(node, after.epoch);
+        await untilOnlySessionsOfEpoch(node, after.epoch);
       }
     }
-    const all = crowd.sightings();
-    assertEquals(all.filter(({ isStandby }) => isStandby), []);
-    const late = all.filter(({ tookMs }) => tookMs > CLIENT_DEADLINE_MS);
+
+    const sightings = probes.sightings();
+    assertEquals(sightings.filter(({ isStandby }) => isStandby), []);
+    const late = sightings.filter(({ tookMs }) => tookMs > CLIENT_DEADLINE_MS);
     assertEquals(late, []);
     await cluster.settled();
     assertSound(await checkLedger(cluster, ledger));
   }));
 
-async function onlyAt(node: PgNode, epoch: number): Promise<void> {
+async function untilOnlySessionsOfEpoch(node: PgNode, epoch: number): Promise<void> {
   await until(async () => {
     const { sessions } = await routerOf(node);
-    return sessions.every((one) => one.epoch >= epoch) || null;
+    return sessions.every((session) => session.epoch >= epoch) || null;
   }, { what: `router ${node.id} has sessions of epoch ${epoch} only` });
 }
 
@@ -58,10 +64,10 @@ function usageOf(pid: number): { files: number; bytes: number } {
 }
 
 /** Runs many short sessions and ignores failures. */
-async function comeAndGo(place: PgNode, count: number): Promise<void> {
+async function runShortSessions(node: PgNode, count: number): Promise<void> {
   let left = count;
-  await Promise.all(Array.from({ length: AT_ONCE }, async () => {
-    while (left-- > 0) await routedTo(writersOf(place)).catch(() => {});
+  await Promise.all(Array.from({ length: CONCURRENT_SESSIONS }, async () => {
+    while (left-- > 0) await routedTo(writersOf(node)).catch(() => {});
   }));
 }
 
@@ -71,27 +77,30 @@ async function failOver(cluster: PgCluster): Promise<void> {
   await cluster.opened(epoch);
 }
 
-Deno.test("100 000 short sessions and two failovers leave nothing open and no memory behind", () =>
+Deno.test("100 000 short sessions and two failovers leak neither file descriptors nor memory", () =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
-    const [through] = await cluster.standbys();
-    assert(through);
-    const { pid } = through.agent.process();
-    const part = SHORT_SESSIONS / 4;
-    await comeAndGo(through, WARM_UP_SESSIONS);
+    const [standby] = await cluster.standbys();
+    assert(standby);
+    const { pid } = standby.agent.process();
+    const quarter = SHORT_SESSIONS / 4;
+
+    await runShortSessions(standby, WARM_UP_SESSIONS);
     const before = usageOf(pid);
-    await comeAndGo(through, part);
-    await Promise.all([comeAndGo(through, part), failOver(cluster)]);
-    await Promise.all([comeAndGo(through, part), failOver(cluster)]);
-    await comeAndGo(through, part);
+
+    await runShortSessions(standby, quarter);
+    await Promise.all([runShortSessions(standby, quarter), failOver(cluster)]);
+    await Promise.all([runShortSessions(standby, quarter), failOver(cluster)]);
+    await runShortSessions(standby, quarter);
     await until(async () => {
-      const { sessions, waiting } = await routerOf(through);
+      const { sessions, waiting } = await routerOf(standby);
       return sessions.length + waiting === 0 || null;
     }, { what: "all sessions have ended" });
     await cluster.settled();
+
     const after = usageOf(pid);
     const files = after.files - before.files;
     const megabytes = (after.bytes - before.bytes) / (1 << 20);
     // Allow a margin: the number of peer streams and PostgreSQL connections also varies.
-    assert(files < 20, `${files} files more`);
-    assert(megabytes < 40, `${megabytes} MB more`);
+    assert(files < 20, `${files} more open files`);
+    assert(megabytes < 40, `${megabytes} MB more memory`);
   }));

@@ -1,4 +1,4 @@
-/** PostgreSQL sees a router at an address that the router does not know, and admits that one. See vanished_test.ts. */
+/** NAT changes the router's source address to one that pg_hba.conf admits. See vanished_test.ts. */
 import { assertEquals, assertMatch } from "@std/assert";
 import { messageOf, present } from "../../../base/mod.ts";
 import { startNetwork } from "../../kits/nodes/mod.ts";
@@ -27,13 +27,15 @@ await runClient("nft", [
   `table ip nat { chain out { type nat hook postrouting priority 100; tcp dport ${primary.port} snat to ${TRANSLATED}; }; }`,
 ]);
 
-function logIn(enter: readonly string[], place: string): Promise<string> {
-  const psql = ["psql", `postgresql://app@${place}`, "-Atc", "select inet_client_addr()"];
-  const [program = "", ...words] = [...enter, ...psql];
-  return runClient(program, words).catch(messageOf);
+/** Runs psql behind the `enter` prefix, and returns the address that PostgreSQL sees, or the error. */
+function logIn(enter: readonly string[], target: string): Promise<string> {
+  const psql = ["psql", `postgresql://app@${target}`, "-Atc", "select inet_client_addr()"];
+  const [program = "", ...args] = [...enter, ...psql];
+  return runClient(program, args).catch(messageOf);
 }
 
 assertEquals(await logIn([], `127.0.0.1:${primary.port}/postgres`), TRANSLATED);
+
 for (const database of ["shop", "postgres"]) {
   for (const { address, enter } of network.hosts) {
     assertMatch(await logIn(enter, `${ROUTER}/${database}`), new RegExp(`FATAL.*pg_hba.*"${address}"`));

@@ -1,3 +1,5 @@
+// PgBouncer connects through a router. Its clients must see no error during switchovers and a rolling restart.
+
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
@@ -11,7 +13,7 @@ import { findProgram, needing } from "../../kits/programs.ts";
 const SWITCHOVERS = 8;
 const CLIENTS = 6;
 
-/** Starts it before the router of a standby. tests/install/drivers_test.ts follows the guide's setup. */
+/** Starts PgBouncer in front of a standby's router. tests/install/drivers_test.ts follows the guide's setup. */
 async function startPgBouncer(cluster: PgCluster, port: number, mode: string): Promise<ManagedProcess> {
   const [node = cluster.node(1)] = await cluster.standbys();
   const [file, users, ca] = ["pgbouncer.ini", "userlist.txt", "pgbouncer.crt"].map((name) => join(cluster.root, name));
@@ -49,46 +51,51 @@ async function poolsThroughChanges(cluster: PgCluster, mode: string): Promise<vo
   const version = await runClient("pgbouncer", ["--version"]);
   // From this version on, PgBouncer keeps prepared statements in transaction mode by default.
   const mayPrepare = mode === "session" || Number(version.match(/\d+\.(\d+)/)?.[1]) >= 24;
+
   await using pooler = await startPgBouncer(cluster, port, mode);
   await using stack = new AsyncDisposableStack();
   const clients = await Promise.all(
     Array.from(
       { length: CLIENTS },
-      async (_, at) => stack.use(await openTestSession(port, { application_name: `client ${at}` })),
+      async (_, index) => stack.use(await openTestSession(port, { application_name: `client ${index}` })),
     ),
   );
-  const everyoneAsks = (): Promise<unknown> =>
-    Promise.all(clients.map(async (client, at) => {
+
+  const queryAllClients = (): Promise<unknown> =>
+    Promise.all(clients.map(async (client, index) => {
       const text = "select current_setting('application_name') || $1, txid_current()";
-      assertEquals(await client.value({ ...mayPrepare && { name: "ask" }, text, values: ["!"] }), `client ${at}!`);
+      assertEquals(await client.value({ ...mayPrepare && { name: "ask" }, text, values: ["!"] }), `client ${index}!`);
     }));
-  const whileAsking = async (change: Promise<unknown>): Promise<void> => {
+  const queryDuring = async (change: Promise<unknown>): Promise<void> => {
     let isDone = false;
-    const ask = async (): Promise<void> => {
-      while (!isDone) await everyoneAsks();
+    const queryRepeatedly = async (): Promise<void> => {
+      while (!isDone) await queryAllClients();
     };
-    await Promise.all([change.finally(() => isDone = true), ask()]);
+    await Promise.all([change.finally(() => isDone = true), queryRepeatedly()]);
   };
-  await everyoneAsks();
+
+  await queryAllClients();
   for (let round = 0; round < SWITCHOVERS; round++) {
     // Idle connections move too, and PgBouncer drops one that is sent anything.
     if (round % 2 === 0) await switchOverAndSettle(cluster);
-    else await whileAsking(switchOverAndSettle(cluster));
-    await everyoneAsks();
+    else await queryDuring(switchOverAndSettle(cluster));
+    await queryAllClients();
   }
-  await whileAsking(runCtl(cluster, "restart --all --yes"));
+
+  await queryDuring(runCtl(cluster, "restart --all --yes"));
   assertEquals(pooler.output().match(/.*(WARNING|ERROR|closing because).*/g), null);
 
   const { primary, epoch } = await cluster.settled();
   await primary.killPostmaster();
   await until(async () => (await cluster.settled()).epoch > epoch || null, { what: "the failover" });
+
   await using fresh = await openTestSession(port);
   assertEquals(await fresh.value("select pg_is_in_recovery()"), "false");
 }
 
 for (const mode of ["transaction", "session"]) {
   const { name, ignore } = needing(
-    `PgBouncer in ${mode} mode notices no planned change, and recovers from a crash`,
+    `PgBouncer in ${mode} mode keeps its connections through switchovers and restarts, and reconnects after a failover`,
     "pgbouncer",
   );
   Deno.test(name, { ignore }, () => withSessionCluster({}, (cluster) => poolsThroughChanges(cluster, mode)));

@@ -1,3 +1,5 @@
+// Standalone routers poll the nodes. Every node lists them in its status, and must treat their reports as untrusted.
+
 import { assert, assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { RouterPoll } from "../../../server/router/schemas.ts";
@@ -25,6 +27,7 @@ async function viewsOf(cluster: PgCluster): Promise<ClusterJson[]> {
   return responses.map((response) => okValue(response) as ClusterJson);
 }
 
+/** Waits until a condition holds for the cluster status of every node. */
 async function untilAllNodes(cluster: PgCluster, what: string, holds: (view: ClusterJson) => boolean): Promise<void> {
   await until(async () => (await viewsOf(cluster)).every(holds) || null, { what, timeoutMs: 60_000 });
 }
@@ -33,11 +36,11 @@ function hasFinding({ findings }: ClusterJson, code: string): boolean {
   return findings.some((finding) => finding.code === code);
 }
 
-function lists({ routers }: ClusterJson, token: string): boolean {
+function listsRouter({ routers }: ClusterJson, token: string): boolean {
   return routers?.standalone.some((router) => router.token === token) ?? false;
 }
 
-async function showsRouterUntilGoodbye(cluster: PgCluster): Promise<void> {
+async function listsRouterUntilItStops(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "web");
   const session = await openTestSession(router.readWrite);
 
@@ -47,8 +50,11 @@ async function showsRouterUntilGoodbye(cluster: PgCluster): Promise<void> {
     );
     return routers?.standalone[0]?.sessions === 1 && passing.length === cluster.nodes.length + 1;
   });
+
   const { nodes } = JSON.parse(await runCtl(cluster, "version --json"));
   assertEquals((await viewsOf(cluster))[0]?.routers?.standalone[0]?.version, nodes[0].pgraft);
+
+  // Revoking a token that is in use needs a confirmation (exit code 2), which names the router's address.
   const revocation = await tryCtl(cluster, "token revoke web");
   assertEquals([revocation.code, revocation.err.includes("127.0.0.1")], [2, true]);
 
@@ -56,12 +62,12 @@ async function showsRouterUntilGoodbye(cluster: PgCluster): Promise<void> {
   router.terminate();
 
   // A lost router would stay in the list for minutes.
-  await untilAllNodes(cluster, "the router is gone", (view) => !lists(view, "web"));
+  await untilAllNodes(cluster, "the router is no longer listed", (view) => !listsRouter(view, "web"));
 }
 
 async function reportsKilledRouter(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "killed");
-  await untilAllNodes(cluster, "the router is shown", (view) => lists(view, "killed"));
+  await untilAllNodes(cluster, "the router is shown", (view) => listsRouter(view, "killed"));
 
   Deno.kill(router.pid, "SIGKILL");
 
@@ -77,7 +83,11 @@ async function containsHostileRouter(cluster: PgCluster): Promise<void> {
   // It polls one node, and answers no query.
   await using _hostile = await startFakeRouters(cluster, "mallory", routers, [primary]);
 
-  await untilAllNodes(cluster, "it is reported", (view) => hasFinding(view, "standalone_router_failing"));
+  await untilAllNodes(
+    cluster,
+    "the router is reported as failing",
+    (view) => hasFinding(view, "standalone_router_failing"),
+  );
   const health = await runCtl(cluster, "health --wait");
   assertStringIncludes(health, "127.0.0.77 (token mallory)");
   assertEquals(health.includes("\x1b[2J"), false);
@@ -87,11 +97,11 @@ async function containsHostileRouter(cluster: PgCluster): Promise<void> {
   assertEquals([movable, missing.length], [1, 1]);
   assertStringIncludes(missing[0]?.reason ?? "", "127.0.0.77 (token mallory)");
 
-  await assertOpenRoutesAreSilent(cluster);
+  await assertPublicRoutesLeakNothing(cluster);
 }
 
 /** Requests every route without a token, so that it also covers those that a setting opens. */
-async function assertOpenRoutesAreSilent(cluster: PgCluster): Promise<void> {
+async function assertPublicRoutesLeakNothing(cluster: PgCluster): Promise<void> {
   for (const { agent } of cluster.nodes) {
     const bodies = new Map<string, string>();
     for (const { method, path } of API_ROUTE_TABLE) {
@@ -108,7 +118,10 @@ async function assertOpenRoutesAreSilent(cluster: PgCluster): Promise<void> {
 Deno.test("standalone routers in the status:", (t) =>
   withSessionCluster({ flags: { "api-open-patroni-status": "true" } }, (cluster) =>
     runSteps(t, cluster, [
-      ["every node shows a router and its sessions, until it says goodbye", showsRouterUntilGoodbye],
-      ["a router that is killed is a notice", reportsKilledRouter],
-      ["a hostile router is named, fails no check, and appears on no open route", containsHostileRouter],
+      ["every node shows a router and its sessions, until it shuts down", listsRouterUntilItStops],
+      ["a killed router is reported, and the cluster stays healthy", reportsKilledRouter],
+      [
+        "a hostile router is reported, fails no health check, and appears on no unauthenticated route",
+        containsHostileRouter,
+      ],
     ])));

@@ -1,3 +1,5 @@
+// Runs the router's steps for routing, client programs, TLS and session migration on one shared cluster.
+
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { CLIENT_STEPS } from "./clients.ts";

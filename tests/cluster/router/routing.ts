@@ -20,55 +20,61 @@ import {
 } from "../../kits/postgres/router_kit.ts";
 import { assertSound, type ClusterStep, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
-const CROWD = 6;
+const QUERY_CANCELED = "57014";
+const PROBE_COUNT = 6;
 
 /** Changes the primary under clients that come through all routers. */
-async function underRouters(cluster: PgCluster, change: (before: PrimaryEpoch) => Promise<void>): Promise<void> {
+async function changePrimaryUnderLoad(
+  cluster: PgCluster,
+  change: (before: PrimaryEpoch) => Promise<void>,
+): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
   await using ledger = startLedger({ hosts: cluster.routers(), writers: 3, everyMs: 20 });
-  await using crowd = startRoutingProbes(cluster.routers(), CROWD);
+  await using probes = startRoutingProbes(cluster.routers(), PROBE_COUNT);
   await ledger.untilAcknowledged(ROWS);
-  await crowd.untilLed(CROWD);
+  await probes.untilLed(PROBE_COUNT);
+
   await change(before);
   const after = await cluster.opened(before.epoch);
+
   await ledger.untilAcknowledged(ROWS);
-  await noneAtOthers(cluster, after);
-  await ledLater(crowd, after);
+  await assertSessionsOnlyOnPrimary(cluster, after);
+  await assertRoutedToNewPrimary(probes, after);
   assertSound(await checkLedger(cluster, ledger));
 }
 
-/** Every router has sessions of the epoch that is open only. */
-async function noneAtOthers(cluster: PgCluster, current: PrimaryEpoch): Promise<void> {
+/** Asserts that every router's sessions are on the primary of the current epoch. */
+async function assertSessionsOnlyOnPrimary(cluster: PgCluster, current: PrimaryEpoch): Promise<void> {
   for (const { agent, id } of cluster.nodes) {
     if (!agent.isUp()) continue;
     const node = cluster.node(id);
     await untilRouter(node, `router ${id} knows the epoch`, ({ epoch }) => epoch >= current.epoch);
     const { sessions } = await routerOf(node);
-    for (const { epoch, node: at } of sessions) {
-      assertEquals([epoch, at], [current.epoch, current.primary.id]);
+    for (const { epoch, node: nodeId } of sessions) {
+      assertEquals([epoch, nodeId], [current.epoch, current.primary.id]);
     }
   }
 }
 
-/** Everybody is led to the new primary from now on, and nobody was ever led to a standby. */
-async function ledLater(crowd: RoutingProbes, { primary }: PrimaryEpoch): Promise<void> {
-  const count = crowd.sightings().length;
+/** Asserts that new connections reach the new primary, and that none has ever reached a standby. */
+async function assertRoutedToNewPrimary(probes: RoutingProbes, { primary }: PrimaryEpoch): Promise<void> {
+  const count = probes.sightings().length;
   const sinceMs = performance.now();
-  await crowd.untilLed(CROWD);
-  const all = crowd.sightings();
-  assertEquals(all.filter(({ isStandby }) => isStandby), []);
-  const later = all.slice(count).filter(({ beganMs }) => beganMs > sinceMs);
+  await probes.untilLed(PROBE_COUNT);
+  const sightings = probes.sightings();
+  assertEquals(sightings.filter(({ isStandby }) => isStandby), []);
+  const later = sightings.slice(count).filter(({ beganMs }) => beganMs > sinceMs);
   assertEquals(new Set(later.map(({ port }) => port)), new Set([primary.port]));
 }
 
-async function setTag(node: PgNode, noloadbalance: boolean): Promise<void> {
+async function setTag(node: PgNode, { noloadbalance }: { noloadbalance: boolean }): Promise<void> {
   const path = `/v1/nodes/${node.id}/tags`;
   const { kind } = await node.agent.client.request("PUT", path, { noloadbalance });
   assertEquals(kind, "ok");
 }
 
-/** The ports of the servers that so many readers were led to, one after the other. */
+/** Connects `count` readers one after the other, and returns the ports of the servers that they reach. */
 async function readPorts(node: PgNode, count: number): Promise<Set<number>> {
   const ports = new Set<number>();
   for (let left = count; left > 0; left--) {
@@ -77,46 +83,49 @@ async function readPorts(node: PgNode, count: number): Promise<Set<number>> {
   return ports;
 }
 
-async function untilRead(node: PgNode, expected: readonly PgNode[]): Promise<void> {
+async function untilReadersReach(node: PgNode, expected: readonly PgNode[]): Promise<void> {
   const ports = new Set(expected.map(({ port }) => port));
   await until(async () => {
     const seen = await readPorts(node, 4);
     return seen.size === ports.size && seen.isSubsetOf(ports) || null;
-  }, { what: `readers are led to ${expected.map(({ id }) => id)} in turn` });
+  }, { what: `readers are routed to ${expected.map(({ id }) => id)} in turn` });
 }
 
-/** Where the routers lead clients. */
+/** Steps that check to which server the routers send clients. */
 export const ROUTING_STEPS: readonly ClusterStep[] = [
-  ["writers are led to the primary from every node", async (cluster) => {
+  ["writers are routed to the primary from every node", async (cluster) => {
     const { primary } = await cluster.settled();
     for (const node of cluster.nodes) {
       assertEquals(await routedTo(writersOf(node)), { port: primary.port, isStandby: false });
     }
   }],
   [
-    "readers are led to standbys in turn, and not to those with noloadbalance",
+    "readers are routed to standbys in turn, and not to those with noloadbalance",
     async (cluster) => {
       const { primary } = await cluster.settled();
       const [first, second] = await cluster.standbys();
       assert(first && second);
-      await untilRead(primary, [first, second]);
-      await setTag(first, true);
-      await untilRead(primary, [second]);
-      await setTag(second, true);
-      await untilRead(primary, [primary]);
-      await setTag(first, false);
-      await setTag(second, false);
-      await untilRead(primary, [first, second]);
+      await untilReadersReach(primary, [first, second]);
+
+      await setTag(first, { noloadbalance: true });
+      await untilReadersReach(primary, [second]);
+
+      await setTag(second, { noloadbalance: true });
+      await untilReadersReach(primary, [primary]);
+
+      await setTag(first, { noloadbalance: false });
+      await setTag(second, { noloadbalance: false });
+      await untilReadersReach(primary, [first, second]);
     },
   ],
-  ["a cancel request for a commit that waits for standbys is held", holdCancel],
-  ["a success after a cancelled wait reaches no client", cutCancelledWait],
-  ["a router that is cut off from the quorum lets writers wait", waitAlone],
-  ["a primary without a majority answers /primary with 503", denyPrimary],
+  ["a cancel request for a commit that waits for standbys is held", holdsCancel],
+  ["a commit whose wait was canceled is not acknowledged to the client", hidesCanceledWait],
+  ["a router that is cut off from the quorum makes writers wait", holdsWritersWithoutQuorum],
+  ["a primary without a quorum answers /primary with 503", failsPrimaryCheckWithoutQuorum],
   [
     "clients write again after the primary's server was killed",
     (cluster) =>
-      underRouters(cluster, ({ primary }) => {
+      changePrimaryUnderLoad(cluster, ({ primary }) => {
         primary.killPostmaster();
         return Promise.resolve();
       }),
@@ -124,7 +133,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
   [
     "clients write again after a switchover",
     (cluster) =>
-      underRouters(cluster, async ({ primary }) => {
+      changePrimaryUnderLoad(cluster, async ({ primary }) => {
         const { kind } = await primary.agent.client.request("POST", "/v1/switchover", {}, { timeoutMs: 60_000 });
         assertEquals(kind, "ok");
       }),
@@ -132,17 +141,17 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
   [
     "clients write again after the primary's node was killed",
     (cluster) =>
-      underRouters(cluster, async ({ primary }) => {
+      changePrimaryUnderLoad(cluster, async ({ primary }) => {
         await primary.kill();
         await cluster.opened((await cluster.view()).primary?.epoch ?? 0);
         primary.restart();
         await primary.agent.ready();
       }),
   ],
-  ["a drained router refuses, and others lead on", drain],
+  ["a drained router refuses new connections, while the others keep routing", drainsAndResumes],
 ];
 
-/** Freezes the standbys' servers while something runs: commits wait. */
+/** Freezes PostgreSQL on the standbys during `run`, so that commits wait. */
 async function withFrozenStandbys(cluster: PgCluster, run: () => Promise<void>): Promise<void> {
   const standbys = await cluster.standbys();
   for (const standby of standbys) standby.freezePostgres();
@@ -153,7 +162,7 @@ async function withFrozenStandbys(cluster: PgCluster, run: () => Promise<void>):
   }
 }
 
-async function untilWaits({ queryLocally }: PgNode): Promise<void> {
+async function untilCommitWaits({ queryLocally }: PgNode): Promise<void> {
   await until(async () => {
     const { rows } = await queryLocally(
       "select count(*) from pg_stat_activity where wait_event = 'SyncRep' and query like 'insert%'",
@@ -162,72 +171,78 @@ async function untilWaits({ queryLocally }: PgNode): Promise<void> {
   }, { what: "a commit waits for standbys" });
 }
 
-async function holdCancel(cluster: PgCluster): Promise<void> {
+async function holdsCancel(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const [through] = await cluster.standbys();
-  assert(through);
-  const place = writersOf(through);
-  using client = await connectPostgres({ place });
-  const begun: Promise<unknown>[] = [];
+  const [standby] = await cluster.standbys();
+  assert(standby);
+  const address = writersOf(standby);
+  using client = await connectPostgres({ place: address });
+
+  const pending: Promise<unknown>[] = [];
   await withFrozenStandbys(cluster, async () => {
-    const answer = client.query("insert into ledger values (9, 1)", 20_000);
-    await untilWaits(primary);
-    begun.push(answer, requestCancel(place, client.cancelKey));
-    await untilRouter(through, "the request is held", ({ pending_cancels }) => pending_cancels === 1);
-    await untilWaits(primary);
+    const result = client.query("insert into ledger values (9, 1)", 20_000);
+    await untilCommitWaits(primary);
+    pending.push(result, requestCancel(address, client.cancelKey));
+    await untilRouter(standby, "the request is held", ({ pending_cancels }) => pending_cancels === 1);
+    await untilCommitWaits(primary);
   });
-  const [answer] = await Promise.all(begun);
-  assertEquals(answer, { rows: [], warnings: [] });
-  // What does not wait for standbys is cancelled as ever.
+  const [result] = await Promise.all(pending);
+  assertEquals(result, { rows: [], warnings: [] });
+
+  // A statement that does not wait for standbys is canceled as usual.
   const asleep = client.query("select pg_sleep(60)", 20_000);
   const failing = asleep.then(() => "slept", (error) => error.code);
   await until(async () => {
     const { rows } = await primary.queryLocally("select count(*) from pg_stat_activity where wait_event = 'PgSleep'");
     return rows[0]?.[0] === "1" || null;
   }, { what: "the statement sleeps" });
-  await requestCancel(place, client.cancelKey);
-  assertEquals(await failing, "57014");
+  await requestCancel(address, client.cancelKey);
+  assertEquals(await failing, QUERY_CANCELED);
 }
 
-async function cutCancelledWait(cluster: PgCluster): Promise<void> {
+async function hidesCanceledWait(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const [through] = await cluster.standbys();
-  assert(through);
-  using client = await connectPostgres({ place: writersOf(through) });
+  const [standby] = await cluster.standbys();
+  assert(standby);
+  using client = await connectPostgres({ place: writersOf(standby) });
+
   await withFrozenStandbys(cluster, async () => {
-    const answer = client.query("insert into ledger values (9, 2)", 20_000).then(
+    const result = client.query("insert into ledger values (9, 2)", 20_000).then(
       () => "acknowledged",
       (error) => error.failure,
     );
-    await untilWaits(primary);
+    await untilCommitWaits(primary);
     await primary.queryLocally(
       "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep' and query like 'insert%'",
     );
-    assertEquals(await answer, "lost");
+    assertEquals(await result, "lost");
   });
-  const { terminated } = await routerOf(through);
+
+  const { terminated } = await routerOf(standby);
   assertEquals(terminated["cancelled_wait"], 1);
 }
 
-async function waitAlone(cluster: PgCluster): Promise<void> {
+async function holdsWritersWithoutQuorum(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const [through, other] = await cluster.standbys();
-  assert(through && other);
+  const [standby, other] = await cluster.standbys();
+  assert(standby && other);
   const others = [primary, other];
+
   for (const { agent } of others) agent.freeze();
-  let led: ReturnType<typeof routedTo>;
+  let routed: ReturnType<typeof routedTo>;
   try {
-    await untilRouter(through, "it knows", ({ has_quorum }) => !has_quorum);
-    led = routedTo(writersOf(through));
-    await untilRouter(through, "the writer waits", ({ waiting }) => waiting === 1);
+    await untilRouter(standby, "the router has lost the quorum", ({ has_quorum }) => !has_quorum);
+    routed = routedTo(writersOf(standby));
+    await untilRouter(standby, "the writer waits", ({ waiting }) => waiting === 1);
   } finally {
     for (const { agent } of others) agent.thaw();
   }
-  const { isStandby } = await led;
+
+  const { isStandby } = await routed;
   assertEquals(isStandby, false);
 }
 
-async function denyPrimary(cluster: PgCluster): Promise<void> {
+async function failsPrimaryCheckWithoutQuorum(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const others = await cluster.standbys();
   const untilStatus = (status: number): Promise<boolean> =>
@@ -237,6 +252,7 @@ async function denyPrimary(cluster: PgCluster): Promise<void> {
       return response.status === status || null;
     }, { what: `/primary answers ${status}` });
   await untilStatus(200);
+
   for (const { agent } of others) agent.freeze();
   try {
     await untilStatus(503);
@@ -245,17 +261,19 @@ async function denyPrimary(cluster: PgCluster): Promise<void> {
   }
 }
 
-async function drain(cluster: PgCluster): Promise<void> {
+async function drainsAndResumes(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const [through] = await cluster.standbys();
-  assert(through);
-  const { client } = through.agent;
-  using old = await connectPostgres({ place: writersOf(through) });
+  const [standby] = await cluster.standbys();
+  assert(standby);
+  const { client } = standby.agent;
+  using existing = await connectPostgres({ place: writersOf(standby) });
+
   assertEquals((await client.request("POST", "/v1/router/drain", {})).kind, "ok");
-  const refused = await routedTo(writersOf(through)).catch(String);
+  const refused = await routedTo(writersOf(standby)).catch(String);
   assertMatch(String(refused), /refused/i);
-  await old.query("select 1");
+  await existing.query("select 1");
   assertEquals((await routedTo(writersOf(primary))).port, primary.port);
+
   assertEquals((await client.request("POST", "/v1/router/resume", {})).kind, "ok");
-  assertEquals((await routedTo(writersOf(through))).port, primary.port);
+  assertEquals((await routedTo(writersOf(standby))).port, primary.port);
 }

@@ -1,3 +1,5 @@
+// Each router periodically tests itself by connecting through its own port, as a client would.
+
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import type { RouterJson } from "../../../server/router/schemas.ts";
@@ -22,6 +24,7 @@ const MODES: Readonly<Record<string, PgClusterOptions>> = {
 /** What PostgreSQL logs when the agent reloads its configuration, and at the end of a checkpoint. */
 const ROUTINE_LINE = /received SIGHUP|" changed to "|checkpoint complete|^$/;
 
+/** Returns PostgreSQL's log without its routine lines. */
 function serverLogOf({ agent }: PgNode): string[] {
   const lines = Deno.readTextFileSync(join(agent.directory, "run", "server.log")).split("\n");
   return lines.filter((line) => !ROUTINE_LINE.test(line));
@@ -61,7 +64,7 @@ for (const [mode, options] of Object.entries(MODES)) {
     }));
 }
 
-Deno.test("TLS parameters that lock clients out end Healthy and fail the routers' probes, but cause no failover", () =>
+Deno.test("TLS parameters that lock clients out are reported and fail the routers' probes, but cause no failover", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     await using standalone = await startStandaloneRouter(cluster, "web");

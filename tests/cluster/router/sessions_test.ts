@@ -1,3 +1,5 @@
+// Sessions of real drivers insert numbered rows through the routers during many switchovers. Afterwards each session's
+// own count must match the table.
 // Needs the drivers that `.ci/install --gate` installs. SWITCHOVERS sets the number of switchovers.
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
@@ -19,7 +21,7 @@ const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
 /** Three pools, two frameworks and pgbench's six make more than 200 sessions. */
 const POOL_SIZE = 45;
 const FRAMEWORK_SIZE = 30;
-/** So often a transaction stays open, which makes the switchover wait. */
+/** In every tenth round a transaction stays open, which makes the switchover wait. */
 const LONG_TRANSACTION_EVERY = 10;
 const AUTOGROUP = "/proc/self/autogroup";
 const CLIENTS_NICE = "-15";
@@ -89,7 +91,7 @@ function startNodePostgres(port: number): Pool {
   const running = Promise.all(
     Array.from(
       { length: POOL_SIZE },
-      (_, at) => run(`node${at}`).catch((error) => `node${at} failed: ${messageOf(error)}`),
+      (_, index) => run(`node${index}`).catch((error) => `node${index} failed: ${messageOf(error)}`),
     ),
   );
   const stop = (): Promise<string[]> => {
@@ -99,7 +101,7 @@ function startNodePostgres(port: number): Pool {
   return { stop, [Symbol.asyncDispose]: async () => void await stop() };
 }
 
-async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
+async function switchOverRepeatedlyAndRestart(cluster: PgCluster): Promise<void> {
   for (let round = 0; round < SWITCHOVERS; round++) {
     if (round % LONG_TRANSACTION_EVERY > 0) {
       await switchOverAndSettle(cluster);
@@ -114,11 +116,13 @@ async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
     await switchOverAndSettle(cluster);
     assertMatch(await long.ended(), OPEN_TRANSACTION_END);
   }
+
+  // Changing max_connections requires a restart of every node.
   await runCtl(cluster, "config set max_connections=320");
   await runCtl(cluster, "restart --all --yes");
 }
 
-Deno.test(`200 sessions of six drivers outlive ${SWITCHOVERS} switchovers and a rolling restart`, () =>
+Deno.test(`200 sessions of six drivers survive ${SWITCHOVERS} switchovers and a rolling restart`, () =>
   withSessionCluster({
     areServices: true,
     // All sessions log in at once, which takes long on a busy machine.
@@ -126,25 +130,32 @@ Deno.test(`200 sessions of six drivers outlive ${SWITCHOVERS} switchovers and a 
     flags: { "router-session-settings": "app.tenant", "router-startup-timeout": "60s", "router-max-logins": "300" },
   }, async (cluster) => {
     const rows = async (sql: string): Promise<unknown[]> =>
-      (await (await cluster.settled()).primary.query(sql)).rows.map(([one]) => one);
+      (await (await cluster.settled()).primary.query(sql)).rows.map(([value]) => value);
     await rows("create table turns (client text, turn int); grant all on turns to app");
-    const words = (
+
+    const poolArgs = (
       id: number,
       size = POOL_SIZE,
     ): string[] => [`${cluster.node(id).router.readWrite}`, `${size}`, TEST_PASSWORD];
+
     await requireDrivers();
     using _priority = favorClients();
-    await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...words(1));
+    await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...poolArgs(1));
     await using java = startProgram(
       "java",
       "-cp",
       JDBC_DRIVER,
       join(DRIVERS, "Pool.java"),
-      ...words(2),
+      ...poolArgs(2),
     );
     await using node = startNodePostgres(cluster.node(3).router.readWrite);
-    await using django = startProgram("/usr/bin/python3", join(DRIVERS, "django_pool.py"), ...words(2, FRAMEWORK_SIZE));
-    await using rails = startProgram("ruby", join(DRIVERS, "active_record.rb"), ...words(3, FRAMEWORK_SIZE));
+    await using django = startProgram(
+      "/usr/bin/python3",
+      join(DRIVERS, "django_pool.py"),
+      ...poolArgs(2, FRAMEWORK_SIZE),
+    );
+    await using rails = startProgram("ruby", join(DRIVERS, "active_record.rb"), ...poolArgs(3, FRAMEWORK_SIZE));
+
     const sessions = 3 * POOL_SIZE + 2 * FRAMEWORK_SIZE;
     const stopPools = async (): Promise<string[]> =>
       (await Promise.all([python, java, node, django, rails].map((pool) => pool.stop()))).flat();
@@ -154,10 +165,14 @@ Deno.test(`200 sessions of six drivers outlive ${SWITCHOVERS} switchovers and a 
     }).catch(async (cause) => {
       throw new Error((await stopPools()).filter((line) => line.includes("failed")).join("\n"), { cause });
     });
-    await underPgbench(cluster, () => changeAgainAndAgain(cluster));
-    const told = await stopPools();
-    const found = await rows(
+
+    await underPgbench(cluster, () => switchOverRepeatedlyAndRestart(cluster));
+
+    const countedByClients = await stopPools();
+
+    // A session with a missing or duplicate row is left out, and so fails the comparison.
+    const countedInTable = await rows(
       "select client || ' ' || count(*) from turns group by client having count(*) = max(turn) and count(*) = count(distinct turn)",
     );
-    assertEquals(told.sort(), found.sort());
+    assertEquals(countedByClients.sort(), countedInTable.sort());
   }));

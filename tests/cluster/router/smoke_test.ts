@@ -1,3 +1,5 @@
+// A quick subset of router_test.ts, and a bound on the number of metric series.
+
 import { assert } from "@std/assert";
 import * as v from "valibot";
 import { okValue } from "../../kits/nodes/mod.ts";
@@ -13,6 +15,7 @@ async function exposesFewSeries(cluster: PgCluster): Promise<void> {
   const { primary: { agent } } = await cluster.settled();
   // The Raft leader has additional series for each member.
   await cluster.lead(agent);
+
   const { paths } = v.parse(OPENAPI, okValue(await agent.client.request("GET", "/openapi.json")));
   for (const [path, operations] of Object.entries(paths)) {
     const samplePath = path.replaceAll(/\{.*?\}/g, "1");
@@ -22,6 +25,7 @@ async function exposesFewSeries(cluster: PgCluster): Promise<void> {
       await response.body?.cancel();
     }
   }
+
   const series = String(okValue(await agent.client.request("GET", "/metrics"))).match(/^\w+/gm) ?? [];
   assert(series.some((name) => name === "pgraft_router_accepted_total"));
   assert(series.length <= MAX_IDLE_SERIES, `${series.length} series`);

@@ -1,3 +1,5 @@
+// Tests `pgraft router` as a process of its own, during drains, restarts and stalls, and before it has any routes.
+
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pause, systemClock, writeAll } from "../../../base/mod.ts";
@@ -22,25 +24,31 @@ import {
 } from "../../kits/postgres/standalone_router.ts";
 import { ROUTER } from "../../wording/patterns/router.ts";
 
-const TURN_MS = 20;
-/** Version 2, for a client at 10.9.9.9. */
+const CLIENT_PAUSE_MS = 20;
+/** A header of the PROXY protocol, version 2, for a client at 10.9.9.9. */
 const PROXY_HEADER = "\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\x09\x09\x09\x7f\0\0\x01\x03\xe8\x1d\x08";
-const SLEEPERS = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+const COUNT_SLEEPING = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
 
+/** Sends SIGTERM, and waits until the router has begun to drain. */
 async function startDrain(router: StandaloneRouter): Promise<void> {
   router.terminate();
-  await until(async () => await router.isReady() ? null : true, { what: "it is not ready" });
+  await until(async () => await router.isReady() ? null : true, { what: "the router reports that it is not ready" });
 }
 
 /** Sends the session's cancel request to another port, while its statement runs on the primary. */
 async function assertCancelArrives(cluster: PgCluster, session: TestSession, port: number): Promise<void> {
   const { primary } = await cluster.settled();
   const outcome = session.value("select pg_sleep(60)").catch(String);
-  await until(async () => (await primary.query(SLEEPERS)).rows[0]?.[0] === "1" || null, { what: "it runs" });
+  await until(async () => (await primary.query(COUNT_SLEEPING)).rows[0]?.[0] === "1" || null, {
+    what: "the statement is running",
+  });
+
   using connection = await Deno.connect({ hostname: "127.0.0.1", port });
   const { processID, secretKey } = session.client;
   await connection.write(
-    bytesOfRawText(encodeRawMessage("", [CANCEL_REQUEST, processID, secretKey].map((one) => rawInteger(one)).join(""))),
+    bytesOfRawText(
+      encodeRawMessage("", [CANCEL_REQUEST, processID, secretKey].map((field) => rawInteger(field)).join("")),
+    ),
   );
   assertMatch(await outcome, /due to user request/);
 }
@@ -52,14 +60,17 @@ async function drainsUntilEmpty(cluster: PgCluster): Promise<void> {
     await using session = await openTestSession(router.readWrite, OVER_TLS);
     await session.value("set app.tenant = 'a'");
     for (let left = 12; left > 0; left--) await assertCancelArrives(cluster, session, other.readWrite);
+
     await startDrain(router);
     await assertRejects(() => openTestSession(router.readWrite, OVER_TLS), Error, "ECONNREFUSED");
+
     await switchOverAndSettle(cluster);
     assertEquals(await session.value("show app.tenant"), "a");
     await assertCancelArrives(cluster, session, other.readWrite);
   }
   assertEquals(await router.exitCode, 0);
 
+  // The second router exits as soon as its last session has ended.
   await using session = await openTestSession(other.readWrite, OVER_TLS);
   await session.value("begin");
   await startDrain(other);
@@ -73,11 +84,15 @@ async function endsBetweenTransactions(cluster: PgCluster): Promise<void> {
   await using busy = await openTestSession(router.readWrite, OVER_TLS);
   await using stuck = await openTestSession(router.readWrite, OVER_TLS);
   for (const session of [busy, stuck]) await session.value("begin");
+
   await startDrain(router);
   assertMatch(await idle.ended(), ROUTER.stopping);
+
   assertEquals(await busy.value("select 1"), "1");
   await busy.value("commit");
   assertMatch(await busy.ended(), ROUTER.stopping);
+
+  // A second SIGTERM stops the router although `stuck` is still in its transaction.
   router.terminate();
   assertEquals(await router.exitCode, 0);
 }
@@ -93,19 +108,22 @@ async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
     await using session = await openTestSession(port, OVER_TLS);
     await session.value(query);
   };
+
   const clients = Object.entries({
     writer: () => writer.value(write),
     reader: () => reader.value(read),
     "new writer": () => logInAnd(router.readWrite, write),
     "new reader": () => logInAnd(router.readOnly, read),
   });
+
   const errors = new Set<string>();
   let isDone = false;
   const running = clients.map(async ([name, act]) => {
-    for (; !isDone; await pause(systemClock(), TURN_MS)) {
+    for (; !isDone; await pause(systemClock(), CLIENT_PAUSE_MS)) {
       await act().catch((error: unknown) => errors.add(`${name}: ${error}`));
     }
   });
+
   try {
     const { primary } = await cluster.settled();
     for (const node of [primary, ...await cluster.standbys()]) {
@@ -117,33 +135,38 @@ async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
     isDone = true;
     await Promise.all(running);
   }
+
   assertEquals([...errors], []);
 }
 
-/** The primary's node stops while a process is frozen for so many seconds before that, and so many after. */
+/** Stops the primary's node while a process is frozen, from `secondsBefore` the stop until `secondsAfter` it. */
 async function outlivesSlowStop(
   cluster: PgCluster,
-  slow: "checkpointer" | "router",
-  before: number,
-  after: number,
+  { frozen, secondsBefore, secondsAfter }: {
+    frozen: "checkpointer" | "router";
+    secondsBefore: number;
+    secondsAfter: number;
+  },
 ): Promise<void> {
-  await using router = await startStandaloneRouter(cluster, slow);
+  await using router = await startStandaloneRouter(cluster, frozen);
   const { primary } = await cluster.settled();
   const [standby = primary] = await cluster.standbys();
   await using session = await openTestSession(router.readWrite, OVER_TLS);
   await session.value("set app.tenant = 'a'");
+
   const { rows } = await primary.query("select pid from pg_stat_activity where backend_type = 'checkpointer'");
-  const pid = slow === "router" ? router.pid : Number(rows[0]?.[0]);
+  const pid = frozen === "router" ? router.pid : Number(rows[0]?.[0]);
   Deno.kill(pid, "SIGSTOP");
-  await standby.query(`select pg_sleep(${before})`);
-  const stall = standby.query(`select pg_sleep(${after})`).finally(() => Deno.kill(pid, "SIGCONT"));
+  await standby.query(`select pg_sleep(${secondsBefore})`);
+  const stall = standby.query(`select pg_sleep(${secondsAfter})`).finally(() => Deno.kill(pid, "SIGCONT"));
   await Promise.allSettled([primary.agent.terminate(), stall]);
   primary.restart();
   await cluster.settled();
+
   assertEquals(await session.value("show app.tenant"), "a");
 }
 
-async function followsItsFiles(cluster: PgCluster): Promise<void> {
+async function reloadsCertificates(cluster: PgCluster): Promise<void> {
   const link = join(cluster.root, "mounted");
   /** Replaces the files as Kubernetes does, and returns the authority of the router's certificate. */
   const mount = async (apiAuthority?: string): Promise<string> => {
@@ -155,20 +178,23 @@ async function followsItsFiles(cluster: PgCluster): Promise<void> {
     await Deno.rename(`${link}.new`, link);
     return authority.certificate.toString();
   };
-  const right = await Deno.readTextFile(authorityFileOf(cluster.node(1).agent));
+  const clusterCa = await Deno.readTextFile(authorityFileOf(cluster.node(1).agent));
+
+  // At first the router trusts a CA that is not the cluster's.
   await mount();
   const files = [`--ca-file=${link}/ca.crt`, `--tls-cert=${link}/router.crt`, `--tls-key=${link}/router.key`];
   await using router = await spawnStandaloneRouter(cluster, "renewed", ...files);
   await until(() => /code=router_waiting_for_routes url=https:.*certificate/.test(router.log()) || null, {
-    what: "it says why it waits",
+    what: "the router logs the certificate error",
   });
   assertEquals(await router.isReady(), false);
+
   for (let left = 2; left > 0; left--) {
-    const ssl = { ca: await mount(right), servername: "localhost" };
+    const ssl = { ca: await mount(clusterCa), servername: "localhost" };
     await until(async () => {
       await using session = await openTestSession(router.readWrite, { ssl });
       return await session.value("select 1");
-    }, { what: "it has the new files" });
+    }, { what: "the router uses the new certificate" });
   }
 }
 
@@ -181,7 +207,7 @@ async function spawnWithoutRoutes(
   const caFile = join(cluster.root, `${name}.crt`);
   await Deno.writeTextFile(caFile, generateCa().certificate.toString());
   const router = await spawnStandaloneRouter(cluster, name, `--ca-file=${caFile}`, ...args);
-  await until(() => router.log().includes("code=router_listening") || null, { what: "it listens" });
+  await until(() => router.log().includes("code=router_listening") || null, { what: "the router listens" });
   const repairOnceWaiting = async (clients: number): Promise<void> => {
     await until(async () => {
       const metrics = await (await fetch(`http://127.0.0.1:${router.health}/metrics`)).text();
@@ -219,16 +245,19 @@ async function checksEarlyClients(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "config set --unset hba.anyone");
 }
 
-testOnCluster("a router that runs alone", { flags: { "postgresql-on-stop": "stop" } }, [
-  ["drains through a switchover, and gets the cancels that arrive at another", drainsUntilEmpty],
-  ["ends sessions between transactions near its deadline", endsBetweenTransactions],
-  ["says what it waits for, and takes new certificates", followsItsFiles],
+testOnCluster("a standalone router", { flags: { "postgresql-on-stop": "stop" } }, [
+  ["serves its sessions while draining, including cancel requests sent to another router", drainsUntilEmpty],
+  ["terminates sessions between transactions when the drain timeout approaches", endsBetweenTransactions],
+  ["logs why it has no routes, and reloads replaced certificates", reloadsCertificates],
   ["lets clients wait for its first routes, and then encrypts their sessions", encryptsEarlyClients],
   ["checks a client that has waited for its first routes against pg_hba.conf", checksEarlyClients],
   ["shows its clients no error while each node is restarted in turn", outlivesRollingRestart],
   [
     "keeps a session while a stopping primary's checkpoint is slow",
-    (one) => outlivesSlowStop(one, "checkpointer", 0, 8),
+    (cluster) => outlivesSlowStop(cluster, { frozen: "checkpointer", secondsBefore: 0, secondsAfter: 8 }),
   ],
-  ["keeps a session if it stalls itself while the primary stops", (one) => outlivesSlowStop(one, "router", 2.5, 1)],
+  [
+    "keeps a session if it is frozen while the primary stops",
+    (cluster) => outlivesSlowStop(cluster, { frozen: "router", secondsBefore: 2.5, secondsAfter: 1 }),
+  ],
 ]);

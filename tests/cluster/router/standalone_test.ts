@@ -1,3 +1,5 @@
+// Tests `pgraft router` as a process of its own, which reaches the nodes through their API with a token.
+
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -15,6 +17,7 @@ async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
     await session.value("set app.tenant = 'b'");
   }
   assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "1 would be moved and 0 would be terminated");
+
   const { primary } = await cluster.settled();
   for (const node of [primary, ...await cluster.standbys()]) {
     await node.agent.terminate();
@@ -24,6 +27,7 @@ async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
     node.restart();
     await cluster.settled();
   }
+
   assertEquals(await writer.value("select pg_is_in_recovery()"), "false");
 }
 
@@ -32,37 +36,42 @@ async function learnsNoSecret(cluster: PgCluster): Promise<void> {
   const { agent } = cluster.node(1);
   using client = Deno.createHttpClient({ caCerts: [await Deno.readTextFile(authorityFileOf(agent))] });
   const call = async (path: string, body?: unknown): Promise<[number, string]> => {
-    const answer = await fetch(`https://${agent.api}${path}`, {
+    const response = await fetch(`https://${agent.api}${path}`, {
       client,
       headers: { authorization: `Bearer ${router.token}` },
       ...body !== undefined && { method: "POST", body: JSON.stringify(body) },
     });
-    return [answer.status, (await answer.text()).trim()];
+    return [response.status, (await response.text()).trim()];
   };
+
+  // A SCRAM proof that matches no password must not yield the role's verifier.
   const proof = { kind: "scram", authMessage: "", proof: "A".repeat(43) + "=" };
   assertEquals(await call("/v1/routers/ask", { kind: "verifier", member: 1, user: "app", proof }), [
     200,
     '{"answer":""}',
   ]);
+
   for (const path of ["/v1/config", "/v1/cluster", "/v1/kv/key"]) {
-    assertEquals((await call(path))[0], 403);
+    const [status] = await call(path);
+    assertEquals(status, 403);
   }
+
   await using session = await openTestSession(router.readWrite, OVER_TLS);
   await runCtl(cluster, "token revoke doubted --yes");
   await session.ended();
-  await until(async () => await router.isReady() ? null : true, { what: "it is not ready" });
+  await until(async () => await router.isReady() ? null : true, { what: "the router is not ready" });
 }
 
-testOnCluster("a router that runs alone", {
+testOnCluster("a standalone router", {
   flags: { "postgresql-on-stop": "stop", "router-read-only-without-leader": "true", "router-wait-timeout": "2s" },
 }, [
   ["keeps its sessions while each node is stopped in turn", outlivesEveryNode],
   [
-    "gets no verifier without a proof, and gets nothing once its token is revoked",
+    "cannot read secrets with its token, and stops serving once the token is revoked",
     learnsNoSecret,
   ],
   [
-    "and a node's own router, without a majority, refuses inside TLS and offers its standby",
+    "and a node's own router reject writers over TLS but serve readers when there is no quorum",
     servesWithoutMajority,
   ],
 ]);

@@ -23,17 +23,18 @@ const MOVED = "has moved to another server";
 const PREPARED_DAY = /prepared statement.*day/;
 
 interface StateCase {
-  /** Set up by the superuser. With it the case has a database of its own, and only the long run has time for most. */
+  /** SQL that the superuser runs in a database of the case's own. Without it the case uses the common database. */
   readonly database?: string;
-  /** With it the case has a role of its own. The superuser runs it once the session is open, with that role for `%`. */
+  /** SQL that the superuser runs once the session is open. `%` stands for a role of the case's own. */
   readonly later?: string;
   readonly isSuperuser?: true;
+  /** The queries that give the session its state. */
   readonly session: readonly PgQuery[];
-  /** A session that moves gives the same answer before and after. */
+  /** A query that must return the same result before and after the migration. */
   readonly same?: PgQuery;
-  /** Or it fails with this error after the moves. */
+  /** A query that must fail with this error after the migration. */
   readonly fails?: readonly [query: PgQuery, error: string];
-  /** A session that ends is told this. */
+  /** If set, the session must be terminated with this message. */
   readonly ends?: RegExp;
 }
 
@@ -68,8 +69,9 @@ const NAMED = { name: "twice", text: "select 2 * $1::int", values: [21] };
 const STALE = { name: "all", text: "select * from wide" };
 const OF_TENANT = { name: "tenant", text: "insert into only_a values (1)" };
 const CURSOR = "begin; declare c cursor for select 1";
-const REPLAN = "cached plan must not change result type";
+const STALE_PLAN_ERROR = "cached plan must not change result type";
 
+/** Returns SQL that sets a `pgraft.*` parameter for the current database. */
 function declare(name: string, value: string): string {
   return `do $$ begin execute format('alter database %I set pgraft.${name} = %L', current_database(), '${value}'); end $$`;
 }
@@ -179,8 +181,8 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     ends: /prepared statement.*next/,
   }],
   "Stale prepared statements": [
-    { session: [STALE, "alter table wide add m int"], fails: [STALE, REPLAN] },
-    { session: ["set search_path = a", OF_TENANT, "reset search_path"], fails: [OF_TENANT, REPLAN] },
+    { session: [STALE, "alter table wide add m int"], fails: [STALE, STALE_PLAN_ERROR] },
+    { session: ["set search_path = a", OF_TENANT, "reset search_path"], fails: [OF_TENANT, STALE_PLAN_ERROR] },
   ],
   "Constants that would be read differently": [
     {
@@ -305,33 +307,36 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "An open transaction": [{ session: ["begin"], ends: /does not finish its transaction|administrator command/ }],
 };
 
+/** Returns the title and the verdict of each row of the documentation's table. */
 async function documentedRows(): Promise<string[][]> {
   const text = await Deno.readTextFile(new URL("../../../docs/reference/session-migration.md", import.meta.url));
   return [...text.matchAll(/^\| (.+?) +\| (moves|ends) +\|/gm)].map((row) => row.slice(1));
 }
 
-async function openCase(cluster: PgCluster, one: StateCase, number: number): Promise<TestSession> {
+async function openCase(cluster: PgCluster, stateCase: StateCase, number: number): Promise<TestSession> {
   const { primary } = await cluster.settled();
   const name = `state_${String(number).padStart(2, "0")}`;
-  if (one.database) {
+  if (stateCase.database) {
     await primary.query(`create database ${name}`);
-    using own = await primary.connect(name);
-    await own.query(one.database);
+    using connection = await primary.connect(name);
+    await connection.query(stateCase.database);
   }
-  if (one.later) {
+  if (stateCase.later) {
     await primary.query(`create role ${name} login password '${TEST_PASSWORD}' in role first_name`);
   }
+
+  // The cases are spread over the three routers, and every second one uses TLS.
   const session = await openTestSession(cluster.node(1 + number % 3).router.readWrite, {
-    database: one.database ? name : "common",
-    user: one.later ? name : one.isSuperuser ? "postgres" : "app",
+    database: stateCase.database ? name : "common",
+    user: stateCase.later ? name : stateCase.isSuperuser ? "postgres" : "app",
     ...number % 2 === 0 && OVER_TLS,
   });
-  for (const query of one.session) await session.client.query(query);
-  if (one.later) await primary.query(one.later.replace("%", name));
+  for (const query of stateCase.session) await session.client.query(query);
+  if (stateCase.later) await primary.query(stateCase.later.replace("%", name));
   return session;
 }
 
-/** Every session is either the same after a move, or ends with its reason. */
+/** Checks that every session either keeps its state, or is terminated with the documented reason. */
 export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void> {
   assertEquals(
     Object.entries(CASES).flatMap(([row, cases]) =>
@@ -339,38 +344,45 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
     ),
     await documentedRows(),
   );
+
   await using stack = new AsyncDisposableStack();
   const { primary } = await cluster.settled();
   await primary.query("create database common owner app");
   using common = await primary.connect("common");
   await common.query(COMMON);
-  const opened = [];
+
+  const openCases = [];
   const cases = Object.values(CASES).flat();
-  for (const [number, one] of cases.entries()) {
-    const session = stack.use(await openCase(cluster, one, number));
-    opened.push({ ...one, session, before: one.same ? await session.value(one.same) : "1" });
+  for (const [number, stateCase] of cases.entries()) {
+    const session = stack.use(await openCase(cluster, stateCase, number));
+    openCases.push({ ...stateCase, session, before: stateCase.same ? await session.value(stateCase.same) : "1" });
   }
+
   const dryRun = await runCtl(cluster, "switchover --dry-run");
   assertMatch(dryRun, /public.staging in state_\d+: \d/);
-  for (const { ends, later } of opened) {
+  for (const { ends, later } of openCases) {
     if (ends && !later) assertMatch(dryRun, ends);
   }
   await until(async () => /function\s+public.set_context/.test((await tryCtl(cluster, "health doctor")).out) || null, {
     what: "the doctor names the function",
   });
+
   await switchOverAndSettle(cluster);
-  for (const { session, ends } of opened) {
+  for (const { session, ends } of openCases) {
     if (ends) assertMatch(await session.ended(), ends);
   }
+
   await switchOverAndSettle(cluster);
-  for (const { session, same = "select 1", before, ends, fails } of opened) {
+  for (const { session, same = "select 1", before, ends, fails } of openCases) {
     if (ends) continue;
     assertEquals(await session.value(same), before, JSON.stringify(same));
     if (fails) await assertRejects(() => session.value(fails[0]), Error, fails[1]);
-    if (fails?.[1] === REPLAN) {
+    if (fails?.[1] === STALE_PLAN_ERROR) {
       await assertRejects(() => session.value(fails[0]), Error, ROUTER.prepareFailed);
     }
   }
+
+  // The INSERT next to a PREPARE has not been run a second time.
   using last = await (await cluster.settled()).primary.connect("common");
   assertEquals((await last.query("select count(*) from marks")).rows, [["1"]]);
 }

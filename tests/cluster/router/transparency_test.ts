@@ -1,3 +1,5 @@
+// Tests that clients notice as little as possible when a standby lags, a node stops or the primary changes.
+
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { messageOf, pause, present, systemClock, writeAll } from "../../../base/mod.ts";
 import { rawTextOf } from "../../../pg/protocol/mod.ts";
@@ -18,29 +20,31 @@ import {
 import { protocolMessage } from "../../kits/server/router/router_kit.ts";
 import { ROUTER } from "../../wording/patterns/router.ts";
 
-const SERVER = "select inet_server_port()";
+const SERVER_PORT = "select inet_server_port()";
 const INSTALL_TIMEOUT_MS = 120_000;
 const WRITE_30_MB = "select pg_logical_emit_message(true, 'lag', repeat('x', 30000000))";
 const SWITCHOVERS = 50;
 
+/** Waits until a query returns exactly `count` rows. */
 async function untilRows(node: PgNode, sql: string, count: number): Promise<void> {
   await until(async () => (await node.queryLocally(sql)).rows.length === count || null, { what: `${sql}: ${count}` });
 }
 
 async function untilMoved(reader: TestSession, from: PgNode): Promise<void> {
-  await until(async () => await reader.value(SERVER) !== `${from.port}` || null, { what: "the reader moves" });
+  await until(async () => await reader.value(SERVER_PORT) !== `${from.port}` || null, { what: "the reader moves" });
 }
 
+/** Pauses WAL replay until `stack` is disposed of. */
 async function pauseReplay(stack: AsyncDisposableStack, standby: PgNode): Promise<void> {
   await standby.queryLocally("select pg_wal_replay_pause()");
   stack.defer(async () => void await standby.queryLocally("select pg_wal_replay_resume()"));
 }
 
-/** The read-only port uses the standbys in turn. */
+/** Opens a read-only session on the given standby. It retries, because the read-only port uses the standbys in turn. */
 function openReader(through: PgNode, standby: PgNode): Promise<TestSession> {
   return until(async () => {
     const session = await openTestSession(through.router.readOnly, OVER_TLS);
-    if (await session.value(SERVER) === `${standby.port}`) return session;
+    if (await session.value(SERVER_PORT) === `${standby.port}`) return session;
     await session.client.end();
     return null;
   }, { what: "a reader reaches the standby" });
@@ -52,8 +56,11 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   await using movable = await openReader(primary, lagging);
   await using unmovable = await openReader(primary, lagging);
   await using busy = await openReader(primary, lagging);
+
+  // A session with an advisory lock cannot be migrated.
   await unmovable.value("select pg_advisory_lock(1)");
   await busy.value("begin");
+
   await using stack = new AsyncDisposableStack();
   await pauseReplay(stack, lagging);
   await movable.client.query("RESET ALL;CLOSE ALL; set work_mem = '9MB'");
@@ -62,9 +69,10 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   assertMatch(await unmovable.ended(), /no longer accepts read-only sessions.*advisory lock/);
   await untilMoved(movable, lagging);
   assertEquals(await movable.value("show work_mem"), "9MB");
-  assertEquals(await busy.value(SERVER), `${lagging.port}`);
+
+  assertEquals(await busy.value(SERVER_PORT), `${lagging.port}`);
   await busy.value("commit");
-  assertNotEquals(await busy.value(SERVER), `${lagging.port}`);
+  assertNotEquals(await busy.value(SERVER_PORT), `${lagging.port}`);
 }
 
 async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
@@ -72,11 +80,13 @@ async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
   const [current, behind] = await cluster.standbys();
   assert(current && behind);
   await using reader = await openReader(primary, current);
+
   await behind.queryLocally("select pg_wal_replay_pause()");
   await untilRows(behind, "select 1 where pg_get_wal_replay_pause_state() = 'paused'", 1);
   await primary.query("create table recent as select 7; grant all on recent to app");
   await until(() => reader.value("table recent"), { what: "the reader sees the table" });
 
+  // Maintenance evicts the reader, which then has to wait on the standby that is behind.
   await runCtl(cluster, `maintenance ${current.id} on`);
   await untilRows(behind, "select pid from pg_stat_activity where usename = 'app' and wait_event = 'PgSleep'", 1);
   const [value] = await Promise.all([
@@ -84,7 +94,7 @@ async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
     behind.queryLocally("select pg_wal_replay_resume()"),
   ]);
 
-  assertEquals([value, await reader.value(SERVER)], ["7", `${behind.port}`]);
+  assertEquals([value, await reader.value(SERVER_PORT)], ["7", `${behind.port}`]);
   await runCtl(cluster, `maintenance ${current.id} off`);
 }
 
@@ -94,6 +104,7 @@ async function movesAfterNewFunction(cluster: PgCluster): Promise<void> {
   await using idle = await openReader(primary, standby);
   await using busy = await openReader(primary, standby);
   await busy.value("begin");
+
   await runCtl(cluster, `maintenance ${standby.id} on`);
   // This move caches a search of the database, which the function then makes obsolete.
   await untilMoved(idle, standby);
@@ -110,6 +121,7 @@ async function movesWithoutAgent(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const standby = present((await cluster.standbys())[0], "a standby");
   await using reader = await openReader(primary, standby);
+
   await standby.agent.terminate();
   await untilMoved(reader, standby);
   standby.restart();
@@ -121,6 +133,8 @@ async function leavesConnectionsToWriters(cluster: PgCluster): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const readers = [];
   for (let left = 120; left > 0; left--) readers.push(stack.use(await openTestSession(primary.router.readOnly)));
+
+  // All standbys lag, so the readers fall back to the primary, which cannot accept all 120.
   for (const standby of standbys) await pauseReplay(stack, standby);
   await primary.query(WRITE_30_MB);
 
@@ -145,6 +159,7 @@ async function stopsLoopOfCancelledCommit(cluster: PgCluster): Promise<void> {
     await untilRows(primary, `select pg_cancel_backend(pid) ${backend} and wait_event = 'SyncRep'`, 1);
     await failing;
   }
+
   await untilRows(primary, `select pid ${backend}`, 0);
 }
 
@@ -154,9 +169,12 @@ async function deliversResultAfterHalfClose(cluster: PgCluster): Promise<void> {
   await writeAll(connection, startup("postgres", "postgres"));
   const chunk = new Uint8Array(16_384);
   await connection.read(chunk);
+
+  // Send a Query with a 16 MB result and a Terminate, and close the sending side.
   await writeAll(connection, protocolMessage("Q", "select repeat('x', 2000) from generate_series(1, 8000)\0"));
   await writeAll(connection, protocolMessage("X", ""));
   await connection.closeWrite();
+
   let tail = "";
   for (let size; (size = await connection.read(chunk).catch(() => null));) {
     tail = (tail + rawTextOf(chunk, 0, size)).slice(-100);
@@ -190,6 +208,7 @@ async function announcesStopBeforeDrain(cluster: PgCluster): Promise<void> {
   const standbys = await cluster.standbys();
   await using open = await openTestSession(primary.router.readWrite);
   await open.value("begin");
+
   const stopping = primary.agent.terminate();
   await until(async () => (await routerOf(primary)).drained || null, { what: "the router drains" });
   await Promise.all([stopping, ...standbys.map(({ agent }) => agent.terminate())]);
@@ -209,11 +228,13 @@ async function movesWithExtensions(cluster: PgCluster): Promise<void> {
   for (const name of ["pg_partman", "pgtap", "postgis"]) {
     await admin.query(`create extension ${name}`, INSTALL_TIMEOUT_MS);
   }
+
   await using stack = new AsyncDisposableStack();
   const sessions = [];
   for (const { router } of cluster.nodes) {
     sessions.push(stack.use(await openTestSession(router.readWrite, { database: "extended", ...OVER_TLS })));
   }
+
   await switchOverAndSettle(cluster);
   for (const session of sessions) assertEquals(await session.value("select st_x(st_point(1, 2))"), "1");
 }
@@ -248,11 +269,13 @@ Deno.test(`no login fails in ${SWITCHOVERS} switchovers under load`, () =>
         }
       }
     };
+
     const ports = [...cluster.nodes.map(({ router }) => router.readWrite), cluster.node(1).router.readOnly];
     const switching = underPgbench(cluster, async () => {
       for (let left = SWITCHOVERS; left > 0; left--) await switchOverAndSettle(cluster);
     }).finally(() => isDone = true);
     await Promise.all([switching, ...ports.map(logInRepeatedly)]);
+
     print(`${failures.length} of ${logins} logins failed`);
     assertEquals(failures, []);
   }));

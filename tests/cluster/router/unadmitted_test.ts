@@ -1,3 +1,6 @@
+// Runs pgraft on simulated machines with their own addresses. PostgreSQL sees a router's address instead of the
+// client's, so pg_hba.conf must admit every router.
+
 import { assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
@@ -11,6 +14,7 @@ function untilWarns(node: DocMachine, router: string): Promise<string> {
   return node.retry(`pgraft ctl status --json | grep -F '${router}' > /dev/null; pgraft ctl status`);
 }
 
+/** Waits until the status no longer warns about any router's address. */
 function untilAllAdmitted(node: DocMachine): Promise<string> {
   return node.retry("pgraft ctl status --json > /run/status; ! grep hba_router /run/status");
 }
@@ -22,10 +26,13 @@ Deno.test(
     withMachines(async ({ add }) => {
       const first = await add("10.0.0.1");
       await first.run(`pgraft init --yes --address 10.0.0.1; ${START}`);
+
       const [joinToken] = present(/pgraft_join_\S+/.exec(await first.retry("pgraft ctl token join")), "a token");
       const replica = await add("10.0.0.2");
       await replica.run(`pgraft init --join ${joinToken} --replica; ${START}`);
       await first.retry("pgraft ctl status | grep '^2 .*streaming'");
+
+      // Admit only the first node's own router.
       await first.run("pgraft ctl config set hba.clients1='hostssl all all 10.0.0.1/32 scram-sha-256'");
       const password = await first.run("cat /etc/pgraft/first_user.password");
       const logIn = `PGPASSWORD='${password}' psql -h 127.0.0.1 -p 7432 -U app -c ''`;
@@ -46,6 +53,7 @@ Deno.test(
         const output = await app.run(`echo ${token} | pgraft router init --dir /etc/router`);
         assertNotMatch(await first.run("pgraft ctl status"), /10\.0\.0\.50 +web/, "init counts as a router");
 
+        // Start the router with the command that `router init` has printed.
         await app.run(`${/\(cd [^]*\)/.exec(output)?.[0]} >> /run/pgraft.log 2>&1 &`);
 
         assertMatch(await untilWarns(replica, "router at 10.0.0.50"), /10\.0\.0\.50\s+\(.*web/);

@@ -8,7 +8,7 @@ import { runClient } from "../../kits/postgres/router_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 const ROUTER = "10.77.0.254:7432";
-/** Opens when the clients have vanished. */
+/** Blocks until the test releases its advisory lock, after the network has failed. */
 const GATE = "pg_advisory_lock_shared(1)";
 /** What each client does once it has its lock. */
 const CLIENTS = {
@@ -18,7 +18,7 @@ const CLIENTS = {
 };
 
 await using network = await startNetwork(1);
-const [nsenter = "", ...place] = present(network.hosts[0], "the clients' host").enter;
+const [nsenter = "", ...namespaceArgs] = present(network.hosts[0], "the clients' host").enter;
 await using cluster = await startPgCluster({ size: 1, flagsOf: () => ({ "router-read-write": ROUTER }) });
 const { primary } = await cluster.settled();
 using gate = await primary.connect();
@@ -27,10 +27,12 @@ await gate.query("create table seats (client text); grant all on seats to app; s
 using stack = new DisposableStack();
 for (const [client, sql] of Object.entries(CLIENTS)) {
   await gate.query(`insert into seats values ('${client}')`);
-  const commands = ["begin", `select from seats where client = '${client}' for update`, sql].map((one) => `-c${one}`);
+  const commands = ["begin", `select from seats where client = '${client}' for update`, sql].map((command) =>
+    `-c${command}`
+  );
   // After its commands, psql waits for its input.
   const args = [
-    ...place,
+    ...namespaceArgs,
     findProgram("psql"),
     `postgresql://app:${TEST_PASSWORD}@${ROUTER}/postgres`,
     ...commands,
@@ -39,6 +41,7 @@ for (const [client, sql] of Object.entries(CLIENTS)) {
   const psql = new Deno.Command(nsenter, { args, stdin: "piped", stdout: "null" }).spawn();
   stack.defer(() => psql.kill("SIGKILL"));
 }
+
 const values = async (sql: string): Promise<unknown[]> => (await gate.query(sql)).rows.flat();
 const freeSeats = (): Promise<unknown[]> => values("select client from seats for update skip locked");
 await until(async () => {
@@ -47,9 +50,10 @@ await until(async () => {
 }, { what: "all clients have their locks" });
 
 const drop = (hook: string): string => `chain ${hook} { type filter hook ${hook} priority 0; policy drop; };`;
-await runClient(nsenter, [...place, "nft", `table inet hole { ${drop("input")} ${drop("output")} }`]);
+await runClient(nsenter, [...namespaceArgs, "nft", `table inet hole { ${drop("input")} ${drop("output")} }`]);
 const sinceMs = performance.now();
 assertEquals(await freeSeats(), []);
+
 await gate.query("select pg_advisory_unlock(1)");
 const freed = new Set<unknown>();
 await until(async () => {

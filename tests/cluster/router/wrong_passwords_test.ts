@@ -1,3 +1,6 @@
+// A standalone router has the nodes verify its clients' passwords. The nodes limit the rate of wrong guesses, so that a
+// stolen router token is of little use for brute force.
+
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
 import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
@@ -13,6 +16,8 @@ async function limitsGuesses(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "stolen");
   const { agent } = cluster.node(1);
   using client = Deno.createHttpClient({ caCerts: [await Deno.readTextFile(authorityFileOf(agent))] });
+
+  // A well-formed SCRAM proof that matches no password: 32 zero bytes in base64.
   const proof = { kind: "scram", authMessage: "", proof: "A".repeat(43) + "=" };
   const guessRepeatedly = async (_: unknown, index: number): Promise<void> => {
     for (let count = 0; count < GUESSES_PER_CONNECTION; count++) {
@@ -38,16 +43,17 @@ async function admitsClientDuringFlood(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "flooded");
   const failLogin = (): Promise<unknown> =>
     assertRejects(() => openTestSession(router.readWrite, { ...OVER_TLS, password: "wrong" }));
+
   let isFlooding = true;
   const firstAttempts = Array.from({ length: 2 * CONNECTIONS }, failLogin);
-  const strangers = firstAttempts.map(async (attempt) => {
+  const attackers = firstAttempts.map(async (attempt) => {
     await attempt;
     while (isFlooding) await failLogin();
   });
   await using flood = new AsyncDisposableStack();
   flood.defer(async () => {
     isFlooding = false;
-    await Promise.all(strangers);
+    await Promise.all(attackers);
   });
   await Promise.all(firstAttempts);
 
@@ -58,5 +64,5 @@ async function admitsClientDuringFlood(cluster: PgCluster): Promise<void> {
 
 testOnCluster("wrong passwords through a standalone router", {}, [
   ["are answered 20 times per second at most", limitsGuesses],
-  ["do not keep out a client with the same address and role", admitsClientDuringFlood],
+  ["do not lock out a legitimate client with the same address and role", admitsClientDuringFlood],
 ]);
