@@ -15,46 +15,49 @@ import {
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** Returns the first node whose output matches a pattern, or null. */
-function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
+function findNodeThatLogged(cluster: PgCluster, pattern: RegExp): PgNode | null {
   return cluster.nodes.find((node) => pattern.test(node.agent.process().output())) ?? null;
 }
 
 for (
   const [when, pattern] of [
-    ["makes the database", /code=initdb_started/],
-    ["has made the database", /code=database_created/],
-    ["promotes it", AGENT.promoted],
+    ["during initdb", /code=initdb_started/],
+    ["after initdb", /code=database_created/],
+    ["after the first promotion", AGENT.promoted],
   ] as const
 ) {
-  Deno.test(`one database is bootstrapped when a node dies that ${when}`, () =>
+  Deno.test(`all nodes get the same system identifier if the bootstrapping node is killed ${when}`, () =>
     // Hand-written, so that three members could bootstrap it; with pgraft init the first node bootstraps alone.
     withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
-      const firstNode = await until(() => whoSaid(cluster, pattern), { what: `a node writes ${pattern}` });
+      const firstNode = await until(() => findNodeThatLogged(cluster, pattern), { what: `a node writes ${pattern}` });
+
       await firstNode.kill();
       firstNode.restart();
       await cluster.settled();
-      const ids = new Set<string>();
+
+      const systemIds = new Set<string>();
       for (const node of cluster.nodes) {
         const { rows } = await until(() => node.query("select system_identifier from pg_control_system()"), {
-          what: `node ${node.id} lets clients in`,
+          what: `node ${node.id} accepts connections`,
         });
-        ids.add(rows[0]?.[0] ?? "");
+        systemIds.add(rows[0]?.[0] ?? "");
       }
-      assertEquals(ids.size, 1);
+      assertEquals(systemIds.size, 1);
     }));
 }
 
-Deno.test("no password is in a process list, a log line or an answer", async () => {
-  const seen: string[] = [];
+Deno.test("no password appears in a command line, a log or an API response", async () => {
+  const commandLines: string[] = [];
   using watch = new DisposableStack();
   const prepare = (root: string): Promise<void> => {
-    const look = (): void => {
+    const recordCommandLines = (): void => {
       const pids = [...processesNaming(root), ...pidsInDirectory(root)];
-      for (const pid of pids) seen.push(commandLineOf(pid));
+      for (const pid of pids) commandLines.push(commandLineOf(pid));
     };
-    watch.adopt(setInterval(look, 20), clearInterval);
+    watch.adopt(setInterval(recordCommandLines, 20), clearInterval);
     return Promise.resolve();
   };
+
   await withPgCluster({ prepare, settle: false }, async (cluster) => {
     const passwords = new Set<string>();
     // Only a standby has its password in a file.
@@ -65,6 +68,8 @@ Deno.test("no password is in a process list, a log line or an answer", async () 
         passwords.add((await Deno.readTextFile(path)).trim().split(":").at(-1) ?? "");
       }
     };
+
+    // The failover makes the first primary a standby, so that its password can be read too.
     const { primary } = await cluster.settled();
     await readPasswords();
     await primary.kill();
@@ -72,25 +77,29 @@ Deno.test("no password is in a process list, a log line or an answer", async () 
     primary.restart();
     await cluster.settled();
     watch.dispose();
-    const answers = await Promise.all(
+
+    const responses = await Promise.all(
       ["cluster", "explain", "failover/history", "status", "nodes"].map(async (path) => {
         const node = cluster.nodes[0]?.agent.client;
         return JSON.stringify(await node?.request("GET", `/v1/${path}`));
       }),
     );
-    const texts = [seen.join("\n"), cluster.output(), answers.join("\n")];
+    const texts = [commandLines.join("\n"), cluster.output(), responses.join("\n")];
     await readPasswords();
+
     assertEquals(passwords.size, cluster.nodes.length);
     for (const password of passwords) assert(password.length > 20);
     for (const password of [...passwords, TEST_PASSWORD]) {
       for (const text of texts) assert(!text.includes(password));
     }
-    assertMatch(seen.join("\n"), /pg_basebackup/);
+
+    // The sampling was frequent enough to see short-lived programs.
+    assertMatch(commandLines.join("\n"), /pg_basebackup/);
   });
 });
 
 /** Creates a bundle that needs no module cache, and a copy of Deno that any user can run. Returns the command. */
-async function packed(root: string): Promise<string[]> {
+async function bundleForAnyUser(root: string): Promise<string[]> {
   const deno = join(root, "deno");
   await Deno.copyFile(Deno.execPath(), deno);
   await Deno.chmod(deno, 0o755);
@@ -98,7 +107,7 @@ async function packed(root: string): Promise<string[]> {
 }
 
 Deno.test({
-  name: "everything works for an ordinary user",
+  name: "a cluster started by an unprivileged user bootstraps and fails over",
   ignore: Deno.uid() !== 0,
   fn: async () => {
     const root = await Deno.makeTempDir({ prefix: "pgraft-user-" });
@@ -106,13 +115,14 @@ Deno.test({
       await Deno.chmod(root, 0o755);
       const owner = ownerOf("postgres") ?? ownerOf("nobody");
       assert(owner);
-      const words = await packed(root);
+      const pgraftCommand = await bundleForAnyUser(root);
       const cache = join(root, "cache");
       await Deno.mkdir(cache);
       await Deno.chown(cache, owner.uid, owner.gid);
       const user = [`--reuid=${owner.uid}`, `--regid=${owner.gid}`];
+
       await withPgCluster({
-        command: ["setpriv", ...user, "--clear-groups", "env", `HOME=${root}`, `DENO_DIR=${cache}`, ...words],
+        command: ["setpriv", ...user, "--clear-groups", "env", `HOME=${root}`, `DENO_DIR=${cache}`, ...pgraftCommand],
         prepare: async (top) => {
           for (const path of [top, join(top, "secret"), join(top, "token")]) {
             await Deno.chown(path, owner.uid, owner.gid).catch(() => {});
@@ -123,6 +133,7 @@ Deno.test({
         for (const pid of primary.processes()) {
           assertEquals((await Deno.stat(`/proc/${pid}`)).uid, owner.uid);
         }
+
         await primary.kill();
         await cluster.opened(epoch);
         primary.restart();

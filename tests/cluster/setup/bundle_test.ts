@@ -1,3 +1,5 @@
+// Builds the release bundle and runs its programs. SIGUSR1 would open Deno's inspector, so each process must ignore it.
+
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { BUNDLE_FLAGS, type SIDE_MODULES } from "../../../base/mod.ts";
@@ -10,6 +12,7 @@ import { tryTool } from "../../kits/programs.ts";
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 
+/** The bit of signal 10 in the masks of /proc/PID/status. */
 const SIGUSR1_MASK = 1n << 9n;
 const API_TOKEN = `pgraft_${"a".repeat(43)}`;
 
@@ -85,7 +88,7 @@ async function inspectWorker<T>(folder: string, inspect: (worker: Deno.ChildProc
   }
 }
 
-Deno.test("every process of the bundle ignores SIGUSR1, and trusts only a CA that is pinned", async (t) => {
+Deno.test("every process of the bundle ignores SIGUSR1, and trusts only the pinned CA if there is one", async (t) => {
   await using folder = await stagingFolder();
   const bundle = join(folder.path, "bundle");
   await buildBundle(bundle);

@@ -24,8 +24,8 @@ const HOUR_MS = 3_600_000;
 const CERTIFICATE_LIFE_MS = 3650 * 24 * HOUR_MS;
 const WAIT_MS = 120_000;
 
-/** A cluster of `pgraft init`, seen through its first node. */
-class Scene {
+/** A cluster that was created with `pgraft init`. Commands and requests go to its first node. */
+class Fixture {
   readonly first: InitMachine;
   readonly tokenFile: string;
   /** The member that leaves next. */
@@ -37,8 +37,8 @@ class Scene {
     this.tokenFile = `${shell.root}/token`;
   }
 
-  ctl(words: string, at = this.first): Promise<string> {
-    return this.shell.run(`pgraft ctl --config ${at.config} ${words}`);
+  ctl(args: string, machine = this.first): Promise<string> {
+    return this.shell.run(`pgraft ctl --config ${machine.config} ${args}`);
   }
 
   /** Returns the body, followed by the status. */
@@ -114,13 +114,13 @@ interface Credential {
   revoke?(): Promise<unknown>;
 }
 
-interface Kind {
+interface CredentialKind {
   readonly name: string;
   /** Whether the test can choose its lifetime. */
   readonly expires: boolean;
   /** What a removal, a replacement and a restore do to it. */
-  readonly afterDeparture: "valid" | "invalid" | "as the secret" | "not restored";
-  issue(scene: Scene, lifeMs: number): Promise<Credential>;
+  readonly afterDeparture: "valid" | "invalid" | "valid if the secret is supplied" | "valid until a restore";
+  issue(fixture: Fixture, lifeMs: number): Promise<Credential>;
 }
 
 function uniqueName(): string {
@@ -132,67 +132,67 @@ function signLink(secret: string, lifeMs: number): string {
   return createPageLink(config, secret, { name: "link", permission: "read", expiresAtMs: Date.now() + lifeMs }).url;
 }
 
-const KINDS: readonly Kind[] = [
+const CREDENTIAL_KINDS: readonly CredentialKind[] = [
   {
     name: "the cluster secret, in a web UI link",
     expires: true,
-    afterDeparture: "as the secret",
-    async issue(scene, lifeMs): Promise<Credential> {
-      const { secret = "" } = await scene.call("/v1/secret");
+    afterDeparture: "valid if the secret is supplied",
+    async issue(fixture, lifeMs): Promise<Credential> {
+      const { secret = "" } = await fixture.call("/v1/secret");
       const link = signLink(secret, lifeMs);
       return {
-        isAccepted: async () => await scene.openLink(link) !== undefined,
-        revoke: async () => assertMatch(await scene.ctl("token secret rotate"), /The CA was not replaced/),
+        isAccepted: async () => await fixture.openLink(link) !== undefined,
+        revoke: async () => assertMatch(await fixture.ctl("token secret rotate"), /The CA was not replaced/),
       };
     },
   },
   {
     name: "a join token",
     expires: true,
-    afterDeparture: "as the secret",
-    async issue(scene, lifeMs): Promise<Credential> {
-      const { token = "" } = await scene.call("/v1/join-tokens", { expires_in_ms: lifeMs });
+    afterDeparture: "valid if the secret is supplied",
+    async issue(fixture, lifeMs): Promise<Credential> {
+      const { token = "" } = await fixture.call("/v1/join-tokens", { expires_in_ms: lifeMs });
       const { id, key } = parseJoinToken(token);
       // A wrong clock is reported only for a valid token, and consumes no node ID.
       const message = encryptJoinMessage(key, { attempt: crypto.randomUUID(), raftAddress: "127.0.0.2:1", nowMs: 0 });
       return {
         isAccepted: async () =>
-          (await scene.curl(`/v1/join?token_id=${id}&message=${message}`, "-X POST")).endsWith("409"),
-        revoke: () => scene.call("/v1/secret", {}),
+          (await fixture.curl(`/v1/join?token_id=${id}&message=${message}`, "-X POST")).endsWith("409"),
+        revoke: () => fixture.call("/v1/secret", {}),
       };
     },
   },
   {
     name: "a web UI session",
     expires: false,
-    afterDeparture: "not restored",
-    async issue(scene): Promise<Credential> {
-      const { url, name } = await scene.call("/v1/ui/links", { name: "browser", permission: "read" });
-      const token = await scene.openLink(url);
-      return { isAccepted: () => scene.acceptsToken(token), revoke: () => scene.ctl(`token revoke ${name}`) };
+    afterDeparture: "valid until a restore",
+    async issue(fixture): Promise<Credential> {
+      const { url, name } = await fixture.call("/v1/ui/links", { name: "browser", permission: "read" });
+      const token = await fixture.openLink(url);
+      return { isAccepted: () => fixture.acceptsToken(token), revoke: () => fixture.ctl(`token revoke ${name}`) };
     },
   },
-  ...["read", "keys", "route", "operate", "administer"].map((permission): Kind => ({
+  ...["read", "keys", "route", "operate", "administer"].map((permission): CredentialKind => ({
     name: `a named token with the permission ${permission}`,
     expires: true,
     afterDeparture: "valid",
-    async issue(scene, lifeMs): Promise<Credential> {
+    async issue(fixture, lifeMs): Promise<Credential> {
       const name = uniqueName();
-      const { token } = await scene.call("/v1/tokens", { name, permission, expires_in_ms: lifeMs });
-      return { isAccepted: () => scene.acceptsToken(token), revoke: () => scene.ctl(`token revoke ${name}`) };
+      const { token } = await fixture.call("/v1/tokens", { name, permission, expires_in_ms: lifeMs });
+      return { isAccepted: () => fixture.acceptsToken(token), revoke: () => fixture.ctl(`token revoke ${name}`) };
     },
   })),
   {
     name: "the token of token_file",
     expires: false,
     afterDeparture: "valid",
-    async issue(scene): Promise<Credential> {
-      const token = await Deno.readTextFile(scene.tokenFile);
+    async issue(fixture): Promise<Credential> {
+      const token = await Deno.readTextFile(fixture.tokenFile);
       return {
-        isAccepted: () => scene.acceptsToken(token),
+        isAccepted: () => fixture.acceptsToken(token),
         async revoke(): Promise<void> {
-          await Deno.writeTextFile(scene.tokenFile, crypto.randomUUID());
-          await scene.eventually("the file is reloaded", () => scene.call("/v1/tokens"));
+          await Deno.writeTextFile(fixture.tokenFile, crypto.randomUUID());
+          await fixture.eventually("the file is reloaded", () => fixture.call("/v1/tokens"));
         },
       };
     },
@@ -201,12 +201,13 @@ const KINDS: readonly Kind[] = [
     name: "a certificate signed with the CA's key",
     expires: true,
     afterDeparture: "valid",
-    async issue(scene, lifeMs): Promise<Credential> {
-      const { settings } = scene.first;
-      const path = await scene.issueCertificate(lifeMs);
+    async issue(fixture, lifeMs): Promise<Credential> {
+      const { settings } = fixture.first;
+      const path = await fixture.issueCertificate(lifeMs);
       const peerPort = present(/--raft-listen (\S+)/.exec(settings)?.[1], "the peer port");
       return {
-        isAccepted: async () => !(await scene.curl("/", `--cert ${path} --key ${path}.key`, peerPort)).endsWith("000"),
+        isAccepted: async () =>
+          !(await fixture.curl("/", `--cert ${path} --key ${path}.key`, peerPort)).endsWith("000"),
       };
     },
   },
@@ -214,14 +215,14 @@ const KINDS: readonly Kind[] = [
     name: "a role's password",
     expires: true,
     afterDeparture: "valid",
-    async issue(scene, lifeMs): Promise<Credential> {
+    async issue(fixture, lifeMs): Promise<Credential> {
       const [name, end] = [uniqueName(), new Date(Date.now() + lifeMs).toISOString()];
-      await scene.ctl(`sql query -c "create user ${name} password 'secret' valid until '${end}'"`);
-      const uri = `postgres://${name}:secret@127.0.0.1:${scene.first.routerPort}/postgres`;
+      await fixture.ctl(`sql query -c "create user ${name} password 'secret' valid until '${end}'"`);
+      const uri = `postgres://${name}:secret@127.0.0.1:${fixture.first.routerPort}/postgres`;
       return {
         isAccepted: async () =>
-          await scene.shell.run(`${findProgram("psql")} ${uri} -Atc 'select 1' || true`) === "1\n",
-        revoke: () => scene.ctl(`database user password ${name} --yes`),
+          await fixture.shell.run(`${findProgram("psql")} ${uri} -Atc 'select 1' || true`) === "1\n",
+        revoke: () => fixture.ctl(`database user password ${name} --yes`),
       };
     },
   },
@@ -229,91 +230,109 @@ const KINDS: readonly Kind[] = [
     name: "a member's replication password",
     expires: false,
     afterDeparture: "invalid",
-    async issue(scene): Promise<Credential> {
-      const sql = `select rolpassword from pg_authid where rolname = 'pgraft_replication_${scene.leavingId}'`;
-      const readVerifier = async () => /SCRAM\S+/.exec(await scene.ctl(`sql query -c "${sql}"`))?.[0];
+    async issue(fixture): Promise<Credential> {
+      const sql = `select rolpassword from pg_authid where rolname = 'pgraft_replication_${fixture.leavingId}'`;
+      const readVerifier = async () => /SCRAM\S+/.exec(await fixture.ctl(`sql query -c "${sql}"`))?.[0];
       const verifier = present(await readVerifier(), "a verifier");
       return {
         isAccepted: async () => await readVerifier() === verifier,
-        revoke: () => scene.ctl("replication password --all"),
+        revoke: () => fixture.ctl("replication password --all"),
       };
     },
   },
 ];
 
-async function checkExpiryAndRevocation(scene: Scene, { issue, expires }: Kind): Promise<void> {
-  assert(await (await issue(scene, HOUR_MS)).isAccepted(), "valid");
-  if (expires) assertEquals(await (await issue(scene, 1)).isAccepted(), false, "expired");
-  const { revoke, isAccepted } = await issue(scene, HOUR_MS);
+async function checkExpiryAndRevocation(fixture: Fixture, { issue, expires }: CredentialKind): Promise<void> {
+  assert(await (await issue(fixture, HOUR_MS)).isAccepted(), "valid");
+
+  if (expires) assertEquals(await (await issue(fixture, 1)).isAccepted(), false, "expired");
+
+  const { revoke, isAccepted } = await issue(fixture, HOUR_MS);
   if (!revoke) return;
   await revoke();
   assertEquals(await isAccepted(), false, "revoked");
 }
 
-/** Does what an operator's deployment does, or the operator after a restore. */
-async function distributeSecret(scene: Scene, machines: readonly InitMachine[]): Promise<void> {
-  for (const { directory } of machines) await scene.ctl(`token secret show > ${directory}/secret`);
+/** Copies the current cluster secret to the machines, as an operator would. */
+async function distributeSecret(fixture: Fixture, machines: readonly InitMachine[]): Promise<void> {
+  for (const { directory } of machines) await fixture.ctl(`token secret show > ${directory}/secret`);
 }
 
-async function checkDeparture(scene: Scene, isSupplied: boolean, depart: () => Promise<void>): Promise<void> {
+/**
+ * Issues a credential of each kind, runs `depart`, and checks which are still accepted. pgraft replaces a secret that
+ * it has generated, but only warns about one that the operator has supplied.
+ */
+async function checkDeparture(fixture: Fixture, isSupplied: boolean, depart: () => Promise<void>): Promise<void> {
   const isWarned = async (): Promise<boolean> =>
-    (await scene.call<ClusterJson>("/v1/cluster")).findings.some(({ code }) => code === "secret_exposed");
-  await scene.ctl("token secret rotate");
+    (await fixture.call<ClusterJson>("/v1/cluster")).findings.some(({ code }) => code === "secret_exposed");
+
+  await fixture.ctl("token secret rotate");
   assertEquals(await isWarned(), false);
-  await distributeSecret(scene, [scene.first]);
-  const issued = new Map<Kind, Credential>();
-  for (const kind of KINDS) issued.set(kind, await kind.issue(scene, HOUR_MS));
+  await distributeSecret(fixture, [fixture.first]);
+  const issued = new Map<CredentialKind, Credential>();
+  for (const kind of CREDENTIAL_KINDS) issued.set(kind, await kind.issue(fixture, HOUR_MS));
 
   await depart();
-  await scene.untilFaultTolerant();
+  await fixture.untilFaultTolerant();
 
-  const expected = { "valid": true, "invalid": false, "as the secret": isSupplied, "not restored": !scene.isRestored };
+  const expected = {
+    "valid": true,
+    "invalid": false,
+    "valid if the secret is supplied": isSupplied,
+    "valid until a restore": !fixture.isRestored,
+  };
   for (const [{ name, afterDeparture }, { isAccepted }] of issued) {
     assertEquals(await isAccepted(), expected[afterDeparture], name);
   }
   assertEquals(await isWarned(), isSupplied);
-  assertMatch(await scene.curl("/readyz"), / 200$/);
+  assertMatch(await fixture.curl("/readyz"), / 200$/);
 }
 
 for (const isSupplied of [false, true]) {
   Deno.test(`credentials with ${isSupplied ? "the operator's" : "a generated"} secret:`, async (t) => {
     await using target = await makeTestTarget();
     await using shell = await openInitShell();
-    const scene = new Scene(shell);
-    const { first, tokenFile } = scene;
+    const fixture = new Fixture(shell);
+    const { first, tokenFile } = fixture;
     await Deno.writeTextFile(tokenFile, crypto.randomUUID(), { mode: 0o600 });
     await giveToNodes(tokenFile);
+
     const flags = Object.entries({ ...LONG_TIMEOUT_FLAGS, ...target.encryptedFlags }).map(([name, value]) =>
       `--${name} ${value}`
     ).join(" ");
     await shell.run(`pgraft init ${first.flags} --api-token-file ${tokenFile} ${flags}`);
     if (isSupplied) await Deno.writeTextFile(`${first.directory}/secret`, crypto.randomUUID());
+
     const startFirst = (): Promise<void> => {
       shell.serve(first);
-      return scene.eventually("it is the primary", async () => assertMatch(await scene.curl("/primary"), / 200$/));
+      return fixture.eventually(
+        "the first node is the primary",
+        async () => assertMatch(await fixture.curl("/primary"), / 200$/),
+      );
     };
     await startFirst();
-    const second = await scene.join("second", flags);
-    let third = await scene.join("third", flags);
-    await scene.untilFaultTolerant();
-    const aboutSecret = isSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
+    const second = await fixture.join("second", flags);
+    let third = await fixture.join("third", flags);
+    await fixture.untilFaultTolerant();
+    const secretNotice = isSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
 
-    for (const kind of isSupplied ? [] : KINDS) {
-      await t.step(`expiry and revocation of ${kind.name}`, () => checkExpiryAndRevocation(scene, kind));
+    for (const kind of isSupplied ? [] : CREDENTIAL_KINDS) {
+      await t.step(`expiry and revocation of ${kind.name}`, () => checkExpiryAndRevocation(fixture, kind));
     }
 
     await t.step("a node removes itself, and another joins", () =>
-      checkDeparture(scene, isSupplied, async () => {
-        const output = await scene.ctl("node remove 3 --yes", third);
-        assertMatch(output, aboutSecret);
+      checkDeparture(fixture, isSupplied, async () => {
+        const output = await fixture.ctl("node remove 3 --yes", third);
+        assertMatch(output, secretNotice);
         assertMatch(output, dropApiAddressMessage(third.api));
-        await scene.stop(third);
-        third = await scene.join("fourth", flags);
-        scene.leavingId = 4;
+
+        await fixture.stop(third);
+        third = await fixture.join("fourth", flags);
+        fixture.leavingId = 4;
       }));
 
     await t.step("health and metrics warn before a token or a router's certificate expires", async () => {
-      const { token = "" } = await scene.call("/v1/tokens", { name: "router", permission: "route" });
+      const { token = "" } = await fixture.call("/v1/tokens", { name: "router", permission: "route" });
       const router = shell.machine("router");
       await shell.run(`umask 077; echo ${token} > router.token
         openssl req -x509 -newkey rsa:2048 -nodes -days 3 -subj /CN=router -keyout router.key -out router.crt
@@ -321,55 +340,63 @@ for (const isSupplied of [false, true]) {
           --read-write 127.0.0.1:${router.routerPort} --tls-cert router.crt --tls-key router.key > router.log 2>&1 &
         trap "kill $!; wait" EXIT
         until pgraft ctl --config ${first.config} health | grep 'standalone router expires'; do kill -0 $!; sleep 1; done`);
-      const metrics = await scene.curl("/metrics");
+
+      const metrics = await fixture.curl("/metrics");
       assertMatch(metrics, /code="token_expiry"/);
       assertMatch(metrics, /^pgraft_token_expiry_timestamp_seconds/m);
     });
 
     await t.step("a node is replaced", () =>
-      checkDeparture(scene, isSupplied, async () => {
-        await scene.stop(third);
-        await scene.eventually("it is down", async () =>
-          assertMatch(await scene.curl("/metrics"), /code="node_unreachable"/));
-        third = await scene.join("replacement", `${flags} --replace node4`);
+      checkDeparture(fixture, isSupplied, async () => {
+        await fixture.stop(third);
+        await fixture.eventually("the node is reported as unreachable", async () =>
+          assertMatch(await fixture.curl("/metrics"), /code="node_unreachable"/));
+        third = await fixture.join("replacement", `${flags} --replace node4`);
       }));
 
     await t.step(
       "three nodes are restored with their configuration",
       () =>
-        checkDeparture(scene, isSupplied, async () => {
-          if (isSupplied) await distributeSecret(scene, [second, third]);
-          await scene.ctl("backup create last");
+        checkDeparture(fixture, isSupplied, async () => {
+          if (isSupplied) await distributeSecret(fixture, [second, third]);
+          await fixture.ctl("backup create last");
           for (const machine of [third, second, first]) {
-            await scene.stop(machine);
+            await fixture.stop(machine);
             await shell.run(`rm -r ${machine.directory}/data/*`);
           }
-          assertMatch(await shell.run(`pgraft restore --config ${first.config} --to last`), aboutSecret);
+
+          assertMatch(await shell.run(`pgraft restore --config ${first.config} --to last`), secretNotice);
           for (const { config } of [second, third]) await shell.run(`pgraft restore --config ${config} --to last`);
           await startFirst();
-          scene.isRestored = true;
-          if (!isSupplied) await distributeSecret(scene, [second, third]);
+          fixture.isRestored = true;
+          if (!isSupplied) await distributeSecret(fixture, [second, third]);
           for (const machine of [second, third]) shell.serve(machine);
         }),
     );
 
     await t.step("a node starts with expired certificates, and no fault tolerance is claimed", async () => {
-      const path = await scene.issueCertificate(1);
-      await scene.stop(second);
+      const path = await fixture.issueCertificate(1);
+      await fixture.stop(second);
       const edits = `s,^tls_cert .*,tls_cert = ${path},; s,^tls_key .*,tls_key = ${path}.key,`;
       for (const section of ["api", "postgresql"]) {
         await shell.run(`sed -Ei '/^.${section}.$/,/^$/ { ${edits} }' ${second.config}`);
       }
       shell.serve(second);
-      await scene.eventually("status names the expiry", async () => {
-        const { service } = await scene.call<ClusterJson>("/v1/cluster");
+
+      await fixture.eventually("status names the expiry", async () => {
+        const { service } = await fixture.call<ClusterJson>("/v1/cluster");
         assertEquals([service?.spare_nodes, service?.text], [
           0,
           "Writable on node1, but a certificate of node2 has expired",
         ]);
       });
-      assertMatch(await scene.curl("/livez", "", second.api), /000$/);
-      assertMatch(await scene.curl("/metrics", "--insecure", second.api), /^pgraft_certificate_expiry.*"postgresql"/m);
+
+      // curl prints the status 000 if the TLS handshake fails.
+      assertMatch(await fixture.curl("/livez", "", second.api), /000$/);
+      assertMatch(
+        await fixture.curl("/metrics", "--insecure", second.api),
+        /^pgraft_certificate_expiry.*"postgresql"/m,
+      );
     });
   });
 }

@@ -1,3 +1,5 @@
+// Runs `pgraft demo` in three ways: with --check, interactively in tmux, and from its web UI in Chromium.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
@@ -13,7 +15,7 @@ const NO_ROWS_LOST = /N rows .*, none lost$/;
 const DEMO_COMMAND = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
 const WAIT_MS = 60_000;
 
-function isThere(program: string): boolean {
+function isOnPath(program: string): boolean {
   const paths = (Deno.env.get("PATH") ?? "").split(":");
   return paths.some((path) => {
     try {
@@ -24,8 +26,8 @@ function isThere(program: string): boolean {
   });
 }
 
-/** The demo's directories are made in there, and nothing else. */
-async function inDirectory(run: (root: string) => Promise<void>): Promise<void> {
+/** Provides a TMPDIR for the demo, and asserts afterwards that no file or process is left. */
+async function withTempDirLeftEmpty(run: (root: string) => Promise<void>): Promise<void> {
   // No prefix: the demo does not use a TMPDIR that is too long for its sockets.
   const root = await Deno.makeTempDir();
   try {
@@ -42,10 +44,7 @@ async function namesIn(directory: string): Promise<string[]> {
   return (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name);
 }
 
-/**
- * Where PostgreSQL's packages are, another, empty directory is seen by the command and its children; and they know
- * no user `postgres`.
- */
+/** A script that hides the installed PostgreSQL and the user `postgres` from a command, with bind mounts. */
 const WITHOUT_POSTGRES = `
 for each in /usr/lib/postgresql /usr/local/pgsql; do [ -d "$each" ] && mount --bind "$0" "$each"; done
 users=$(mktemp) && grep -v '^postgres:' /etc/passwd >"$users" && chmod 644 "$users" &&
@@ -57,46 +56,48 @@ async function commandWithoutPostgres(root: string): Promise<string[]> {
   addEventListener("unload", () => Deno.removeSync(empty, { recursive: true }));
   const hide = ["unshare", "-m", "sh", "-c", WITHOUT_POSTGRES, empty];
   const { success } = await new Deno.Command("unshare", { args: [...hide.slice(1), "true"], stderr: "null" }).output();
-  // Where nothing can be hidden, a version is asked for that distributions do not have beside another.
+  // If mount namespaces are unavailable, request a version that is unlikely to be installed.
   return success && !root.includes(" ")
     ? [...hide, ...DEMO_COMMAND, "--check", "--json"]
     : [...DEMO_COMMAND, "--check", "--json", "--postgres", "16"];
 }
 
-Deno.test("demo --check finds all as promised without a PostgreSQL, also beside another demo, and leaves nothing", () =>
-  inDirectory(async (root) => {
-    const [bare = "", ...args] = await commandWithoutPostgres(root);
+Deno.test("demo --check passes without an installed PostgreSQL, next to another demo, and cleans up", () =>
+  withTempDirLeftEmpty(async (root) => {
+    const [program = "", ...args] = await commandWithoutPostgres(root);
     const path = (Deno.env.get("PATH") ?? "").split(":").filter((each) => !each.includes("postgresql")).join(":");
     const env = { TMPDIR: root, PATH: path, NO_COLOR: "1" };
-    await using one = startProcess({ name: "bare", command: bare, args, env });
+    await using withoutPostgres = startProcess({ name: "bare", command: program, args, env });
     const [command = "", ...rest] = DEMO_COMMAND;
-    await using other = startProcess({
+    await using withPostgres = startProcess({
       name: "other",
       command,
       args: [...rest, "--check"],
       env: { ...env, PATH: Deno.env.get("PATH") ?? "" },
     });
-    const ends = await Promise.all([one.ended, other.ended]);
-    assertEquals(ends.map(({ code }) => code), [0, 0], outputOf(one, other));
-    const json = /^\{\n[^]*^\}\n/m.exec(one.output())?.[0] ?? "{}";
+
+    const statuses = await Promise.all([withoutPostgres.ended, withPostgres.ended]);
+    assertEquals(statuses.map(({ code }) => code), [0, 0], outputOf(withoutPostgres, withPostgres));
+
+    const json = /^\{\n[^]*^\}\n/m.exec(withoutPostgres.output())?.[0] ?? "{}";
     const report = JSON.parse(json);
-    if (bare === "unshare") {
-      assertMatch(one.output(), /user postgres does not exist; running PostgreSQL as nobody, in \//);
+    if (program === "unshare") {
+      assertMatch(withoutPostgres.output(), /user postgres does not exist; running PostgreSQL as nobody, in \//);
     }
     assertMatch(report.postgresql, /^PostgreSQL \d+\.\d+ from npm$/);
     assertEquals([report.ok, report.rows_lost, report.rows_twice, report.problems], [true, 0, 0, []]);
     assert(report.rows_acknowledged >= 200 && report.epoch === 2);
     assert(report.primary !== report.killed);
-    assertMatch(other.output(), /Check passed: node\d is the primary/);
+    assertMatch(withPostgres.output(), /Check passed: node\d is the primary/);
   }));
 
 function outputOf(...processes: { output(): string }[]): string {
-  return processes.map((one) => one.output()).join("\n---\n");
+  return processes.map((process) => process.output()).join("\n---\n");
 }
 
 /** A terminal, and a demo in it. */
 interface Screen {
-  /** What the terminal shows, with every figure, port and directory under one name. */
+  /** What the terminal shows, with placeholders for numbers, ports and directories. */
   read(): Promise<string[]>;
   press(key: string): Promise<void>;
 }
@@ -110,7 +111,7 @@ async function tmux(socket: string, ...args: string[]): Promise<string> {
   throw new Error(`tmux ${args[0]}: ${decoder.decode(stderr)}`);
 }
 
-function plain(line: string): string {
+function maskVariableText(line: string): string {
   return line.replaceAll(/\/\S*pgraft-demo-[0-9a-f]+/g, "DIR").replaceAll(/127\.0\.0\.1:\d+/g, "HOST").replaceAll(
     /demo:[0-9a-f]+@/g,
     "demo:PASSWORD@",
@@ -125,7 +126,8 @@ async function inTerminal(root: string, run: (screen: Screen) => Promise<void>):
   const words = [...DEMO_COMMAND, "--postgres", "17"].map((word) => `'${word}'`);
   const shell = `TMPDIR='${root}' BROWSER= NO_COLOR=1 ${words.join(" ")}; echo "ended with $?"; sleep 600`;
   await tmux(socket, "new-session", "-d", "-x", "170", "-y", "40", shell);
-  const read = async (): Promise<string[]> => (await tmux(socket, "capture-pane", "-p")).split("\n").map(plain);
+  const read = async (): Promise<string[]> =>
+    (await tmux(socket, "capture-pane", "-p")).split("\n").map(maskVariableText);
   try {
     await run({
       read,
@@ -136,16 +138,16 @@ async function inTerminal(root: string, run: (screen: Screen) => Promise<void>):
   } catch (error) {
     const shown = (await read()).join("\n");
     await tmux(socket, "kill-server");
-    const left = await endAll(root);
+    const left = await killLeftovers(root);
     const text = `The terminal shows\n${shown}\n\nLeft behind:\n${left}`;
     throw new Error(text, { cause: error });
   }
   await tmux(socket, "kill-server");
-  assertEquals(await endAll(root), "");
+  assertEquals(await killLeftovers(root), "");
 }
 
-/** Waits for the end of all that was started, and ends what does not; returns what that was. */
-async function endAll(root: string): Promise<string> {
+/** Waits for the demo's processes to exit, kills those that do not, and returns their command lines. */
+async function killLeftovers(root: string): Promise<string> {
   const left = (): number[] => processesNaming(root);
   const what = "everything in the terminal has ended";
   const ended = until(() => left().length === 0 || null, { what });
@@ -158,7 +160,7 @@ async function endAll(root: string): Promise<string> {
 
 const NODE_ROW = /^\d +(running|killed|frozen) /;
 
-/** The rows of nodes, without their numbers, sorted. */
+/** Returns the PGRAFT, ROLE and STATE columns of each node's row, sorted. */
 function nodeRows(lines: readonly string[]): string[] {
   return lines.filter((line) => NODE_ROW.test(line)).map((line) => line.split(/ {2,}/).slice(1, 4).join(" ")).sort();
 }
@@ -174,6 +176,7 @@ async function currentEpoch(root: string): Promise<unknown> {
 
 const HEALTHY = ["running primary running", "running standby streaming", "running standby streaming"];
 
+/** Waits until the screen has these node rows and a line that matches `event`. */
 async function untilShown(
   screen: Screen,
   what: string,
@@ -188,8 +191,8 @@ async function untilShown(
   }, { what: `the terminal shows ${what}`, timeoutMs: WAIT_MS });
 }
 
-/** A screen of a healthy cluster whose rows were checked, from its first line to its last. */
-const PROMISED = [
+/** The lines of the screen when the cluster is healthy. */
+const HEALTHY_SCREEN = [
   "pgraft demo: 3 nodes with PostgreSQL VERSION",
   "",
   /^NODE +PGRAFT +ROLE +STATE +RAFT +TIMELINE +LAG +POSTGRESQL$/,
@@ -210,8 +213,8 @@ const PROMISED = [
   "  tail -f DIR/node1.log",
 ];
 
-function assertPromised(lines: readonly string[]): void {
-  for (const [at, wanted] of PROMISED.entries()) {
+function assertHealthyScreen(lines: readonly string[]): void {
+  for (const [at, wanted] of HEALTHY_SCREEN.entries()) {
     const line = lines[at] ?? "";
     if (typeof wanted === "string") assertEquals(line, wanted);
     else assertMatch(line, wanted);
@@ -219,13 +222,13 @@ function assertPromised(lines: readonly string[]): void {
 }
 
 Deno.test({
-  name: "a demo in a terminal shows what kill, freeze, thaw, a return and a switchover do, and ends with Ctrl-C",
-  ignore: !isThere("tmux"),
+  name: "the terminal demo shows the effect of each key, and exits on Ctrl-C",
+  ignore: !isOnPath("tmux"),
   fn: () =>
-    inDirectory((root) =>
+    withTempDirLeftEmpty((root) =>
       inTerminal(root, async (screen) => {
         const wait = (what: string, rows: string[], event: RegExp | null) => untilShown(screen, what, rows, event);
-        assertPromised(await wait("a healthy cluster", HEALTHY, NO_ROWS_LOST));
+        assertHealthyScreen(await wait("a healthy cluster", HEALTHY, NO_ROWS_LOST));
 
         const left = HEALTHY.slice(0, 2);
         await screen.press("k");
@@ -237,7 +240,7 @@ Deno.test({
 
         await screen.press("b");
         await wait(
-          "that it is back",
+          "the restarted node",
           HEALTHY,
           /^ {2}node\d was restarted: T without writes; node\d is still the primary$/,
         );
@@ -251,7 +254,7 @@ Deno.test({
 
         await screen.press("t");
         await wait(
-          "that it goes on, as a standby",
+          "the thawed node as a standby",
           HEALTHY,
           /^ {2}node\d was thawed: T without writes; node\d is still the primary$/,
         );
@@ -266,7 +269,7 @@ Deno.test({
         assertEquals(await currentEpoch(root), 4, "kill, freeze and switchover each change the primary exactly once");
 
         await screen.press("t");
-        await wait("why not", HEALTHY, /^No node is frozen$/);
+        await wait("that there is nothing to thaw", HEALTHY, /^No node is frozen$/);
 
         await screen.press("C-c");
         await until(async () => {
@@ -286,29 +289,31 @@ async function statusForNobody(address: string): Promise<string> {
 }
 
 Deno.test({
-  name: "a demo opens its page without a token in the command line, and a button there kills the primary",
+  name: "the demo opens its web UI without a token in the URL, and a button there kills the primary",
   ignore: !hasProgram("chromium"),
   fn: () =>
-    inDirectory(async (root) => {
+    withTempDirLeftEmpty(async (root) => {
       await using browser = await startBrowser();
       using held = new DisposableStack();
-      const [opener, asked] = [join(root, "opener"), join(root, "asked")];
-      await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${asked}'\n`, { mode: 0o700 });
+      const [opener, openedUrlFile] = [join(root, "opener"), join(root, "asked")];
+      await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${openedUrlFile}'\n`, { mode: 0o700 });
       const [command = "", ...args] = DEMO_COMMAND;
       const demo = startProcess({ name: "demo", command, args, env: { TMPDIR: root, BROWSER: opener } });
       try {
         const address = await until(
-          async () => /^http:\/\/127\.0\.0\.1:\d+\/(?=\n$)/.exec(await Deno.readTextFile(asked))?.[0] ?? null,
+          async () => /^http:\/\/127\.0\.0\.1:\d+\/(?=\n$)/.exec(await Deno.readTextFile(openedUrlFile))?.[0] ?? null,
           { what: "the demo starts a browser", timeoutMs: 2 * WAIT_MS },
         );
         if (Deno.uid() === 0) {
           assertEquals(await statusForNobody(address), "403");
         }
+
         // Half a request must not keep the demo from ending.
         const unauthenticated = held.use(
           await Deno.connect({ hostname: "127.0.0.1", port: Number(new URL(address).port) }),
         );
         await unauthenticated.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
+
         const tab = await browser.openTab();
         await tab.goTo(address);
         await tab.click("button", "Kill the primary");
@@ -316,13 +321,14 @@ Deno.test({
           ".demo",
           /none lost\. Most recently, node\d was killed: [\d.]+ s without writes; node\d is now the primary/,
         );
+
         await tab.click("button", "Recover the node");
         await tab.untilText(".summary", "Survives the loss of one node.");
         assertEquals(scriptComplaints(tab), []);
       } finally {
         demo.signal("SIGINT");
         await demo.ended;
-        for (const path of [opener, asked]) {
+        for (const path of [opener, openedUrlFile]) {
           await Deno.remove(path).catch(() => {});
         }
       }

@@ -8,9 +8,11 @@ Deno.test("PostgreSQL inherits the variables that pass_environment names, and no
     cleanup.defer(() => Deno.env.delete(name));
   }
   const flags = { "postgresql-pass-environment": "SAMPLE_HOME, SAMPLE_UNSET" };
+
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { primary } = await cluster.settled();
     await primary.queryLocally("create table variables (line text); copy variables from program 'env | grep SAMPLE_'");
+
     assertEquals((await primary.queryLocally("table variables")).rows, [["SAMPLE_HOME=value"]]);
   });
 });

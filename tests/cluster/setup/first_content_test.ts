@@ -1,3 +1,5 @@
+// Tests what the first node creates at bootstrap (the first_* settings), and the on_role_change hook.
+
 import { pidsIn } from "../../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
@@ -6,7 +8,7 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
-/** A command that hangs for a primary as long as its file is there. */
+/** Writes a hook that records each role, blocks on a primary while the file `hold` exists, and exits with 5. */
 async function makeHook(root: string): Promise<string> {
   const path = join(root, "hook");
   await Deno.writeTextFile(join(root, "hold"), "");
@@ -22,23 +24,24 @@ exit 5
   return path;
 }
 
-async function assertHookHoldsNothingUp(cluster: PgCluster, first: PgNode, root: string): Promise<void> {
+async function assertHookDoesNotBlockFailover(cluster: PgCluster, first: PgNode, root: string): Promise<void> {
   first.killPostmaster();
   const { primary } = await cluster.opened(1);
   await until(() => primary.query("create table after_failover (id int)"), { what: "the new primary takes writes" });
   await until(async () => {
     const roles = await Deno.readTextFile(join(root, "roles"));
     return roles.includes(`${primary.id} primary`) || null;
-  }, { what: "the command is told of the new primary" });
+  }, { what: "the hook runs for the new primary" });
+
   await Deno.remove(join(root, "hold"));
   await until(async () => {
     const { members } = await cluster.view();
-    const own = members.find(({ id }) => id === primary.id);
-    return own?.role_change?.exit_code === 5 || null;
-  }, { what: "status shows how the command ended" });
+    const member = members.find(({ id }) => id === primary.id);
+    return member?.role_change?.exit_code === 5 || null;
+  }, { what: "status shows the hook's exit code" });
 }
 
-Deno.test("the first user, database and SQL are made once, by the first node, a failure is a sentence in status, and a command that hangs holds up no failover", async () => {
+Deno.test("bootstrap reports a failing SQL script and applies the fixed one, and a hung hook blocks no failover", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-first-" });
   try {
     const password = join(root, "password");
@@ -55,19 +58,23 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
       "postgresql-on-role-change": await makeHook(root),
     };
     await giveToNodes(root);
+
     await withPgCluster(
       // Hand-written, because pgraft init --join waits for the database, whose bootstrap fails here at first.
       { isHandWritten: true, size: 2, flags, settle: false },
       async (cluster) => {
+        // The script's second line fails, so there is no primary yet.
         await until(async () => {
           const { members } = await cluster.view();
-          const troubles = members.map(({ status_message }) => status_message ?? "");
-          return troubles.some((one) => /first\.sql" failed/.test(one)) || null;
-        }, { what: "a member says what is wrong" });
+          const messages = members.map(({ status_message }) => status_message ?? "");
+          return messages.some((text) => /first\.sql" failed/.test(text)) || null;
+        }, { what: "a node reports the failed script" });
         const { members, primary } = await cluster.view();
-        const trouble = members.map((one) => one.status_message).join(" ");
-        assertMatch(trouble, /column "x" does not exist \(line 2\)\. Fix the script/);
+        const message = members.map((member) => member.status_message).join(" ");
+        assertMatch(message, /column "x" does not exist \(line 2\)\. Fix the script/);
         assertEquals(primary, null);
+
+        // Once the script is fixed, bootstrap succeeds, and the script has taken effect exactly once.
         await Deno.writeTextFile(sql, "create table goods (id int);\ninsert into goods values (7);\n");
         const { primary: first } = await cluster.settled();
         using client = await first.connect();
@@ -76,16 +83,18 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
             "from pg_authid where rolname not like 'pgraft%' and rolpassword is not null order by 1",
         );
         assertEquals(rows, [["app", "f", "t"], ["postgres", "t", "t"]]);
+
         for (const node of cluster.nodes) {
-          using own = await node.connect("shop");
-          const found = await own.query(
+          using shop = await node.connect("shop");
+          const goods = await shop.query(
             "select id, (select pg_get_userbyid(datdba) from pg_database where datname = 'shop') from goods",
           );
-          assertEquals(found.rows, [["7", "app"]]);
+          assertEquals(goods.rows, [["7", "app"]]);
         }
-        const answer = JSON.stringify([await cluster.view(), await cluster.explain(), await cluster.history()]);
-        await assertHookHoldsNothingUp(cluster, first, root);
-        assert(!`${answer}${cluster.output()}`.includes(TEST_PASSWORD));
+
+        const responses = JSON.stringify([await cluster.view(), await cluster.explain(), await cluster.history()]);
+        await assertHookDoesNotBlockFailover(cluster, first, root);
+        assert(!`${responses}${cluster.output()}`.includes(TEST_PASSWORD));
       },
     );
   } finally {
@@ -93,24 +102,26 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
   }
 });
 
-for (
-  const [flag, text] of [["program", "#!/bin/sh\ncd $PGDATA\nexec sleep 600\n"], [
-    "sql-file",
-    "select pg_sleep(600)",
-  ]] as const
-) {
+const SLOW_BOOTSTRAP_STEPS = [
+  ["program", "#!/bin/sh\ncd $PGDATA\nexec sleep 600\n"],
+  ["sql-file", "select pg_sleep(600)"],
+] as const;
+
+for (const [flag, text] of SLOW_BOOTSTRAP_STEPS) {
   Deno.test(`a first node that is stopped during its first ${flag} leaves no process behind`, async () => {
     const root = await Deno.makeTempDir({ prefix: "pgraft-first-" });
     try {
       await Deno.writeTextFile(join(root, "slow"), text, { mode: 0o755 });
       await giveToNodes(root);
       const flags = { [`postgresql-first-${flag}`]: join(root, "slow") };
+
       await withPgCluster({ isHandWritten: true, size: 1, flags, settle: false }, async ({ nodes: [node] }) => {
         assert(node);
         const pids = await until(() => {
           const all = pidsIn(`${node.dataDir}.pgraft-new`);
           return all.some((pid) => /^sleep|SELECT/.test(titleOf(pid))) ? all : null;
-        }, { what: "it runs" });
+        }, { what: "the slow step is running" });
+
         await node.agent.terminate();
         assertEquals(pids.map(titleOf).filter((title) => title !== ""), []);
       });

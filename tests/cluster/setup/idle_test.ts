@@ -17,13 +17,16 @@ Deno.test("a feature that is off has no timer and no thread", async () => {
   await withPgCluster({ size: 1, command: COMMAND, flagsOf }, async (cluster) => {
     const { agent } = cluster.node(1);
     const { pid } = agent.process();
-    // A start has timers that end. A loop is without its timer only during a step.
+
+    // On SIGWINCH, timer_spy.ts prints the source files that own a pending timer. This retries, because startup has
+    // short-lived timers, and a loop has none while its body runs.
     await until(() => {
       Deno.kill(pid, "SIGWINCH");
       const owners = agent.output().match(/^timers: .*/gm)?.at(-1) ?? "";
       assertEquals(owners.match(UNUSED), null);
       return owners.includes("pg/agent/") || null;
     }, { what: "only features that are on have timers" });
+
     // A thread may end meanwhile.
     const names = await Array.fromAsync(
       Deno.readDir(`/proc/${pid}/task`),

@@ -1,3 +1,6 @@
+// A node that is started as root drops its privileges. The postgres user owns the data directory and can plant symbolic
+// links there, which must not give access to root's files.
+
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
@@ -7,16 +10,16 @@ import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 const SECRET = "root's own 420d05d7";
 
-/** What belongs to root on this machine, and whose it is. */
+/** A file and a directory of root's, at which the planted links point. */
 interface Victim {
   /** Only root reads it. */
   readonly file: string;
-  /** Everybody may look into it. */
+  /** Every user can list it. */
   readonly directory: string;
   owners(): Promise<(number | null)[]>;
 }
 
-const ROOTS = [0, 0];
+const OWNED_BY_ROOT = [0, 0];
 
 async function withVictim(run: (victim: Victim) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-victim-" });
@@ -33,8 +36,8 @@ async function withVictim(run: (victim: Victim) => Promise<void>): Promise<void>
   }
 }
 
-/** As the user of PostgreSQL does it, who owns the directory. */
-async function link(from: string, to: string): Promise<void> {
+/** Replaces a path with a symbolic link that belongs to the postgres user. */
+async function plantSymlink(from: string, to: string): Promise<void> {
   await Deno.remove(from).catch(() => {});
   await Deno.symlink(to, from);
   await giveToNodes(from);
@@ -44,69 +47,81 @@ async function untilStreaming(cluster: PgCluster): Promise<PgNode> {
   return (await cluster.settled()).primary;
 }
 
-/** Waits until a node's agent or status says something. */
-async function untilTold(cluster: PgCluster, node: PgNode, pattern: RegExp): Promise<void> {
+/** Waits until a node's log or status message matches the pattern. */
+async function untilReported(cluster: PgCluster, node: PgNode, pattern: RegExp): Promise<void> {
   await until(async () => {
     if (pattern.test(node.agent.process().output())) return true;
     const { members } = await cluster.view();
-    const trouble = members.find(({ id }) => id === node.id)?.status_message;
-    return pattern.test(trouble ?? "") || null;
-  }, { what: `node ${node.id} tells of ${pattern}`, timeoutMs: 60_000 });
+    const statusMessage = members.find(({ id }) => id === node.id)?.status_message;
+    return pattern.test(statusMessage ?? "") || null;
+  }, { what: `node ${node.id} reports ${pattern}`, timeoutMs: 60_000 });
 }
 
+/** Lists the files under a directory that contain the text. */
 async function grep(text: string, directory: string): Promise<string> {
   const { stdout } = await new Deno.Command("grep", { args: ["-rlsI", "-D", "skip", "--", text, directory] }).output();
   return new TextDecoder().decode(stdout);
 }
 
 Deno.test({
-  name: "no link that PostgreSQL's user makes has a node do anything as root",
+  name: "a node started as root follows no symbolic link with root's privileges",
   ignore: Deno.uid() !== 0,
   fn: (t) =>
     withVictim((victim) =>
       withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
         const first = await untilStreaming(cluster);
 
-        await t.step("all of it runs as that user", async () => {
+        await t.step("the agent and PostgreSQL run as the unprivileged user", async () => {
           const pids = [first.agent.process().pid, ...first.processes()];
           // A short session may end before its status is read.
           const texts = await Promise.all(pids.map((pid) => Deno.readTextFile(`/proc/${pid}/status`).catch(() => "")));
           const users = texts.flatMap((text) => /^Uid:\t(.*)$/m.exec(text)?.[1] ?? []);
-          const own = Array(4).fill(nodeAccount()?.uid).join("\t");
-          assertEquals(new Set(users), new Set([own]));
+
+          // The real, effective, saved and file system UID.
+          const expectedUids = Array(4).fill(nodeAccount()?.uid).join("\t");
+          assertEquals(new Set(users), new Set([expectedUids]));
         });
 
-        await t.step("a tablespace's on the source of a copy", async () => {
-          const space = join(first.dataDir, "pg_tblspc", "99999");
-          await link(space, victim.directory);
-          const second = await cluster.add(2);
-          await untilTold(cluster, second, new RegExp(victim.directory));
-          assertEquals(await victim.owners(), ROOTS);
-          await Deno.remove(space);
-          await untilStreaming(cluster);
-          await cluster.remove(second);
-        });
+        await t.step(
+          "a link in pg_tblspc on the source of a clone is reported, and its target keeps its owner",
+          async () => {
+            const tablespace = join(first.dataDir, "pg_tblspc", "99999");
+            await plantSymlink(tablespace, victim.directory);
 
-        await t.step("its log's", async () => {
+            const second = await cluster.add(2);
+            await untilReported(cluster, second, new RegExp(victim.directory));
+            assertEquals(await victim.owners(), OWNED_BY_ROOT);
+
+            await Deno.remove(tablespace);
+            await untilStreaming(cluster);
+            await cluster.remove(second);
+          },
+        );
+
+        await t.step("a link in place of the server log is denied", async () => {
           const log = join(first.agent.directory, "run", "server.log");
-          await link(log, victim.file);
+          await plantSymlink(log, victim.file);
+
           first.killPostmaster();
-          await untilTold(cluster, first, /server\.log.*denied|denied.*server\.log/i);
-          assertEquals(await victim.owners(), ROOTS);
+          await untilReported(cluster, first, /server\.log.*denied|denied.*server\.log/i);
+          assertEquals(await victim.owners(), OWNED_BY_ROOT);
+
           await Deno.remove(log);
           await untilStreaming(cluster);
         });
 
-        await t.step("a configuration file's", async () => {
+        await t.step("a link in place of postgresql.conf is denied, and its target is not copied", async () => {
           const file = join(first.dataDir, "postgresql.conf");
-          const former = await Deno.readTextFile(file);
-          await link(file, victim.file);
+          const original = await Deno.readTextFile(file);
+          await plantSymlink(file, victim.file);
+
           first.killPostmaster();
-          await untilTold(cluster, first, /postgresql\.conf.*denied|denied.*postgresql\.conf/i);
+          await untilReported(cluster, first, /postgresql\.conf.*denied|denied.*postgresql\.conf/i);
           assertEquals(await grep(SECRET, first.dataDir), "");
-          assertEquals(await victim.owners(), ROOTS);
+          assertEquals(await victim.owners(), OWNED_BY_ROOT);
+
           await Deno.remove(file);
-          await Deno.writeTextFile(file, former);
+          await Deno.writeTextFile(file, original);
           await giveToNodes(file);
           const { rows } = await until(() => first.query("select 1"), { what: "the server is back" });
           assertMatch(JSON.stringify(rows), /1/);

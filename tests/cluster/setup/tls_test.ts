@@ -1,3 +1,5 @@
+// `runScenarios()` injects each fault while clients write, and checks afterwards that no acknowledged row is lost.
+
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
@@ -9,14 +11,8 @@ import { runTool } from "../../kits/programs.ts";
 /** Creates one self-signed certificate for all members. */
 async function makeCertificate(directory: string): Promise<Record<string, string>> {
   const [cert, key] = [join(directory, "crt"), join(directory, "key")];
-  await runTool(["openssl", ...["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"], ...[
-    "-subj",
-    "/CN=members",
-    "-keyout",
-    key,
-    "-out",
-    cert,
-  ], ...["-addext", "subjectAltName=IP:127.0.0.1"]]);
+  const request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=members"];
+  await runTool(["openssl", ...request, "-keyout", key, "-out", cert, "-addext", "subjectAltName=IP:127.0.0.1"]);
   await Deno.chmod(key, 0o600);
   return { "postgresql-tls-cert": cert, "postgresql-tls-key": key, "postgresql-tls-ca": cert };
 }
@@ -30,13 +26,15 @@ async function assertEncrypted(cluster: PgCluster): Promise<void> {
 
 const SCENARIOS: readonly PgTestScenario[] = [
   [
-    "the primary's node is killed with a tail of its own, and comes back",
+    "the primary's node is killed with unreplicated WAL, and rejoins",
     async (scenario) => {
       const { cluster, before: { primary } } = scenario;
       await assertEncrypted(cluster);
+
       await killWithUnreplicatedWal(scenario, 3);
       const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
+
       primary.restart();
       await assertEncrypted(cluster);
     },
@@ -48,11 +46,12 @@ const SCENARIOS: readonly PgTestScenario[] = [
   }],
 ];
 
-Deno.test("no acknowledged row is lost, and none is sent in the clear, with certificates when", async (t) => {
+Deno.test("replication stays encrypted and loses no acknowledged row when", async (t) => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-tls-" });
   try {
     const flags = await makeCertificate(directory);
     await giveToNodes(directory);
+
     await withPgCluster(
       // Hand-written, because only PostgreSQL has TLS here, with a certificate that names no host.
       { isHandWritten: true, flags },
