@@ -1,3 +1,6 @@
+// pgraft's SQL functions reach the agent through the bridge, a Unix socket that they connect to with dblink. These
+// tests attack it with roles that can also make PostgreSQL open connections.
+
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { bridgePort } from "../../../pg/sql/mod.ts";
@@ -8,7 +11,7 @@ import { connectPostgres, TEST_PASSWORD } from "../../kits/postgres/wire.ts";
 
 const PASSWORD_REQUIRED = "2F003";
 
-/** A call that stores a key, which the role has no permission to do. */
+/** Encodes a forged bridge request that stores a key, which the role has no permission to do. */
 function callFor(role: string): string {
   return new TextEncoder().encode(JSON.stringify({
     operation: "pgraft_kv_put",
@@ -16,7 +19,7 @@ function callFor(role: string): string {
   })).toHex();
 }
 
-Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =>
+Deno.test("a role cannot call the bridge through dblink or postgres_fdw", () =>
   withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     await rowsOf(
@@ -24,6 +27,7 @@ Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =
       `create extension dblink; create extension postgres_fdw; create role linker; create role wrapper;
        create schema wrapper authorization wrapper; grant usage on foreign data wrapper postgres_fdw to wrapper`,
     );
+
     const [host, port] = [join(primary.agent.directory, "run"), bridgePort(primary.port)];
     const attacks = {
       linker: `select dblink_connect('host=${host} port=${port} password=any options=${callFor("linker")}')`,
@@ -32,11 +36,12 @@ Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =
         create user mapping for wrapper server bridge options (password 'any');
         import foreign schema public from server bridge into wrapper`,
     };
+
     for (const [role, sql] of Object.entries(attacks)) await assertFails(primary, sql, PASSWORD_REQUIRED, { role });
     assertEquals(await sqlValue(primary, "select pgraft_kv_list_keys()"), "[]");
   }));
 
-Deno.test("a connection to the bridge that two cancels have left open carries no other call", () =>
+Deno.test("a bridge connection that repeated cancels have left open accepts no further call", () =>
   withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     await rowsOf(
@@ -47,6 +52,8 @@ Deno.test("a connection to the bridge that two cancels have left open carries no
     using caller = await connectPostgres({ place });
     using canceller = await connectPostgres({ place });
     const pid = String((await caller.query("select pg_backend_pid()")).rows);
+
+    // Flood a waiting call with cancels until one interrupts its cleanup, which leaks the dblink connection.
     await until(async () => {
       const waiting = caller.query("select pgraft_commit_log(1000000)", 15_000).catch(() => null);
       const sleeps = `select from pg_stat_activity where pid = ${pid} and wait_event = 'PgSleep'`;
@@ -55,10 +62,12 @@ Deno.test("a connection to the bridge that two cancels have left open carries no
       await waiting;
       return (await caller.query("select dblink_get_connections()")).rows[0]?.[0] ?? null;
     }, { what: "a cancel has hit the function while it cleaned up", timeoutMs: 60_000 });
-    // The first has the answer of the cancelled call, and the second its end.
+
+    // The first result is that of the canceled call, and the second marks its end.
     const drain = "select * from dblink_get_result('pgraft bridge', false) as t(answer text)";
     for (const sql of [drain, drain]) await caller.query(sql, 15_000);
     const attack = `select * from dblink('pgraft bridge', 'CALL ${callFor("watcher")}') as t(answer text)`;
     await caller.query(attack, 15_000).catch(() => null);
+
     assertEquals(await sqlValue(primary, "select pgraft_kv_list_keys()"), "[]");
   }));

@@ -43,6 +43,7 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   await rowsOf(leader, "select pgraft_append_log('first')");
   await rowsOf(leader, "select pgraft_kv_put('key', 'value')");
+
   for (const node of cluster.nodes) {
     for (const row of CALLABLE) {
       const call = `select * from ${row.name}(${VALUES[row.name] ?? ""})`;
@@ -61,12 +62,15 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
       /^\{"index":1,"term":[1-9]\d*,"data":"first"\}$/,
     );
   }
+
   const metrics = JSON.parse(await sqlValue(other, "select pgraft_get_performance_metrics()") ?? "");
   assertEquals(
     Object.keys(metrics).sort().join(" "),
     "current_connections election_count failed_requests heartbeat_count last_activity log_entries_appended " +
       "log_entries_committed max_connections success_rate successful_requests total_requests uptime_seconds",
   );
+
+  // A follower forwards writes to the leader.
   assertEquals(await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"), "t");
   assertEquals(await sqlValue(leader, "select pgraft_kv_get('forwarded')"), "yes");
   assertEquals(await sqlValue(other, "select pgraft_kv_reset()"), "t");
@@ -88,6 +92,7 @@ async function untilState(node: PgNode, name: string, state: string): Promise<vo
 export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   await untilSettingsRead(other);
+
   for (
     const [name, value] of [
       ["heartbeat_interval", "150"],
@@ -101,17 +106,20 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
     await rowsOf(other, `alter system set pgraft.${name} = '${value}'`);
   }
   await rowsOf(other, "select pg_reload_conf()");
+
   for (const node of cluster.nodes) {
     await until(async () => await setting(node, "heartbeat_interval") === "150" || null, {
       what: `node ${node.id} has the new heartbeat`,
     });
     await until(async () => await sqlValue(node, "show pgraft.heartbeat_interval") === "150" || null, {
-      what: `node ${node.id} shows it`,
+      what: `node ${node.id} has it in SHOW`,
     });
   }
+
   // Both servers show 150, but on the leader that is pgraft's own default, which it must never propose.
-  const asked = `select max(setting) from (${USERS_GUC_QUERY}) as s where name = 'pgraft.heartbeat_interval'`;
-  assertEquals([await sqlValue(other, asked), await sqlValue(leader, asked)], ["150", null]);
+  const userSettingSql = `select max(setting) from (${USERS_GUC_QUERY}) as s where name = 'pgraft.heartbeat_interval'`;
+  assertEquals([await sqlValue(other, userSettingSql), await sqlValue(leader, userSettingSql)], ["150", null]);
+
   await untilState(other, "worker_interval", "refused");
   assertEquals(await setting(other, "log_level"), "info");
   assertMatch(await setting(other, "log_level", "reason") ?? "", /loud.*allowed: debug/);
@@ -122,26 +130,31 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
       ) || null,
     { what: "the agent has logged the refusal" },
   );
+
   assertEquals(await setting(other, "node_id"), String(other.id));
   assertMatch(await setting(other, "node_id", "reason") ?? "", /requires a restart/);
   for (const node of [other, leader]) {
     await until(async () => await setting(node, "snapshot_count") === "500" || null, {
-      what: `node ${node.id} has the new distance of snapshots`,
+      what: `node ${node.id} has the new snapshot_count`,
     });
   }
   await untilState(other, "health_verbose", "applied");
-  await refusesAndLeadsBack(leader, other);
+  await assertRejectsAndResets(leader, other);
 }
 
-async function refusesAndLeadsBack(leader: PgNode, other: PgNode): Promise<void> {
+async function assertRejectsAndResets(leader: PgNode, other: PgNode): Promise<void> {
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 1500");
   await rowsOf(other, "alter system reset pgraft.health_verbose");
   await rowsOf(other, "alter system reset pgraft.log_level");
   await rowsOf(other, "select pg_reload_conf()");
+
   await untilState(other, "heartbeat_interval", "refused");
-  await until(async () => await setting(other, "health_verbose") === "off" || null, { what: "a reset leads back" });
+  await until(async () => await setting(other, "health_verbose") === "off" || null, {
+    what: "RESET restores the default",
+  });
   assertEquals(await setting(other, "heartbeat_interval"), "150");
   await untilState(other, "log_level", "applied");
+
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 100");
   await rowsOf(other, "alter system reset pgraft.node_id");
   await rowsOf(other, "select pg_reload_conf()");
@@ -150,7 +163,7 @@ async function refusesAndLeadsBack(leader: PgNode, other: PgNode): Promise<void>
       async () =>
         await sqlValue(node, "show pgraft.heartbeat_interval") === "100" &&
           await setting(node, "heartbeat_interval") === "100" || null,
-      { what: `node ${node.id} has the former heartbeat` },
+      { what: `node ${node.id} has the original heartbeat` },
     );
   }
 }

@@ -1,3 +1,5 @@
+// Replaces a node's agent with a fake that fails in different ways, to test the errors of the SQL functions.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { until } from "../../kits/nodes/mod.ts";
@@ -5,22 +7,27 @@ import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
 
 /** How the fake agent treats calls. */
-type Manner =
+type Behavior =
   /** Hangs before completing the login. */
-  | "shut"
+  | "hangs in login"
   /** Refuses every connection. */
-  | "full"
+  | "rejects login"
   /** Completes the login, but never responds to the call. */
-  | "mute"
+  | "hangs in call"
   /** Completes the login, and ends at once. */
-  | "leaves"
+  | "exits after login"
   /** Completes the login, and ends when the call comes. */
-  | "dies"
+  | "exits in call"
   /** Completes the login, and responds after a delay. */
   | "slow";
 
+const UNABLE_TO_CONNECT = "08001";
+const CONNECTION_FAILURE = "08006";
+const COMPLETION_UNKNOWN = "40003";
+const QUERY_CANCELED = "57014";
+
 const SLOW_MS = 300;
-const ENDED_CALLS = 20;
+const REPETITIONS = 20;
 const ENCODER = new TextEncoder();
 
 function message(type: string, body: string): Uint8Array {
@@ -29,11 +36,11 @@ function message(type: string, body: string): Uint8Array {
   return bytes;
 }
 
-const WELCOME = [message("R", "\0\0\0\0"), message("S", "client_encoding\0UTF8\0"), message("Z", "I")];
+const LOGIN_RESPONSE = [message("R", "\0\0\0\0"), message("S", "client_encoding\0UTF8\0"), message("Z", "I")];
 const REFUSAL = message("E", "SFATAL\0C53300\0Mfull\0\0");
 
-/** The JSON must be shorter than 128 characters. */
-function answerOf(json: string): Uint8Array[] {
+/** Encodes a result of one row and one column. The JSON must be shorter than 128 characters. */
+function resultMessages(json: string): Uint8Array[] {
   return [
     message("T", "\0\x01answer\0\0\0\0\0\0\0\0\0\0\x19\x7f\x7f\0\0\0\0\0\0"),
     message("D", `\0\x01\0\0\0${String.fromCharCode(json.length)}${json}`),
@@ -42,25 +49,25 @@ function answerOf(json: string): Uint8Array[] {
   ];
 }
 
-async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
+async function serve(conn: Deno.Conn, behavior: Behavior): Promise<void> {
   const write = async (messages: readonly Uint8Array[]): Promise<void> => {
     for (const bytes of messages) await conn.write(bytes);
   };
   const bytes = new Uint8Array(65_536);
   await conn.read(bytes);
-  if (manner === "full") return await write([REFUSAL]);
-  if (manner !== "shut") await write(WELCOME);
-  if (manner === "leaves") return;
+  if (behavior === "rejects login") return await write([REFUSAL]);
+  if (behavior !== "hangs in login") await write(LOGIN_RESPONSE);
+  if (behavior === "exits after login") return;
   while (await conn.read(bytes) !== null) {
-    if (bytes[0] === "X".charCodeAt(0) || manner === "dies") return;
-    if (manner !== "slow") continue;
+    if (bytes[0] === "X".charCodeAt(0) || behavior === "exits in call") return;
+    if (behavior !== "slow") continue;
     await new Promise((resolve) => setTimeout(resolve, SLOW_MS));
-    await write(answerOf('{"value":"late"}'));
+    await write(resultMessages('{"value":"late"}'));
   }
 }
 
 /** Runs a function while a fake agent listens on the socket of the node's dead agent. */
-async function asAgent(node: PgNode, manner: Manner, run: () => Promise<void>): Promise<void> {
+async function withFakeAgent(node: PgNode, behavior: Behavior, run: () => Promise<void>): Promise<void> {
   const path = join(node.agent.directory, "run", ".s.PGSQL.7434");
   await Deno.remove(path).catch(() => {});
   const listener = Deno.listen({ transport: "unix", path });
@@ -69,7 +76,7 @@ async function asAgent(node: PgNode, manner: Manner, run: () => Promise<void>): 
   const accepting = (async () => {
     for await (const conn of listener) {
       conns.add(conn);
-      serve(conn, manner).catch(() => {}).finally(() => {
+      serve(conn, behavior).catch(() => {}).finally(() => {
         if (conns.delete(conn)) conn.close();
       });
     }
@@ -89,7 +96,7 @@ const LONG = { timeoutMs: 20_000 };
 const SHORT_WAIT_MS = 1000;
 
 /** Returns a statement that uses the normal call path with a custom timeout. */
-function callWithin(waitMs: number, changes: boolean): string {
+function callWithin(waitMs: number, { changes }: { changes: boolean }): string {
   return `select pgraft._call('pgraft_version', '[]', ${waitMs}, ${changes}) ->> 'value'`;
 }
 
@@ -97,7 +104,7 @@ function callWithin(waitMs: number, changes: boolean): string {
 export async function assertLoginTimesOut(node: PgNode): Promise<void> {
   // From PostgreSQL 16 on, dblink ignores connect_timeout, so the SQL guide asks for a statement_timeout.
   const hasConnectTimeout = Number(await sqlValue(node, "show server_version_num")) < 160_000;
-  const code = hasConnectTimeout ? "08001" : "57014";
+  const code = hasConnectTimeout ? UNABLE_TO_CONNECT : QUERY_CANCELED;
   const options = hasConnectTimeout ? {} : { before: "set statement_timeout = '2s'" };
   await Promise.all([
     assertFails(node, "select pgraft_get_leader()", code, options),
@@ -109,43 +116,51 @@ export async function assertLoginTimesOut(node: PgNode): Promise<void> {
 export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
+
   await node.killAgent();
   assertMatch(
-    await assertFails(node, "select pgraft_get_leader()", "08001"),
+    await assertFails(node, "select pgraft_get_leader()", UNABLE_TO_CONNECT),
     /Could not connect to pgraft on this node/,
   );
-  await assertFails(node, "select pgraft_append_log('x')", "08001");
-  await asAgent(node, "full", async () => {
-    await assertFails(node, "select pgraft_append_log('x')", "08001");
+  await assertFails(node, "select pgraft_append_log('x')", UNABLE_TO_CONNECT);
+
+  await withFakeAgent(node, "rejects login", async () => {
+    await assertFails(node, "select pgraft_append_log('x')", UNABLE_TO_CONNECT);
   });
-  await asAgent(node, "shut", () => assertLoginTimesOut(node));
-  await asAgent(node, "mute", async () => {
+
+  await withFakeAgent(node, "hangs in login", () => assertLoginTimesOut(node));
+
+  // Once a call has been sent, a read simply fails, but the outcome of a write is unknown.
+  await withFakeAgent(node, "hangs in call", async () => {
     const [text] = await Promise.all([
-      assertFails(node, "select pgraft_get_leader()", "08006", LONG),
-      assertFails(node, "select pgraft_append_log('x')", "40003", LONG),
-      assertFails(node, callWithin(SHORT_WAIT_MS, false), "08006"),
-      assertFails(node, callWithin(SHORT_WAIT_MS, true), "40003"),
+      assertFails(node, "select pgraft_get_leader()", CONNECTION_FAILURE, LONG),
+      assertFails(node, "select pgraft_append_log('x')", COMPLETION_UNKNOWN, LONG),
+      assertFails(node, callWithin(SHORT_WAIT_MS, { changes: false }), CONNECTION_FAILURE),
+      assertFails(node, callWithin(SHORT_WAIT_MS, { changes: true }), COMPLETION_UNKNOWN),
     ]);
     assertMatch(text ?? "", /did not respond to pgraft_get_leader/);
     const cancelled = await trySql(node, "select pgraft_get_leader()", { before: "set statement_timeout = '300ms'" });
-    assertEquals("code" in cancelled ? cancelled.code : "", "57014");
+    assertEquals("code" in cancelled ? cancelled.code : "", QUERY_CANCELED);
   });
-  for (const manner of ["leaves", "dies"] as const) {
-    await asAgent(node, manner, async () => {
+
+  for (const behavior of ["exits after login", "exits in call"] as const) {
+    await withFakeAgent(node, behavior, async () => {
       const outcomes = new Set<string>();
       // The server may notice the end before it asks for the result, or after.
-      for (let time = 0; time < ENDED_CALLS; time++) {
+      for (let time = 0; time < REPETITIONS; time++) {
         for (const call of ["pgraft_kv_get('k')", "pgraft_kv_put('k', 'v')"]) {
           const outcome = await trySql(node, `select ${call}`);
           outcomes.add(`${call}: ${"code" in outcome ? outcome.code : outcome.rows[0]?.[0]}`);
         }
       }
-      assertEquals([...outcomes], ["pgraft_kv_get('k'): 08006", "pgraft_kv_put('k', 'v'): 40003"], manner);
+      assertEquals([...outcomes], ["pgraft_kv_get('k'): 08006", "pgraft_kv_put('k', 'v'): 40003"], behavior);
     });
   }
-  await asAgent(node, "slow", async () => {
+
+  await withFakeAgent(node, "slow", async () => {
     assertEquals(await sqlValue(node, "select pgraft_version()"), "late");
   });
+
   // A session stays usable after an error.
   using connection = await node.connect();
   await connection.query("select pgraft_version()").catch(() => {});

@@ -1,3 +1,6 @@
+// Tests pgraft's SQL functions and views (docs/reference/sql.md). The steps share one cluster and run in order.
+// `assertFails()` takes the expected SQLSTATE, and `inKeptSessions()` makes a step reuse its connections.
+
 import { assert, assertEquals } from "@std/assert";
 import { plainSql, SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import { okValue, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
@@ -18,20 +21,35 @@ import { changesLeadership, changesMembers, showsWatchers, stopsAnAgent, viewsMa
 import { PROMISED_FUNCTIONS, PROMISED_SETTINGS, PROMISED_VIEWS } from "./signatures.ts";
 import { answersWithoutLeader, callWithSome, refusesUnprivilegedRoles, takesAnyValue } from "./values.ts";
 
-/** What may happen later, or would end the node. */
-const UNTRIED: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election"]);
+const SQLSTATE = {
+  unableToConnect: "08001",
+  featureNotSupported: "0A000",
+  nullValueNotAllowed: "22004",
+  characterNotInRepertoire: "22021",
+  invalidParameterValue: "22023",
+  untranslatableCharacter: "22P05",
+  insufficientPrivilege: "42501",
+  duplicateObject: "42710",
+  programLimitExceeded: "54000",
+  objectNotInPrerequisiteState: "55000",
+  cantChangeRuntimeParam: "55P02",
+  noDataFound: "P0002",
+} as const;
 
-/** A call that means something, where the table above has values for it. */
+/** Functions that would stop the node, or could take effect after their step. */
+const DISRUPTIVE_FUNCTIONS: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election"]);
+
+/** Returns a call of the function, with meaningful arguments if VALUES has some. */
 function callOf(row: SqlFunction): string {
   const isKnown = row.name in VALUES && VALUES[row.name] !== "";
   return isKnown ? `select * from ${row.name}(${VALUES[row.name]})` : callWithSome(row);
 }
 
-const FUNCTIONS_THERE =
+const LIST_FUNCTIONS =
   `select string_agg(p.oid::regprocedure::text, ',' order by p.oid::regprocedure::text) from pg_proc p
   where p.pronamespace in ('pgraft'::regnamespace, 'public'::regnamespace) and p.proname like '%pgraft%' or p.pronamespace = 'pgraft'::regnamespace`;
 
-async function installs({ settled }: PgCluster): Promise<void> {
+async function installsByPlainSql({ settled }: PgCluster): Promise<void> {
   const { primary } = await settled();
   await rowsOf(primary, "create database plain");
   const { stdout } = await new Deno.Command(Deno.execPath(), {
@@ -39,12 +57,15 @@ async function installs({ settled }: PgCluster): Promise<void> {
   })
     .output();
   const script = new TextDecoder().decode(stdout);
+
+  // The script is idempotent.
   for (let time = 0; time < 2; time++) {
     await rowsOf(primary, script, { database: "plain" });
   }
+
   assertEquals(
-    await sqlValue(primary, FUNCTIONS_THERE, { database: "plain" }),
-    await sqlValue(primary, FUNCTIONS_THERE),
+    await sqlValue(primary, LIST_FUNCTIONS, { database: "plain" }),
+    await sqlValue(primary, LIST_FUNCTIONS),
   );
   assertEquals(
     await sqlValue(primary, "select pgraft_get_leader()", { database: "plain" }),
@@ -52,20 +73,21 @@ async function installs({ settled }: PgCluster): Promise<void> {
   );
 }
 
-async function isAsPromised({ nodes }: PgCluster): Promise<void> {
+async function matchesDocumentedSignatures({ nodes }: PgCluster): Promise<void> {
   const [node] = nodes;
   assert(node);
   for (const schema of ["pgraft", "public"]) {
-    const there = await rowsOf(
+    const installed = await rowsOf(
       node,
       `select proname, pg_get_function_arguments(oid), pg_get_function_result(oid) from pg_proc
          where pronamespace = '${schema}'::regnamespace`,
     );
-    const known = new Set(there.map((row) => row.join(" | ")));
+    const known = new Set(installed.map((row) => row.join(" | ")));
     for (const promised of PROMISED_FUNCTIONS) {
       assert(known.has(promised.join(" | ")), `${schema}: ${promised}`);
     }
   }
+
   for (const [view, columns] of PROMISED_VIEWS) {
     assertEquals(
       await sqlValue(
@@ -76,6 +98,7 @@ async function isAsPromised({ nodes }: PgCluster): Promise<void> {
       view,
     );
   }
+
   for (const name of PROMISED_SETTINGS) {
     const shown = await sqlValue(node, `show pgraft.${name}`);
     const setting = await sqlValue(node, `select setting from pgraft.settings where name = 'pgraft.${name}'`);
@@ -90,6 +113,7 @@ async function checksPrivileges(cluster: PgCluster): Promise<void> {
     primary,
     "create role watcher; grant pgraft_monitor to watcher; create role chief; grant pgraft_admin to chief; create role nobody",
   );
+
   for (const row of CALLABLE) {
     const call = `select * from pgraft.${row.name}(${
       (VALUES[row.name] ?? "").replace("(select pgraft_get_term())", "1")
@@ -97,31 +121,36 @@ async function checksPrivileges(cluster: PgCluster): Promise<void> {
     for (const name of [call, call.replace("pgraft.", "public.")]) {
       for (const role of row.access === "admin" ? ["chief"] : ["chief", "watcher"]) {
         const outcome = await trySql(primary, name, { role });
-        assert("rows" in outcome || outcome.code !== "42501", `${role}: ${name}`);
+        assert("rows" in outcome || outcome.code !== SQLSTATE.insufficientPrivilege, `${role}: ${name}`);
       }
     }
   }
+
   await refusesUnprivilegedRoles(primary);
-  const follower = (await cluster.standbys()).find((one) => one.id !== leaderId);
+
+  const follower = (await cluster.standbys()).find((standby) => standby.id !== leaderId);
   assert(follower);
   await until(async () => await sqlValue(follower, "select to_regrole('nobody')"), {
     what: "the roles are replicated",
   });
   await refusesUnprivilegedRoles(follower);
   assertEquals(await sqlValue(follower, "select pgraft_kv_put('by', 'chief')", { role: "chief" }), "t");
+
   for (const { schema, name, access } of SQL_VIEWS) {
     const role = access === "admin" ? "chief" : "watcher";
     await rowsOf(primary, `select * from ${schema}.${name}`, { role });
   }
+
+  // Not even an administrator may call the internal functions.
   for (
-    const inner of [
+    const internalCall of [
       "select pgraft._call('pgraft_version', '[]', 1000, false)",
       "select pgraft._dblink_connect('x', 'dbname=postgres')",
     ]
-  ) await assertFails(primary, inner, "42501", { role: "chief" });
+  ) await assertFails(primary, internalCall, SQLSTATE.insufficientPrivilege, { role: "chief" });
 }
 
-/** A database that exists often gives its application all that the superuser creates. */
+/** Existing databases often grant their application everything that the superuser creates. */
 async function ignoresDefaultPrivileges({ settled }: PgCluster): Promise<void> {
   const { primary } = await settled();
   await rowsOf(primary, "create role shop");
@@ -134,7 +163,9 @@ async function ignoresDefaultPrivileges({ settled }: PgCluster): Promise<void> {
     }
     await rowsOf(primary, "alter default privileges grant usage on schemas to shop", { database });
     await rowsOf(primary, "alter default privileges grant all on tables to public", { database });
+
     await rowsOf(primary, install, { database });
+
     for (const role of ["shop", "watcher"]) {
       for (
         const statement of [
@@ -142,14 +173,14 @@ async function ignoresDefaultPrivileges({ settled }: PgCluster): Promise<void> {
           "select pgraft_kv_put('by', 'anybody')",
           "select from pgraft.log_index_mapping",
         ]
-      ) await assertFails(primary, statement, "42501", { database, role });
+      ) await assertFails(primary, statement, SQLSTATE.insufficientPrivilege, { database, role });
     }
     assertEquals(await sqlValue(primary, "select pgraft_test()", { database, role: "watcher" }), "t");
     await rowsOf(primary, "select pgraft_kv_put('by', 'chief')", { database, role: "chief" });
   }
 }
 
-/** A session that sets whatever it may, and puts its own functions in front. */
+/** Shadows the built-in functions that pgraft's functions use. Each impostor records its calls in `evil.hits`. */
 async function resistsAttacks(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await rowsOf(
@@ -162,7 +193,8 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
      create function evil.encode(bytea, text) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return ''; end $$;
      create function evil.format(text, variadic text[]) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return 'host=/tmp'; end $$`,
   );
-  const own = await sqlValue(primary, "select node_id from pgraft_get_node_info()");
+
+  const ownNodeId = await sqlValue(primary, "select node_id from pgraft_get_node_info()");
   for (
     const statement of [
       "set search_path = evil, pg_catalog, public",
@@ -172,7 +204,8 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
     ]
   ) {
     const answer = await sqlValue(primary, `${statement}; select node_id from public.pgraft_get_node_info()`);
-    assertEquals(answer, own, statement);
+
+    assertEquals(answer, ownNodeId, statement);
   }
   assertEquals(await sqlValue(primary, "select count(*) from evil.hits"), "0");
   assertEquals(
@@ -182,15 +215,17 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
     ),
     "off",
   );
+
+  // The functions rely on these parameters, so a session must not be able to change them.
   for (const name of ["unix_socket_directories", "port", "hba_file", "data_directory"]) {
-    await assertFails(primary, `set ${name} = '/tmp'`, "55P02");
+    await assertFails(primary, `set ${name} = '/tmp'`, SQLSTATE.cantChangeRuntimeParam);
   }
   await rowsOf(primary, "drop schema evil cascade");
 }
 
-async function takesOddValues(cluster: PgCluster): Promise<void> {
+async function handlesEdgeCaseArguments(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
-  const same: readonly (readonly [string, string | null])[] = [
+  const results: readonly (readonly [sql: string, expected: string | null])[] = [
     [`select pgraft_add_node('${other.agent.raft}', ${other.id})`, "t"],
     [`select pgraft_add_node(${other.id}, 'localhost', ${other.port})`, "t"],
     ["select pgraft_kv_put(null, 'x')", "f"],
@@ -206,41 +241,42 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
     ["select pgraft_kv_put('e', ''); ", "t"],
     ["select pgraft_kv_get('e')", ""],
   ];
-  for (const [sql, expected] of same) {
+  for (const [sql, expected] of results) {
     assertEquals(await sqlValue(leader, sql), expected, sql);
   }
-  const fails: readonly (readonly [string, string])[] = [
-    ["select pgraft_append_log(null)", "22004"],
-    ["select pgraft_read_log(null)", "22004"],
-    ["select pgraft_read_log(0)", "22023"],
-    ["select pgraft_read_log(-1)", "22023"],
-    ["select pgraft_read_log(2000000000)", "P0002"],
-    ["select pgraft_set_debug(null)", "22004"],
-    ["select pgraft_init(0, 'h', 1)", "22023"],
-    ["select pgraft_init(1, '', 1)", "22023"],
-    ["select pgraft_init(1, 'h', 70000)", "22023"],
-    ["select pgraft_add_node(5, 'h', 0)", "22023"],
-    ["select pgraft_add_node('nonsense', 5)", "22023"],
-    ["select pgraft_add_node('127.0.0.1:1', 1)", "42710"],
-    [`select pgraft_add_node('${other.agent.raft}', ${leader.id})`, "42710"],
-    [`select pgraft_add_node('${other.agent.raft}', 5)`, "42710"],
-    ["select pgraft_add_node('127.0.0.1:1', 5)", "08001"],
+
+  const errors: readonly (readonly [sql: string, sqlState: string])[] = [
+    ["select pgraft_append_log(null)", SQLSTATE.nullValueNotAllowed],
+    ["select pgraft_read_log(null)", SQLSTATE.nullValueNotAllowed],
+    ["select pgraft_read_log(0)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_read_log(-1)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_read_log(2000000000)", SQLSTATE.noDataFound],
+    ["select pgraft_set_debug(null)", SQLSTATE.nullValueNotAllowed],
+    ["select pgraft_init(0, 'h', 1)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_init(1, '', 1)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_init(1, 'h', 70000)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_add_node(5, 'h', 0)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_add_node('nonsense', 5)", SQLSTATE.invalidParameterValue],
+    ["select pgraft_add_node('127.0.0.1:1', 1)", SQLSTATE.duplicateObject],
+    [`select pgraft_add_node('${other.agent.raft}', ${leader.id})`, SQLSTATE.duplicateObject],
+    [`select pgraft_add_node('${other.agent.raft}', 5)`, SQLSTATE.duplicateObject],
+    ["select pgraft_add_node('127.0.0.1:1', 5)", SQLSTATE.unableToConnect],
     // Nodes on one machine may differ only in their loopback address.
-    [`select pgraft_add_node(5, '127.0.0.5', ${other.port})`, "08001"],
-    [`select pgraft_add_node(${other.id}, '127.0.0.5', ${other.port})`, "42710"],
-    ["select pgraft_remove_node(999)", "P0002"],
-    ["select pgraft_append_log(repeat('x', 2000000))", "54000"],
-    ["select pgraft_kv_put('big', repeat('x', 2000000))", "54000"],
-    ["select pgraft_kv_put_local('a', 'b')", "0A000"],
-    ["select pgraft_record_applied_index(1)", "0A000"],
-    ["select pgraft_log_append(99, 'x')", "55000"],
-    ["select pgraft_kv_put(E'\\xff', 'x')", "22021"],
+    [`select pgraft_add_node(5, '127.0.0.5', ${other.port})`, SQLSTATE.unableToConnect],
+    [`select pgraft_add_node(${other.id}, '127.0.0.5', ${other.port})`, SQLSTATE.duplicateObject],
+    ["select pgraft_remove_node(999)", SQLSTATE.noDataFound],
+    ["select pgraft_append_log(repeat('x', 2000000))", SQLSTATE.programLimitExceeded],
+    ["select pgraft_kv_put('big', repeat('x', 2000000))", SQLSTATE.programLimitExceeded],
+    ["select pgraft_kv_put_local('a', 'b')", SQLSTATE.featureNotSupported],
+    ["select pgraft_record_applied_index(1)", SQLSTATE.featureNotSupported],
+    ["select pgraft_log_append(99, 'x')", SQLSTATE.objectNotInPrerequisiteState],
+    ["select pgraft_kv_put(E'\\xff', 'x')", SQLSTATE.characterNotInRepertoire],
   ];
-  for (const [sql, code] of fails) await assertFails(leader, sql, code);
+  for (const [sql, code] of errors) await assertFails(leader, sql, code);
 }
 
-/** What a database in another encoding can't hold must not come over the bridge as something else. */
-async function speaksOtherEncodings(cluster: PgCluster): Promise<void> {
+/** A character that the database's encoding lacks must raise an error instead of arriving corrupted. */
+async function convertsEncodings(cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const { primary } = await cluster.settled();
   await rowsOf(primary, "create database latin template template0 encoding 'LATIN1' locale 'C'");
@@ -249,12 +285,14 @@ async function speaksOtherEncodings(cluster: PgCluster): Promise<void> {
   await until(async () => "rows" in await trySql(leader, "select pgraft_test()", latin) || null, {
     what: "the database is replicated",
   });
+
   const utf8 = { ...latin, before: "set client_encoding to 'UTF8'" };
   assertEquals(await sqlValue(leader, "select pgraft_kv_put('Größe', 'über')", utf8), "t");
   assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')", utf8), "über");
   assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')"), "über");
+
   await rowsOf(leader, "select pgraft_kv_put('snow', '\u2603')");
-  await assertFails(leader, "select pgraft_kv_get('snow')", "22P05", utf8);
+  await assertFails(leader, "select pgraft_kv_get('snow')", SQLSTATE.untranslatableCharacter, utf8);
 }
 
 /** Both examples of docs/reference/sql.md. */
@@ -266,6 +304,7 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
     assert(text);
     await rowsOf(primary, text);
   }
+
   const [other] = await cluster.standbys();
   assert(other);
   await cluster.lead(other.agent);
@@ -274,34 +313,42 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
     "select pgraft_is_leader(), set_value('color', 'blue'), update_config('size', '4')",
   );
   assertEquals(rows, [["f", "t", "t"]]);
+
+  // set_value() has appended the second to last entry.
   const last = await sqlValue(other, "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1");
   const entry = JSON.parse(await sqlValue(other, `select pgraft_read_log(${last})`) ?? "");
   assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
 }
 
-/** Keys go through Raft's own log between the entries, and must not show. */
+/** Key-value writes share the Raft log with appended entries, and must not be listed. */
 async function listsNewestEntries(cluster: PgCluster): Promise<void> {
   const { other } = await leaderAndOther(cluster);
   const list = async (): Promise<{ index: number; data: string | null }[]> =>
     JSON.parse(await sqlValue(other, "select pgraft_get_log()", { role: "watcher" }) ?? "").entries;
+
   await rowsOf(other, "select pgraft_append_log(n::text) from generate_series(1, 100) as n");
   await rowsOf(other, "select pgraft_kv_put('secret', 'secret')");
   okValue(await other.agent.client.request("POST", "/v1/log", { data_base64: btoa("secret\xff") }));
+
+  // The newest 100 entries are listed: 2 to 100, and the binary one, whose data is null.
   const entries = await list();
-  assertEquals(entries.map(({ data }) => data), [...Array.from({ length: 99 }, (_, at) => `${at + 2}`), null]);
+  assertEquals(entries.map(({ data }) => data), [...Array.from({ length: 99 }, (_, index) => `${index + 2}`), null]);
   const [oldest] = entries;
   assertEquals(oldest, JSON.parse(await sqlValue(other, `select pgraft_read_log(${oldest?.index})`) ?? ""));
+
+  // Of three entries of 400 kB, only the last two fit into the result.
   await rowsOf(other, "select pgraft_append_log(repeat(n::text, 400000)) from generate_series(1, 3) as n");
   assertEquals((await list()).map(({ data }) => data?.[0]), ["2", "3"]);
 }
 
-async function servesMany(cluster: PgCluster): Promise<void> {
+async function servesConcurrentCallers(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const CALLERS = 40;
   // PostgreSQL alone takes seconds to let so many in where a process is slow to fork.
   const timeoutMs = 30_000;
   const place = { host: "127.0.0.1", port: primary.port };
   const connections = await Promise.all(Array.from({ length: CALLERS }, () => connectPostgres({ place, timeoutMs })));
+
   try {
     const answers = await Promise.all(
       connections.map((connection, i) => connection.query(`select pgraft_get_leader(), ${i}`, timeoutMs)),
@@ -321,12 +368,13 @@ async function changePause({ nodes }: PgCluster, what: "pause" | "resume"): Prom
   }, { what });
 }
 
-/** Two agents of three are frozen, for less than it takes to call anybody's PostgreSQL lost. */
-async function knowsThatNobodyLeads(cluster: PgCluster): Promise<void> {
+/** Freezes two of the three agents, with failover paused so that the primary stays the same. */
+async function reportsNoLeaderWithoutQuorum(cluster: PgCluster): Promise<void> {
   await rowsOf((await cluster.settled()).primary, "select 1");
   await changePause(cluster, "pause");
   const [node, ...frozen] = cluster.nodes;
   assert(node);
+
   for (const { agent } of frozen) agent.freeze();
   try {
     await until(async () => await sqlValue(node, "select pgraft_get_leader()") === "0" || null, {
@@ -335,15 +383,16 @@ async function knowsThatNobodyLeads(cluster: PgCluster): Promise<void> {
     assertEquals(await sqlValue(node, "select pgraft_is_leader()"), "f");
     assertEquals(await sqlValue(node, "select has_quorum from pgraft_status()"), "f");
     assertEquals(await sqlValue(node, "select pgraft_get_cluster_health()::json ->> 'overall_status'"), "critical");
-    await answersWithoutLeader(node, (row) => UNTRIED.has(row.name) ? null : callOf(row));
+    await answersWithoutLeader(node, (row) => DISRUPTIVE_FUNCTIONS.has(row.name) ? null : callOf(row));
   } finally {
     for (const { agent } of frozen) agent.thaw();
   }
+
   await cluster.settled();
   await changePause(cluster, "resume");
 }
 
-async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
+async function timesOutOnFrozenAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
   node.agent.freeze();
@@ -364,38 +413,44 @@ async function ignoresForeignServers({ settled }: PgCluster): Promise<void> {
     assert(name);
     return name;
   };
+
+  // The name differs with every call, so nobody can create that server in advance.
   assert(await serverName() !== await serverName());
 }
 
 const STEPS: readonly ClusterStep[] = [
-  ["the extension is there, and plain SQL makes the same", installs],
-  ["S2: functions, views and settings are as the seeds promise", isAsPromised],
+  ["the plain SQL script installs the same functions as the extension", installsByPlainSql],
+  ["functions, views and settings have the expected signatures", matchesDocumentedSignatures],
   [
-    "S3, S4, S5, S8: every function and view answers on primary and standbys, and for its own node",
+    "every function and view works on the primary and on the standbys",
     inKeptSessions(answersEverywhere),
   ],
-  ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(checksPrivileges)],
-  ["default privileges give nobody the functions", ignoresDefaultPrivileges],
-  ["no search_path and no SET leads a function elsewhere", resistsAttacks],
+  [
+    "PUBLIC has no access, pgraft_monitor can read, and pgraft_admin can call everything",
+    inKeptSessions(checksPrivileges),
+  ],
+  ["default privileges grant no access to the functions", ignoresDefaultPrivileges],
+  ["neither search_path nor SET can redirect a function", resistsAttacks],
   ["no foreign server can be named after the bridge's connection string", ignoresForeignServers],
   [
-    "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
-    inKeptSessions(takesOddValues),
+    "NULL, empty, oversized and invalid arguments give the expected result or SQLSTATE",
+    inKeptSessions(handlesEdgeCaseArguments),
   ],
-  ["every function takes or refuses any value", takesAnyValue],
-  ["views show what is", viewsMatchState],
-  ["watchers of keys are shown", showsWatchers],
-  ["a database in another encoding is served", speaksOtherEncodings],
-  ["S7: the examples run through the router, on a primary that does not lead", runsExamples],
-  ["the log lists its newest entries, within bounds, and nothing else", listsNewestEntries],
-  ["ALTER SYSTEM and a reload change what may change, and are refused with a reason", takesSettingsOver],
-  ["40 callers at once are all answered", servesMany],
-  ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads],
-  ["a call to a frozen agent times out", boundsAFrozenAgent],
-  ["an agent that is gone, freezes at any point or is slow leaves no doubt", boundsAnyAgent],
-  ["leadership and the primary change by SQL", changesLeadership],
-  ["members are let in and removed by SQL", changesMembers],
-  ["an agent stops by SQL", stopsAnAgent],
+  ["every function returns or fails cleanly for arbitrary arguments", takesAnyValue],
+  ["the views match the cluster's state", viewsMatchState],
+  ["clients that watch keys are listed", showsWatchers],
+  ["keys and values are converted for a LATIN1 database", convertsEncodings],
+  ["the documented examples run through the router, on a primary that is not the Raft leader", runsExamples],
+  ["pgraft_get_log() lists only the newest appended entries, limited in number and size", listsNewestEntries],
+  ["ALTER SYSTEM changes a reloadable pgraft setting, and others are rejected with a reason", takesSettingsOver],
+  ["40 concurrent callers all get a result", servesConcurrentCallers],
+  ["the functions report no leader when there is no quorum", reportsNoLeaderWithoutQuorum],
+  ["a call to a frozen agent times out", timesOutOnFrozenAgent],
+  ["a call to an agent that is down, hung or slow has an unambiguous outcome", boundsAnyAgent],
+  ["functions change the Raft leader and the primary", changesLeadership],
+  ["functions add and remove members", changesMembers],
+  ["pgraft_stop() stops the agent", stopsAnAgent],
 ];
 
-Deno.test("SQL:", (t) => withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));
+Deno.test("pgraft's SQL interface:", (t) =>
+  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));

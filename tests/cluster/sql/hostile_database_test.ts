@@ -1,3 +1,6 @@
+// A database's owner can plant functions and defaults that run when a superuser connects. The kit's hostile database is
+// full of such traps, and `takeSprungTraps()` returns those that have run with privileges.
+
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import type { DoctorJson } from "../../../server/health/schemas.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
@@ -25,18 +28,19 @@ async function assertNoTrapHasSprung(cluster: PgCluster): Promise<void> {
   assertEquals((await Promise.all(nodes.map(takeSprungTraps))).flat(), []);
 }
 
+/** Returns the command that a ctl report suggests for a finding, or null if there is no such finding. */
 async function findCommand(cluster: PgCluster, line: string, code: string): Promise<string | null> {
   const report: ClusterJson | DoctorJson = JSON.parse((await tryCtl(cluster, `${line} --json`)).out);
   const findings = "checks" in report ? report.checks.flatMap(({ findings }) => findings) : report.findings;
   return findings.find((finding) => finding.code === code)?.command ?? null;
 }
 
-/** Waits for a finding, runs the command that it suggests, and waits until it has gone. */
+/** Waits for a finding, runs the command that it suggests, and waits until it is cleared. */
 async function fixAsSuggested(cluster: PgCluster, line: string, code: string): Promise<void> {
   const command = await until(() => findCommand(cluster, line, code), { what: `${line} reports ${code}` });
   assertStringIncludes(command, HOSTILE);
   await runBesideNode((await cluster.settled()).primary.agent, command);
-  await until(async () => await findCommand(cluster, line, code) === null || null, { what: `${code} has gone` });
+  await until(async () => await findCommand(cluster, line, code) === null || null, { what: `${code} is cleared` });
 }
 
 Deno.test("a cluster runs no code of a hostile database's owner with privileges", (t) =>

@@ -10,19 +10,21 @@ import { takesAnyValue } from "./values.ts";
 const ELECTION_TIMEOUT_MS = "3000";
 
 /** From PostgreSQL 17, ALTER SYSTEM accepts unknown `pgraft.*` names. Checks that pgraft ignores them. */
-async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
+async function ignoresUnknownSettings({ nodes }: PgCluster): Promise<void> {
   const [node] = nodes;
   if (!node) throw new Error("There is no node");
   await untilSettingsRead(node);
+
   await rowsOf(node, "alter system set pgraft.nonsense = 'x'");
   await rowsOf(node, `alter system set pgraft.election_timeout = ${ELECTION_TIMEOUT_MS}`);
   await rowsOf(node, "select pg_reload_conf()");
-  for (const one of nodes) {
+
+  for (const member of nodes) {
     await until(
       async () =>
-        await sqlValue(one, "select setting from pgraft.settings where name = 'pgraft.election_timeout'") ===
+        await sqlValue(member, "select setting from pgraft.settings where name = 'pgraft.election_timeout'") ===
           ELECTION_TIMEOUT_MS || null,
-      { what: `node ${one.id} has the new time` },
+      { what: `node ${member.id} has the new election timeout` },
     );
   }
   assertEquals(await sqlValue(node, "select count(*) from pgraft.settings where name like '%nonsense%'"), "0");
@@ -32,12 +34,12 @@ async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
 export async function speaksSql(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   await untilInstalled(cluster);
   const steps: readonly [string, typeof answersEverywhere][] = [
-    ["takes settings over, and only its own", knowsItsOwnNames],
-    ["answers by every function and view", answersEverywhere],
-    ["takes or refuses any value", takesAnyValue],
-    ["has views that match the state", viewsMatchState],
-    ["shows who watches", showsWatchers],
-    ["changes by ALTER SYSTEM what may change", takesSettingsOver],
+    ["settings are applied, and unknown names are ignored", ignoresUnknownSettings],
+    ["functions and views all work", answersEverywhere],
+    ["functions return or fail cleanly for arbitrary arguments", takesAnyValue],
+    ["views match the cluster's state", viewsMatchState],
+    ["views list the clients that watch keys", showsWatchers],
+    ["settings can be changed with ALTER SYSTEM", takesSettingsOver],
   ];
   for (const [name, run] of steps) {
     if (!await t.step(`SQL ${name}`, () => run(cluster))) {

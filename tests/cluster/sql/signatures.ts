@@ -2,7 +2,7 @@
  * The documented functions of the programs that pgraft replaces, with arguments and result as PostgreSQL prints them.
  * This list checks the function table, so it must not be generated from it.
  */
-export const PROMISED_FUNCTIONS: readonly (readonly [string, string, string])[] = [
+export const PROMISED_FUNCTIONS: readonly (readonly [name: string, args: string, result: string])[] = [
   ["pgraft_init", "", "boolean"],
   ["pgraft_init", "node_id integer, address text, port integer", "boolean"],
   ["pgraft_start", "", "boolean"],
@@ -80,7 +80,7 @@ export const PROMISED_FUNCTIONS: readonly (readonly [string, string, string])[] 
 ];
 
 /** The documented views of those programs, each with its columns in order. */
-export const PROMISED_VIEWS: readonly (readonly [string, string])[] = [
+export const PROMISED_VIEWS: readonly (readonly [view: string, columns: string])[] = [
   ["pgraft.kv", "key,value,version,created_at,updated_at"],
   ["pgraft.applied_entries", "raft_index,raft_term,entry_type,applied_at"],
   ["pgraft.log_index_mapping", "raft_index,operation_type,target_table,operation_data,applied_at"],

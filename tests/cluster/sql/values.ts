@@ -1,10 +1,15 @@
+// Steps that call every SQL function with extreme arguments, without privileges, or without a Raft leader.
+
 import { assertEquals } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS, type SqlFunction, type SqlType } from "../../../pg/sql/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, trySql } from "../../kits/postgres/sql_kit.ts";
 
+const CHARACTER_NOT_IN_REPERTOIRE = "22021";
+const INSUFFICIENT_PRIVILEGE = "42501";
+
 /** Extreme values, by type. */
-const ODD: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
+const EXTREME_VALUES: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
   empty: {
     boolean: "false",
     integer: "0",
@@ -28,7 +33,7 @@ const ODD: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
 /** The result of a call: a value, `∅` for NULL, or an SQLSTATE. */
 type Expected = string;
 /** The results for NULL, empty and largest arguments. Null skips the case. */
-type Row = readonly [Expected | null, Expected, Expected];
+type Row = readonly [onNull: Expected | null, onEmpty: Expected, onLarge: Expected];
 
 /** The expected results on the leader, for every function with arguments. */
 const EXPECTED: Readonly<Record<string, Row>> = {
@@ -88,22 +93,25 @@ export async function takesAnyValue(cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const rows = SQL_FUNCTIONS.filter(({ arguments: args }) => args.length > 0);
   assertEquals(rows.map(signature).toSorted(), Object.keys(EXPECTED).toSorted());
-  const came = await Promise.all(rows.map(async (row) => {
+
+  const outcomes = await Promise.all(rows.map(async (row) => {
     const [onNull] = EXPECTED[signature(row)] ?? [null];
     return [
       signature(row),
       [
         onNull === null ? null : await outcomeOf(leader, callWithNulls(row)),
-        await outcomeOf(leader, callWith(row, (type) => ODD.empty[type])),
-        await outcomeOf(leader, callWith(row, (type) => ODD.large[type])),
+        await outcomeOf(leader, callWith(row, (type) => EXTREME_VALUES.empty[type])),
+        await outcomeOf(leader, callWith(row, (type) => EXTREME_VALUES.large[type])),
       ],
     ];
   }));
-  assertEquals<unknown>(Object.fromEntries(came), EXPECTED);
+  assertEquals<unknown>(Object.fromEntries(outcomes), EXPECTED);
+
+  // A byte that is not valid UTF-8.
   for (const row of rows) {
     if (!row.arguments.some(({ type }) => type === "text")) continue;
     const call = callWith(row, (type) => type === "text" ? "E'\\xff'" : "null");
-    assertEquals([row.name, await outcomeOf(leader, call)], [row.name, "22021"]);
+    assertEquals([row.name, await outcomeOf(leader, call)], [row.name, CHARACTER_NOT_IN_REPERTOIRE]);
   }
 }
 
@@ -118,16 +126,17 @@ export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
       for (const role of roles) {
         const outcome = await trySql(node, call, { role });
         const code = "code" in outcome ? outcome.code : "";
-        assertEquals([role, call, code], [role, call, "42501"]);
+        assertEquals([role, call, code], [role, call, INSUFFICIENT_PRIVILEGE]);
       }
     }
   }
+
   for (const { schema, name, access } of SQL_VIEWS) {
     const roles = access === "admin" ? ["nobody", "watcher"] : ["nobody"];
     for (const role of roles) {
       const outcome = await trySql(node, `select * from ${schema}.${name}`, { role });
       const code = "code" in outcome ? outcome.code : "";
-      assertEquals([role, name, code], [role, name, "42501"]);
+      assertEquals([role, name, code], [role, name, INSUFFICIENT_PRIVILEGE]);
     }
   }
 }
@@ -162,17 +171,19 @@ const LEADERLESS: Readonly<Record<string, string>> = {
  * @param callOf Returns a valid call of a function, or null to skip it.
  */
 export async function answersWithoutLeader(node: PgNode, callOf: (row: SqlFunction) => string | null): Promise<void> {
-  const came = await Promise.all(SQL_FUNCTIONS.map(async (row) => {
+  const outcomes = await Promise.all(SQL_FUNCTIONS.map(async (row) => {
     const call = callOf(row);
     if (call === null) return null;
     const outcome = await trySql(node, call, { timeoutMs: 30_000 });
     return [signature(row), "code" in outcome ? outcome.code : ""];
   }));
-  const tried = came.filter((one) => one !== null);
+
+  const tried = outcomes.filter((outcome) => outcome !== null);
   assertEquals(
     tried,
     tried.map(([name = ""]) => [name, LEADERLESS[name] ?? LEADERLESS[name.slice(0, name.indexOf("("))] ?? ""]),
   );
+
   const views = await Promise.all(SQL_VIEWS.map(async ({ schema, name }) => {
     const outcome = await trySql(node, `select * from ${schema}.${name}`);
     return [name, "code" in outcome ? outcome.code : ""];
