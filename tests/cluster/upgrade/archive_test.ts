@@ -1,3 +1,6 @@
+// Tests backups across a major upgrade, which starts a new WAL archive. `upgradeBlock()` returns a command from the
+// upgrade guide. The tests are skipped, and LACKS_NEW says why, unless a second major version is installed.
+
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
@@ -27,7 +30,7 @@ const keptBackupMessage = (backup: string): RegExp => new RegExp(`kept backup ${
 
 const NOTES = "select string_agg(note, ' ' order by note) from notes";
 
-Deno.test(`the archive from before an upgrade is listed, can be read, and expires${LACKS_NEW}`, {
+Deno.test(`the archive from before an upgrade is listed, can be restored, and expires${LACKS_NEW}`, {
   ignore: LACKS_NEW !== "",
 }, async (t) => {
   await using target = await makeTestTarget();
@@ -40,6 +43,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
   const step = async (name: string, run: () => Promise<unknown>): Promise<void> =>
     assert(await t.step(name, async () => void await run()));
   const options = { size: 1, flags: { ...flags, "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
+
   await withPgCluster(options, async (cluster) => {
     const { primary } = await cluster.settled();
     const run = (script: string): Promise<string> => runBesideNode(primary.agent, script);
@@ -47,24 +51,28 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
       withPreview(primary, line, async (session) => (await session.query(NOTES)).rows[0]?.[0]);
     const filesOf = async (id: string): Promise<string> =>
       (await run(`find ${target.path} -type f -path '*${id}*'`)).trim();
+
+    // The rows "first" and "old" go into the old archive, and "young" into the new one.
     await untilRestorable(cluster);
     await onPrimary(cluster, "create table notes (note text)", "insert into notes values ('first')");
     const { archive } = await untilRestorable(cluster);
     const { id, archived_at_ms: firstMs } = present(archive, "an archive");
     await onPrimary(cluster, "insert into notes values ('old')");
     await untilRestorable(cluster);
+
     await run(upgradeBlock("major"));
     await untilBackups(cluster, "a new archive begins", ({ archive }) => archive && archive.id !== id);
     await onPrimary(cluster, "insert into notes values ('young')");
     const { former_archives: [former] } = await untilRestorable(cluster);
     const backup = present(former?.backups[0], "an old backup").id;
 
-    await step("it is listed, and a time in it is opened with the old programs", async () => {
+    await step("backup list shows it, and a restore from it uses the old binaries", async () => {
       const listed = await run("pgraft ctl backup list");
       assertMatch(listed, formerArchiveMessage(id, OLD.major));
       assertStringIncludes(listed, `--archive ${id}`);
       assertEquals(await notesAt(`pgraft ctl backup restore --time ${new Date(firstMs ?? 0).toISOString()}`), "first");
     });
+
     await step("the latest state is in the new archive, on the first timeline", async () => {
       const restored = { size: 1, flags: { ...flags, "postgresql-bin-dir": NEW.dir } };
       await withRestoredCluster(restored, "pgraft restore --to latest", async (copy) => {
@@ -72,16 +80,18 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
         assertEquals((await untilRestorable(copy)).former_archives, []);
       });
     });
-    await step("it outlasts keep_for until the upgrade is finished, and while a backup is kept", async () => {
+
+    await step("it outlasts keep_for while the upgrade is unfinished or one of its backups is kept", async () => {
       await run(`pgraft ctl backup keep ${backup}\n${upgradeBlock("finish")}`);
       await runBackupCtl(cluster, "create");
       assertMatch(await run("pgraft ctl backup list"), keptBackupMessage(backup));
       assertStringIncludes(await filesOf(id), backup);
     });
-    await step("then it expires, and the other archives stay", async () => {
+
+    await step("it expires once no backup is kept, and the other archives remain", async () => {
       await run(`pgraft ctl backup keep ${backup} --off`);
       await until(async () => await filesOf(id) === "" || null, {
-        what: "its objects are gone",
+        what: "the old archive's files are deleted",
         timeoutMs: BACKUP_WAIT_MS,
       });
       assertEquals((await untilRestorable(cluster)).former_archives, []);
@@ -92,7 +102,7 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
   });
 });
 
-Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_NEW}`, {
+Deno.test(`an upgrade is refused while archiving fails, so that no unarchived WAL is lost${LACKS_NEW}`, {
   ignore: LACKS_NEW !== "",
 }, async () => {
   await using target = await makeTestTarget();
@@ -101,6 +111,7 @@ Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_
     const { primary } = await cluster.settled();
     await onPrimary(cluster, "create table notes (note text)", "insert into notes values ('first')");
     const { id } = present((await untilRestorable(cluster)).archive, "an archive");
+
     await target.setBlocked(true);
     await onPrimary(cluster, "insert into notes values ('waiting')");
     await untilBackups(
@@ -108,13 +119,15 @@ Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_
       "archiving fails",
       (backups) => JSON.stringify(backups).includes(ARCHIVE.failing),
     );
-    const said = await runBesideNode(primary.agent, `${upgradeBlock("major").trim()} 2>&1 || true`);
+
+    const output = await runBesideNode(primary.agent, `${upgradeBlock("major").trim()} 2>&1 || true`);
+
     await target.setBlocked(false);
     await untilRestorable(cluster);
     await withPreview(primary, `pgraft restore --preview --to latest --archive ${id}`, async (session) => {
       assertEquals((await session.query(NOTES)).rows, [["first waiting"]]);
     });
-    assertMatch(said, /WAL archiving is failing.*An upgrade would discard/s);
+    assertMatch(output, /WAL archiving is failing.*An upgrade would discard/s);
   });
 });
 
@@ -127,20 +140,24 @@ Deno.test(`restores on both sides of an upgrade match a ledger, despite a long u
     const { primary } = await cluster.settled();
     const { id } = present((await untilRestorable(cluster)).archive, "an archive");
     await runCtl(cluster, "config set backup.upload_interval=10min");
+
+    // The ledger's clients insert rows and record when each was acknowledged.
     await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
     await ledger.untilAcknowledged(50);
     const before = currentLedgerTime();
     await onPrimary(cluster, "create table notes as select 'last' as note");
+
     await runBesideNode(primary.agent, upgradeBlock("major"));
     await untilBackups(
       cluster,
       "the new archive has a backup",
-      (now) => now.archive?.id !== id && now.backups.length > 0,
+      (state) => state.archive?.id !== id && state.backups.length > 0,
     );
     await ledger.untilAcknowledged(5);
     const after = currentLedgerTime();
     await ledger.untilAcknowledged(5);
     await ledger.stop();
+
     await runCtl(cluster, "config set backup.upload_interval=1s");
     await untilRestorable(cluster);
 
@@ -151,6 +168,7 @@ Deno.test(`restores on both sides of an upgrade match a ledger, despite a long u
           assertEquals((await session.query(NOTES)).rows, [["last"]]);
         }),
     );
+
     for (const command of ["restore --preview --to", "ctl backup restore --time"]) {
       await t.step(`${command} chooses the archive by the time`, async () => {
         for (const time of [before, after]) {
@@ -178,7 +196,7 @@ Deno.test(`the commits that a rollback discards are archived, despite a long upl
     const { archive } = await untilBackups(
       cluster,
       "the new archive has a backup",
-      (now) => now.archive?.id !== old?.id && now.backups.length > 0,
+      (state) => state.archive?.id !== old?.id && state.backups.length > 0,
     );
     await onPrimary(cluster, "create table notes as select 'last' as note");
 

@@ -1,3 +1,7 @@
+// Upgrades pgraft itself. The "old" build is this source tree, and the "new" one is a patched copy with one more
+// feature level (see tests/compatibility/next_build.ts). New behavior must stay off until the operator raises the
+// level.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../../../base/mod.ts";
@@ -30,7 +34,7 @@ class Builds {
 
   private constructor(readonly root: string, readonly goldenOf: Record<Build, typeof golden>) {}
 
-  static async make(root: string): Promise<Builds> {
+  static async create(root: string): Promise<Builds> {
     await Deno.chmod(root, 0o755);
     const source = join(root, "source");
     await copyRepository(source, [...SOURCES, "tests/compatibility/golden.ts"], await nextBuildFiles(REPOSITORY_ROOT));
@@ -50,7 +54,7 @@ class Builds {
     await Deno.writeTextFile(join(this.root, `installed${id}`), build);
   }
 
-  /** What the node's own build makes of a copy of its snapshot and log; null if they changed during the copy. */
+  /** Hashes the state that the node's build computes from its snapshot and log; null if they changed meanwhile. */
   stateOf({ id, directory }: ClusterNode): Promise<string | null> {
     const { hashOfRaftDirectory } = this.goldenOf[this.#installed.get(id) ?? "old"];
     return golden.withFiles({}, async (copy) => {
@@ -60,6 +64,7 @@ class Builds {
   }
 }
 
+/** An operator's actions during the upgrade, and the checks after them. */
 class Upgrade {
   #changes = 0;
 
@@ -81,14 +86,15 @@ class Upgrade {
   /** Replaces the build on all nodes, the primary last, and checks that it stays the primary. */
   async roll(build: Build, nodes = this.cluster.cluster.nodes): Promise<void> {
     const { primary, epoch } = await this.cluster.settled(WAIT.timeoutMs);
-    for (const node of nodes.toSorted((a, b) => +(a.id === primary.id) - +(b.id === primary.id))) {
+    const primaryLast = nodes.toSorted((a, b) => Number(a.id === primary.id) - Number(b.id === primary.id));
+    for (const node of primaryLast) {
       await this.replace(node, build);
       await this.assertEqualStates();
     }
     assertEquals((await this.cluster.settled(WAIT.timeoutMs)).epoch, epoch);
   }
 
-  /** Writes rows and keys, with a snapshot on each node in between. Returns when the new token expires. */
+  /** Writes rows and keys, with a snapshot on each node in between. Returns the expiry time of a new token. */
   async work(): Promise<number | null> {
     const name = `token${++this.#changes}`;
     await runCtl(this.cluster, `token create ${name} --permission read`);
@@ -98,10 +104,10 @@ class Upgrade {
     }
     await this.ledger.untilAcknowledged(ROWS);
     const { tokens } = JSON.parse(await runCtl(this.cluster, "token list --json"));
-    return tokens.find((one: { name: string }) => one.name === name).expires_at_ms;
+    return tokens.find((token: { name: string }) => token.name === name).expires_at_ms;
   }
 
-  /** The copies are not taken at one moment, so they are taken again. A state that differs would stay so. */
+  /** Retries, because the nodes are read at different moments. A real divergence would persist. */
   async assertEqualStates(): Promise<void> {
     await until(async () => {
       const states = new Set(await Promise.all(this.cluster.cluster.nodes.map((node) => this.builds.stateOf(node))));
@@ -109,46 +115,55 @@ class Upgrade {
     }, { what: "all nodes have the same state", ...WAIT });
   }
 
-  async assertRefused(line: string, says: RegExp): Promise<void> {
+  async assertRefused(line: string, message: RegExp): Promise<void> {
     const { code, err } = await tryCtl(this.cluster, line);
-    assertMatch(err.replaceAll(/\s+/g, " "), says);
+    assertMatch(err.replaceAll(/\s+/g, " "), message);
     assert(code !== 0);
   }
 
-  async assertDoesNotRun(node: ClusterNode, says: RegExp): Promise<void> {
+  async assertDoesNotRun(node: ClusterNode, message: RegExp): Promise<void> {
     node.restart();
     assertEquals((await node.process().ended).code, 1);
-    assertMatch(node.process().output(), says);
+    assertMatch(node.process().output(), message);
   }
 }
 
 Deno.test("pgraft is upgraded across a feature level, and back, under load", async (t) => {
   await golden.withFiles({}, async (root) => {
-    const builds = await Builds.make(root);
+    const builds = await Builds.create(root);
     const flags = LONG_TIMEOUT_FLAGS;
     const command = ["sh", join(root, "launcher")];
+
     await withPgCluster({ command, flags, size: 3, witness: true, readyTimeoutMs: WAIT.timeoutMs }, async (cluster) => {
       await using ledger = startLedger({ hosts: cluster.routers(), everyMs: 20 });
       const upgrade = new Upgrade(cluster, builds, ledger);
       const [first, second, third, witness] = [1, 2, 3, 4].map((id) => cluster.cluster.node(id));
       assert(first && second && third && witness);
-      const needsNew = levelTooNewMessage(NEXT.level, NEXT.version);
-      let isSound = true;
+      const requiresNewBuild = levelTooNewMessage(NEXT.level, NEXT.version);
+      let hasPassed = true;
       const step = async (name: string, run: () => Promise<void>): Promise<void> => {
-        isSound &&= await t.step(name, run);
+        hasPassed &&= await t.step(name, run);
       };
 
-      await step("forward, without a change of primary", () => upgrade.roll("new"));
-      await step("the new build behaves as the old one", async () => assertEquals(await upgrade.work(), null));
-      await step("back, without a change of primary", () => upgrade.roll("old"));
-      await step("with both builds, what is new is refused", async () => {
+      await step("a rolling upgrade keeps the primary", () => upgrade.roll("new"));
+
+      // Only at the new level does a token get a default expiry time.
+      await step(
+        "the new build behaves like the old one until the level is raised",
+        async () => assertEquals(await upgrade.work(), null),
+      );
+
+      await step("a rolling downgrade keeps the primary", () => upgrade.roll("old"));
+
+      await step("a mixed cluster rejects the new features", async () => {
         await upgrade.roll("new", [first, third]);
-        const behind = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
-        await upgrade.assertRefused(`token create ${NEXT.token} --permission read`, new RegExp(behind));
+        const requiresUpgrade = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
+        await upgrade.assertRefused(`token create ${NEXT.token} --permission read`, new RegExp(requiresUpgrade));
         await upgrade.assertRefused("upgrade level --yes", /Upgrade node2, node4 to pgraft 99/);
-        assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${behind}`));
+        assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${requiresUpgrade}`));
       });
-      await step("with both builds, a primary of either fails over", async () => {
+
+      await step("a mixed cluster fails over from a primary of either build", async () => {
         for (const id of [first.id, second.id]) {
           if ((await cluster.settled(WAIT.timeoutMs)).primary.id !== id) {
             await runCtl(cluster, `switchover ${id} --yes`);
@@ -162,19 +177,26 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
           await upgrade.assertEqualStates();
         }
       });
-      await step("a witness, a node that is down and a router that runs alone hold the level back", async () => {
-        await upgrade.roll("new", [second]);
-        await upgrade.assertRefused("upgrade level --yes", /Upgrade node4 to/);
-        await upgrade.roll("new", [witness]);
-        await witness.terminate();
-        await upgrade.assertRefused("upgrade level --yes", /node4 is unreachable/);
-        witness.restart();
-        await witness.ready(WAIT.timeoutMs);
-        await using router = await spawnStandaloneRouter(cluster, "edge");
-        await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
-        await upgrade.assertRefused("upgrade level --yes", /Upgrade the router at \S+ \(token edge\)/);
-      });
-      await step("the level rises, and the new behaviour begins", async () => {
+
+      await step(
+        "an old witness, an unreachable node and an old standalone router each block the new level",
+        async () => {
+          await upgrade.roll("new", [second]);
+          await upgrade.assertRefused("upgrade level --yes", /Upgrade node4 to/);
+
+          await upgrade.roll("new", [witness]);
+          await witness.terminate();
+          await upgrade.assertRefused("upgrade level --yes", /node4 is unreachable/);
+          witness.restart();
+          await witness.ready(WAIT.timeoutMs);
+
+          await using router = await spawnStandaloneRouter(cluster, "edge");
+          await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
+          await upgrade.assertRefused("upgrade level --yes", /Upgrade the router at \S+ \(token edge\)/);
+        },
+      );
+
+      await step("raising the level enables the new features", async () => {
         const { epoch } = await cluster.settled(WAIT.timeoutMs);
         assertMatch(
           await runCtl(cluster, "upgrade --check"),
@@ -184,36 +206,46 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
           what: "the router is forgotten",
           ...WAIT,
         });
+
         await runBesideNode(first, docBlock("docs/operate/upgrades.md#level"));
+
         assertEquals(await upgrade.work(), NEXT.expiresAtMs);
         await runCtl(cluster, `token create ${NEXT.token} --permission read`);
         assertEquals((await setNewSetting(first)).status, 200);
         await upgrade.assertEqualStates();
         assertEquals((await cluster.settled(WAIT.timeoutMs)).epoch, epoch);
       });
-      await step("the old build then says which version it needs", async () => {
+
+      await step("the old build then refuses to run, and names the required version", async () => {
         await witness.terminate();
         await builds.install(witness.id, "old");
-        await upgrade.assertDoesNotRun(witness, needsNew);
+        await upgrade.assertDoesNotRun(witness, requiresNewBuild);
+
         // As after a crash that came before the directory was marked.
         await Deno.writeTextFile(join(witness.directory, "format"), `level ${NEWEST_LEVEL.level} since 0.1.0\n`);
-        await upgrade.assertDoesNotRun(witness, needsNew);
+        await upgrade.assertDoesNotRun(witness, requiresNewBuild);
+
         await builds.install(witness.id, "new");
         witness.restart();
         await witness.ready(WAIT.timeoutMs);
 
         await using router = await spawnStandaloneRouter(cluster, "late");
-        await until(() => needsNew.exec(router.log()), { what: "the old router says why it waits", ...WAIT });
-        assertMatch(await cluster.add(5).then(() => "It has joined", String), needsNew);
+        await until(() => requiresNewBuild.exec(router.log()), {
+          what: "the old router logs the required version",
+          ...WAIT,
+        });
+        assertMatch(await cluster.add(5).then(() => "It has joined", String), requiresNewBuild);
       });
+
       await step("a node with the new build joins", async () => {
         await builds.install(5, "new");
         await cluster.add(5);
         await cluster.settled(WAIT.timeoutMs);
         await upgrade.assertEqualStates();
       });
+
       await step("no acknowledged row is lost", async () => assertSound(await checkLedger(cluster, ledger)));
-      assert(isSound, "A step has failed");
+      assert(hasPassed, "A step has failed");
     });
   });
 });

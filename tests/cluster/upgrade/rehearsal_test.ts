@@ -1,3 +1,6 @@
+// Tests the preflight checks and the edge cases of a major upgrade. Each test has a cluster of its own. The second
+// argument of `upgrade()` and `assertRefusedBeforePause()` holds extra flags for `pgraft ctl upgrade`.
+
 import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { present, sendSignal } from "../../../base/mod.ts";
@@ -16,15 +19,23 @@ const cannotLinkMessage = (nodeId: number): RegExp => new RegExp(`node ?${nodeId
 const PROCESS_STILL_RUNNING = /a process did not exit: postgres: .* 127.0.0.1/;
 const RUNNING_VERSION = /runs PostgreSQL/;
 
+const EXIT_FAILURE = 1;
+
 const OPTIONS = {
   flags: { "postgresql-bin-dir": OLD.dir },
   parameters: { wal_level: "logical" },
   readyTimeoutMs: UPGRADE_WAIT_MS,
 };
 
-function test(name: string, needs17: boolean, run: () => Promise<void>): void {
+/** Registers a test that is skipped unless both major versions are installed, and the old one is recent enough. */
+function test(name: string, run: () => Promise<void>, { needs17 = false } = {}): void {
   const lacks = LACKS_NEW || (needs17 && OLD.major < SLOT_SYNC_MAJOR ? " (lacks 17 or later in TEST_OLD_BIN_DIR)" : "");
   Deno.test(name + lacks, { ignore: lacks !== "" }, run);
+}
+
+/** Registers a test that needs PostgreSQL 17 or later as the old version. */
+function testFrom17(name: string, run: () => Promise<void>): void {
+  test(name, run, { needs17: true });
 }
 
 /** Holds a slot on PostgreSQL's own port without a timeout, and confirms nothing. */
@@ -54,8 +65,7 @@ async function startLazyConsumer(cluster: PgCluster): Promise<AsyncDisposable> {
 }
 
 test(
-  "a pause that can't fit is refused, and nobody outside holds one up",
-  false,
+  "a too short --max-pause is refused, and a hung archive_command or consumer does not prolong the pause",
   () =>
     withPgCluster({
       ...OPTIONS,
@@ -63,6 +73,7 @@ test(
       parameters: { ...OPTIONS.parameters, archive_mode: "on", archive_command: "sleep 1000" },
     }, async (cluster) => {
       await assertRefusedBeforePause(cluster, "--max-pause 1s", /clients would wait about \d+ s.*--max-pause/);
+
       await using _consumer = await startLazyConsumer(cluster);
       if (OLD.major >= SLOT_SYNC_MAJOR) {
         await assertRefusedBeforePause(cluster, "", /consumer of the slot lazy has not confirmed/);
@@ -72,17 +83,18 @@ test(
           "select pg_drop_replication_slot('lazy')",
         );
       }
+
       assertMatch(await upgrade(cluster, "--max-pause 50s"), RUNNING_VERSION);
     }),
 );
 
 test(
   "a data directory that is a mount point is refused on a standby too",
-  false,
   () =>
     withPgCluster({ ...OPTIONS, size: 2, witness: true }, async (cluster) => {
       const { dataDir, id } = present((await cluster.standbys())[0], "a standby");
       await new Deno.Command("mount", { args: ["--bind", dataDir, dataDir] }).output();
+
       try {
         await assertRefusedBeforePause(cluster, "", cannotLinkMessage(id));
       } finally {
@@ -92,8 +104,7 @@ test(
 );
 
 test(
-  "a user's timeout does not end the statistics, and a failure of them is shown and ends",
-  false,
+  "ANALYZE after the upgrade ignores statement_timeout, and is reported after three failures",
   () =>
     withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
       await onPrimary(
@@ -107,36 +118,42 @@ test(
         "update switch set is_broken = true",
         "alter database postgres set statement_timeout = '1min'",
       );
-      const said = await upgrade(cluster);
-      assertMatch(said, /ANALYZE failed \(attempt 3 of 3\)[^]*broken[^]*statistics are incomplete/);
-      assertNotMatch(said, /timed|attempt 4/);
+
+      const output = await upgrade(cluster);
+      assertMatch(output, /ANALYZE failed \(attempt 3 of 3\)[^]*broken[^]*statistics are incomplete/);
+      assertNotMatch(output, /timed|attempt 4/);
       assertMatch((await tryCtl(cluster, "health")).out, /ANALYZE failed/);
     }),
 );
 
-test("a login trigger leaves the standbys equal", true, () =>
-  withPgCluster(OPTIONS, async (cluster) => {
-    await onPrimary(
-      cluster,
-      "create table logins (id serial primary key)",
-      `create function count_login() returns event_trigger language plpgsql security definer as $$ begin
+testFrom17(
+  "a login trigger that writes does not make the standbys diverge",
+  () =>
+    withPgCluster(OPTIONS, async (cluster) => {
+      await onPrimary(
+        cluster,
+        "create table logins (id serial primary key)",
+        `create function count_login() returns event_trigger language plpgsql security definer as $$ begin
          if not pg_is_in_recovery() then insert into public.logins default values; end if; end $$`,
-      "create event trigger counting on login execute function count_login()",
-    );
-    await upgrade(cluster);
-    await onPrimary(cluster, "drop event trigger counting");
-    const rows = "(select string_agg(id::text, ' ' order by id) from logins)";
-    const all = await onPrimary(cluster, `select ${rows}`);
-    for (const node of await cluster.standbys()) await untilTrue(node, `select ${rows} = '${all}'`);
-  }));
+        "create event trigger counting on login execute function count_login()",
+      );
+
+      await upgrade(cluster);
+
+      await onPrimary(cluster, "drop event trigger counting");
+      const rows = "(select string_agg(id::text, ' ' order by id) from logins)";
+      const primaryRows = await onPrimary(cluster, `select ${rows}`);
+      for (const node of await cluster.standbys()) await untilTrue(node, `select ${rows} = '${primaryRows}'`);
+    }),
+);
 
 test(
-  "a change of a table during pg_upgrade ends the upgrade, and names the table",
-  false,
+  "a write during pg_upgrade aborts the upgrade, and the error names the table",
   () =>
     withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
       const { primary } = await cluster.settled();
       await primary.query("create table noted as select 1 as n");
+
       // As a library could, this writes to the old server while pg_upgrade has it open, but not in the rehearsal.
       const program = join(NEW.dir, "pg_dumpall");
       await Deno.rename(program, `${program}.real`);
@@ -149,18 +166,21 @@ test(
        exec ${program}.real "$@"`,
         { mode: 0o755 },
       );
-      assertMatch(await upgrade(cluster, "", 1), /public.noted in the database postgres was changed during pg_upgrade/);
+
+      assertMatch(
+        await upgrade(cluster, "", EXIT_FAILURE),
+        /public.noted in the database postgres was changed during pg_upgrade/,
+      );
       assertMatch(await onPrimary(cluster, "show server_version"), new RegExp(`^${OLD.major}`));
     }),
 );
 
-test(
-  "a busy subscriber that reads through the routers is carried over",
-  true,
+testFrom17(
+  "a busy subscriber that connects through the routers receives every row",
   () =>
-    withPgCluster({ ...OPTIONS, size: 1 }, (other) =>
+    withPgCluster({ ...OPTIONS, size: 1 }, (subscriberCluster) =>
       withPgCluster(OPTIONS, async (cluster) => {
-        const [subscriber, { primary }] = [other.node(1), await cluster.settled()];
+        const [subscriber, { primary }] = [subscriberCluster.node(1), await cluster.settled()];
         for (const node of [subscriber, primary]) await node.query("create table busy (id bigserial primary key)");
         await primary.query("create publication busy for table busy");
         await subscriber.query(
@@ -169,6 +189,7 @@ test(
           }' publication busy with (failover = true)`,
           UPGRADE_WAIT_MS,
         );
+
         using writer = await connectPostgres({
           place: { host: "127.0.0.1", port: primary.router.readWrite, password: TEST_PASSWORD },
         });
@@ -185,8 +206,10 @@ test(
             rows += 100;
           }
         })();
+
         await upgrade(cluster).finally(() => isWriting = false);
         await writing;
+
         print(`${Math.round(1000 * rows / (performance.now() - beganMs))} rows a second`);
         assert(rows > 0);
         await until(
@@ -200,8 +223,7 @@ test(
 );
 
 test(
-  "a tablespace within the data directory is refused, and a session that does not end is named",
-  false,
+  "a tablespace within the data directory is refused, and a backend that does not exit is reported",
   () =>
     withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
       const { primary } = await cluster.settled();
@@ -211,10 +233,13 @@ test(
       await primary.query(`create tablespace inner_space location '${inner}'`);
       await assertRefusedBeforePause(cluster, "", /inner" is a tablespace/);
       await primary.query("drop tablespace inner_space");
+
       using stuck = await primary.connect();
       const pid = Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]);
       sendSignal(pid, "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), PROCESS_STILL_RUNNING);
+      assertMatch(await upgrade(cluster, "", EXIT_FAILURE), PROCESS_STILL_RUNNING);
+
+      // The next attempt succeeds, and also collects statistics for a partitioned table.
       await onPrimary(
         cluster,
         "create table parted (n int) partition by hash (n); create table part partition of parted for values with (modulus 1, remainder 0)",
@@ -226,8 +251,7 @@ test(
 );
 
 test(
-  "a replication client that reads nothing is ended, and the shutdown stays clean",
-  false,
+  "a replication client that reads nothing is terminated, and the shutdown stays clean",
   () =>
     withPgCluster({ ...OPTIONS, size: 1, hba: ["host replication postgres 127.0.0.1/32 trust"] }, async (cluster) => {
       const { primary } = await cluster.settled();
@@ -240,6 +264,7 @@ test(
         client.signal("SIGKILL");
         await client.ended;
       });
+
       await untilTrue(primary, "select count(*) > 0 from pg_stat_replication where state = 'streaming'");
       client.signal("SIGSTOP");
       await onPrimary(
@@ -247,14 +272,14 @@ test(
         "create unlogged table scratch as select generate_series(1, 100)",
         "select pg_logical_emit_message(true, 'x', repeat('x', 1000000)) from generate_series(1, 20)",
       );
+
       await upgrade(cluster, "--max-pause 40s");
       assertEquals(await onPrimary(cluster, "select count(*) from scratch"), "100");
     }),
 );
 
 test(
-  "temporary tables that come and go, and names in SQL_ASCII, are no obstacle",
-  false,
+  "short-lived temporary tables and SQL_ASCII names do not block the upgrade",
   () =>
     withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
       const { primary } = await cluster.settled();
@@ -267,19 +292,20 @@ test(
            execute 'create table "' || E'h\\366he' || '" (n int)'; end $$ $q$)`,
         "do $$ begin for n in 1..300 loop execute format('create table t%s (id int primary key, note text)', n); end loop; end $$",
       );
+
       using busy = await primary.connect();
       const churn = busy.query(
         "do $$ begin loop create temp table brief (id int primary key, note text); commit; drop table brief; commit; perform pg_sleep(0.01); end loop; end $$",
         UPGRADE_WAIT_MS,
       ).catch(() => null);
+
       assertMatch(await upgrade(cluster), /statistics are complete/);
       await churn;
     }),
 );
 
-test(
-  "slots and subscriptions are rehearsed, and can't be rolled back",
-  true,
+testFrom17(
+  "the preflight check covers logical slots, and refuses --keep-old with an enabled subscription",
   () =>
     withPgCluster(OPTIONS, async (cluster) => {
       const { primary } = await cluster.settled();
@@ -291,12 +317,14 @@ test(
         "alter subscription s0 enable",
         "select pg_replication_origin_create('own')",
       );
+
       await assertRefusedBeforePause(cluster, "--keep-old", /After a rollback, the subscription s0 would skip rows/);
       await assertRefusedBeforePause(
         cluster,
         "--set work_mem=1MB",
         /Parameter work_mem also exists in the old version/,
       );
+
       await onPrimary(cluster, "alter subscription s0 disable");
       await primary.query("select pg_create_logical_replication_slot('changes', '$libdir/test_decoding')");
       const consumer = startProcess({
@@ -311,7 +339,9 @@ test(
       });
       await untilTrue(primary, "select active from pg_replication_slots where slot_name = 'changes'");
       await assertRefusedBeforePause(cluster, "", /output_plugin_libraries/);
+
       const allow = "--set 'output_plugin_libraries=\"$libdir/test_decoding\"'";
+
       assertMatch(await upgrade(cluster, `${allow} --dry-run`), /replication origins will not be migrated: own/);
       await upgrade(cluster, allow);
       for (const node of cluster.nodes) {
@@ -320,9 +350,8 @@ test(
     }),
 );
 
-test(
-  "what does not come along is said, also with --yes",
-  true,
+testFrom17(
+  "the upgrade lists what it does not preserve, even with --yes",
   () =>
     withPgCluster({ ...OPTIONS, size: 1, parameters: { track_commit_timestamp: "on" } }, async (cluster) => {
       const { primary } = await cluster.settled();
@@ -340,19 +369,18 @@ test(
 );
 
 test(
-  "a standby's session that does not end is named",
-  false,
+  "a standby's backend that does not exit is reported",
   () =>
     withPgCluster({ ...OPTIONS, size: 2, witness: true }, async (cluster) => {
       using stuck = await present((await cluster.standbys())[0], "a standby").connect();
       sendSignal(Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]), "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), PROCESS_STILL_RUNNING);
+
+      assertMatch(await upgrade(cluster, "", EXIT_FAILURE), PROCESS_STILL_RUNNING);
     }),
 );
 
 test(
-  "the paths in an adopted postgresql.conf are no obstacle",
-  false,
+  "the paths in an adopted postgresql.conf do not block the upgrade",
   () =>
     withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
       const { dataDir } = (await cluster.settled()).primary;
@@ -360,23 +388,29 @@ test(
       const paths =
         `data_directory = '${dataDir}'\nhba_file = '/gone/pg_hba.conf'\nident_file = '/gone/pg_ident.conf'\n`;
       await Deno.writeTextFile(file, paths + await Deno.readTextFile(file));
+
       assertMatch(await upgrade(cluster), RUNNING_VERSION);
     }),
 );
 
 test(
-  "a pg_hba rule whose file does not come along is an obstacle",
-  false,
+  "a pg_hba rule blocks the upgrade if the file that it includes would not be copied",
   () =>
     withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
       const { dataDir, agent } = (await cluster.settled()).primary;
-      const use = async (name: string): Promise<void> => {
+      const useHbaFile = async (name: string): Promise<void> => {
         await Deno.writeTextFile(join(dataDir, name), "postgres\n");
-        await runBesideNode(agent, `pgraft ctl config set hba.admins='host all @${name} ::1/128 scram-sha-256' --yes`);
+        await runBesideNode(
+          agent,
+          `pgraft ctl config set hba.admins='host all @${name} ::1/128 scram-sha-256' --yes`,
+        );
       };
-      await use("admins");
+
+      await useHbaFile("admins");
       await assertRefusedBeforePause(cluster, "", /rejects line \d+ of pgraft_hba.conf .*admins/);
-      await use("admins.conf");
+
+      // The upgrade copies only the files that end in .conf.
+      await useHbaFile("admins.conf");
       await upgrade(cluster);
       assertEquals(await onPrimary(cluster, "select count(error) from pg_hba_file_rules"), "0");
     }),

@@ -15,8 +15,9 @@ export async function upgrade(cluster: PgCluster, flags = "", code = 0): Promise
   return output;
 }
 
-export async function assertRefusedBeforePause(cluster: PgCluster, flags: string, why: RegExp): Promise<void> {
+/** Asserts that the upgrade fails with this error, and that the primary's epoch is unchanged. */
+export async function assertRefusedBeforePause(cluster: PgCluster, flags: string, error: RegExp): Promise<void> {
   const { epoch } = await cluster.settled();
-  assertMatch(await upgrade(cluster, flags, 1), why);
+  assertMatch(await upgrade(cluster, flags, 1), error);
   assertEquals((await cluster.settled()).epoch, epoch);
 }
