@@ -1,3 +1,5 @@
+// Drives the web UI of a three-node cluster in Chromium. The steps share one cluster and one tab, and run in order.
+
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present, quoteIdentifier, quoteLiteral, sendSignal } from "../../../base/mod.ts";
 import { accessibilityFaults, type Browser, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
@@ -38,29 +40,31 @@ const SET_PARAMETER_BUTTON = "Set a parameter";
 const switchoverDoneMessage = (nodeId: number): string => `node${nodeId} is the primary.`;
 const TOKEN_REFUSED = "The token was rejected";
 
-const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
+const XSS_PAYLOAD = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
 const VIEWS = ["", "activity", "history", "settings", "backups", "upgrade", "node/1", "node/1/postgresql", "change/2"];
 const LONG_WAIT_MS = 600_000;
+const QUERY_CANCELED = "57014";
 
-interface Scene {
+interface Fixture {
   readonly cluster: PgCluster;
   readonly browser: Browser;
   readonly tab: BrowserTab;
 }
 
-/** Also checks that ctl knows the line that the dialog offers. */
-async function plan(tab: BrowserTab, label: string, fields = {}): Promise<string> {
+/** Opens an action's dialog and returns its dry run. Also checks that the command it offers is valid for ctl. */
+async function openPlan(tab: BrowserTab, label: string, fields = {}): Promise<string> {
   const text = await planAction(tab, label, fields);
   const line = await tab.textOf("dialog .command code");
-  const [program, ...words] = line.replaceAll(/'[^']*'/g, "TEXT").split(" ");
-  assertEquals([program, findUnknownUsage(words)], ["pgraft", null], line);
+  const [program, ...args] = line.replaceAll(/'[^']*'/g, "TEXT").split(" ");
+  assertEquals([program, findUnknownUsage(args)], ["pgraft", null], line);
   return text;
 }
 
-async function signsIn({ cluster, browser }: Scene): Promise<void> {
+async function signsIn({ cluster, browser }: Fixture): Promise<void> {
   const { client } = cluster.node(2).agent;
   const tab = await browser.openTab();
   await tab.goTo(`${client.url}/`);
+
   await tab.type("[name=token]", "no-such-token");
   await tab.press("Enter");
   await tab.untilText("[role=alert]", TOKEN_REFUSED);
@@ -76,6 +80,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
       return status === wanted || null;
     }, { what: `node 2 answers the token with ${wanted}` });
   await untilStatus(200);
+
   await tab.type("[name=token]", token);
   await tab.press("Enter");
   await tab.untilText(".node", WEB_UI.primaryRole);
@@ -91,21 +96,25 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   assertEquals(scriptComplaints(tab), []);
 }
 
-async function switchesOver({ cluster, tab }: Scene): Promise<void> {
+async function switchesOver({ cluster, tab }: Fixture): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   using _session = await connectPostgres({ place: present(cluster.routers()[0], "a router"), user: "postgres" });
   await tab.untilText(".router", "1 client");
-  const text = await plan(tab, WEB_UI.switchoverButton);
+
+  const text = await openPlan(tab, WEB_UI.switchoverButton);
   assertMatch(
     text,
     /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would be terminated[^]*pgraft ctl switchover/,
   );
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals((await cluster.opened()).epoch, epoch, "a dry run changes nothing");
+
   const outcome = await confirmPlan(tab);
   const next = (await cluster.settled()).primary;
   assertEquals([outcome, next === primary], [switchoverDoneMessage(next.id), false]);
   await tab.untilText(".node.primary", `node${next.id}`);
+
+  // The replay shows the cluster as it was at each step of the switchover.
   await tab.click(".change a", WEB_UI.replayLink);
   await tab.untilText(".steps", WEB_UI.failoverSteps);
   await tab.click(".steps button", "Before");
@@ -114,29 +123,34 @@ async function switchesOver({ cluster, tab }: Scene): Promise<void> {
   await tab.untilText(".node.primary", `node${next.id}`);
 }
 
-async function worksByKeyboard({ cluster, tab }: Scene): Promise<void> {
+async function worksByKeyboard({ cluster, tab }: Fixture): Promise<void> {
   const focused = (): Promise<string> => tab.run("document.activeElement.textContent");
   const tabTo = (label: string): Promise<true> =>
     until(async () => {
       await tab.press("Tab");
       return await focused() === label || null;
     }, { what: `Tab leads to ${label}` });
+
+  // Closing the dialog returns the focus to the button that opened it.
   await tabTo(PAUSE_BUTTON);
   await tab.press("Enter");
   await tab.untilText("dialog", "is not replaced until you resume");
   await closeDialog(tab);
-  assertEquals(await focused(), PAUSE_BUTTON);
+  assertEquals(await focused(), PAUSE_BUTTON, "the focus has returned");
+
   await tab.press("Enter");
   await tabTo("Pause");
   await tab.press("Enter");
   await tab.untilText(".summary", "Writable, but failover is paused.");
   await closeDialog(tab);
-  await plan(tab, "Resume");
+
+  await openPlan(tab, "Resume");
+
   await confirmPlan(tab);
   await until(async () => !(await cluster.view()).paused || null, { what: "failover is resumed" });
 }
 
-async function changesSettings({ cluster, tab }: Scene): Promise<void> {
+async function changesSettings({ cluster, tab }: Fixture): Promise<void> {
   await showView(tab, "settings");
   await tab.click("main button", SET_PARAMETER_BUTTON);
   await tab.type("dialog [name=name]", "work_mem");
@@ -146,27 +160,30 @@ async function changesSettings({ cluster, tab }: Scene): Promise<void> {
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
 
-  const fields = { name: "shared_buffers", value: "48MB", comment: HOSTILE };
-  assertMatch(await plan(tab, SET_PARAMETER_BUTTON, fields), /shared_buffers = 48MB[^]*after a restart/);
+  const fields = { name: "shared_buffers", value: "48MB", comment: XSS_PAYLOAD };
+  assertMatch(await openPlan(tab, SET_PARAMETER_BUTTON, fields), /shared_buffers = 48MB[^]*after a restart/);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
   await confirmPlan(tab);
   await showView(tab, "");
   await tab.untilText("[data-code=restart]", "shared_buffers");
+
   await showView(tab, "history");
   await tab.untilText("main", /shared_buffers = 48MB[^]*Audit log[^]*token_file[^]*POST \/v1\/config/);
-  assertStringIncludes(await tab.textOf("main"), HOSTILE);
+  assertStringIncludes(await tab.textOf("main"), XSS_PAYLOAD);
   assertEquals((await tab.textOf("main")).includes("dry_run"), false);
-  assertStringIncludes(await plan(tab, "Roll back to"), "shared_buffers");
+
+  assertStringIncludes(await openPlan(tab, "Roll back to"), "shared_buffers");
   await confirmPlan(tab);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
 }
 
-async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
+async function actsOnNode({ cluster, tab }: Fixture): Promise<void> {
   await cluster.settled();
   const standby = present((await cluster.standbys())[0], "a standby");
   const name = `node${standby.id}`;
   await tab.click(".node", name);
   await tab.untilText("main", /Standby, streaming[^]*free[^]*Replication slots/);
+
   const pid = standby.postmaster();
   for (
     const [label, outcome] of [
@@ -176,37 +193,42 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
       ["Restart", restartedMessage(name)],
     ] as const
   ) {
-    await plan(tab, label);
+    await openPlan(tab, label);
     assertEquals(await confirmPlan(tab), outcome);
   }
   await cluster.settled();
   assert(standby.postmaster() !== pid);
+
   await showView(tab, "");
-  assertStringIncludes(await plan(tab, "Add a node"), "With 4 voting nodes, the quorum tolerates 1 failure");
+  assertStringIncludes(await openPlan(tab, "Add a node"), "With 4 voting nodes, the quorum tolerates 1 failure");
   await closeDialog(tab);
 }
 
-async function backsUp({ cluster, tab }: Scene): Promise<void> {
+async function backsUp({ cluster, tab }: Fixture): Promise<void> {
   await untilRestorable(cluster);
   await tab.untilText(".summary", /Restorable to \d+ s ago/);
+
   await showView(tab, "backups");
-  await plan(tab, "Back up", { name: "by-button" });
+  await openPlan(tab, "Back up", { name: "by-button" });
   await confirmPlan(tab);
   await tab.untilText("table", "by-button");
+
   assertMatch(
-    await plan(tab, "Restore"),
+    await openPlan(tab, "Restore"),
     /restores backup \S+, and replays[^]*pgraft ctl backup restore --time \d{4}-/,
   );
   await closeDialog(tab);
 }
 
-async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
+async function showsBlockers({ cluster, tab }: Fixture): Promise<void> {
   const { primary } = await cluster.settled();
-  const [name, text] = [quoteIdentifier(HOSTILE), quoteLiteral(HOSTILE)];
+
+  // Put the payload into every string that the web UI displays: role, database, parameter, log and statement.
+  const [name, text] = [quoteIdentifier(XSS_PAYLOAD), quoteLiteral(XSS_PAYLOAD)];
   await primary.query(`create role ${name} login superuser password '${TEST_PASSWORD}'`);
   await primary.query(`create database ${name}`);
-  await runCtl(cluster, `config set 'app.note=${HOSTILE}' --comment '${HOSTILE}'`);
-  const login = { place: { host: "127.0.0.1", port: primary.port }, user: HOSTILE, database: HOSTILE };
+  await runCtl(cluster, `config set 'app.note=${XSS_PAYLOAD}' --comment '${XSS_PAYLOAD}'`);
+  const login = { place: { host: "127.0.0.1", port: primary.port }, user: XSS_PAYLOAD, database: XSS_PAYLOAD };
   using holder = await connectPostgres(login);
   using waiter = await connectPostgres(login);
   await holder.query(`set application_name = ${text}; create table orders ()`);
@@ -214,28 +236,32 @@ async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
   await holder.query(`begin; lock orders; select ${text}`);
   const waiting = waiter.query("table orders", LONG_WAIT_MS).then(() => "done", (error) => error.code);
 
-  await tab.untilText("[data-code=locks]", sessionDatabaseMessage(HOSTILE));
+  await tab.untilText("[data-code=locks]", sessionDatabaseMessage(XSS_PAYLOAD));
   for (const route of ["settings", "history", `node/${primary.id}/postgresql`, "activity"]) {
     await showView(tab, route);
-    await tab.untilText("main", HOSTILE);
+    await tab.untilText("main", XSS_PAYLOAD);
   }
   const row = await tab.untilText(".session[aria-level='1']", "blocking others");
-  assertEquals(row.split(HOSTILE).length - 1, 4, "user, database, application and statement");
+  assertEquals(row.split(XSS_PAYLOAD).length - 1, 4, "user, database, application and statement");
   await tab.untilText(".session[aria-level='2']", /blocked by \d+[^]*table orders/);
-  await isAccessibleEverywhere(tab);
+  await assertAllViewsAccessible(tab);
 
+  // In the tree of sessions, level 1 is the lock holder and level 2 is the session that it blocks.
   await showView(tab, "activity");
   await tab.click(".session[aria-level='2'] button", "Cancel");
   await confirmPlan(tab);
-  assertEquals(await waiting, "57014");
+  assertEquals(await waiting, QUERY_CANCELED);
+
   await tab.click(".session[aria-level='1'] button", "Terminate");
-  await tab.untilText("dialog", sessionOwnerMessage(HOSTILE));
+  await tab.untilText("dialog", sessionOwnerMessage(XSS_PAYLOAD));
   await confirmPlan(tab);
   await waiter.query("table orders");
+
+  // Only the web UI's own script and image exist, so the payload has created no element.
   assertEquals(await tab.run("[document.scripts.length, document.images.length]"), [1, 1]);
 }
 
-async function isAccessibleEverywhere(tab: BrowserTab): Promise<void> {
+async function assertAllViewsAccessible(tab: BrowserTab): Promise<void> {
   for (const screen of [PHONE, LAPTOP]) {
     await tab.setScreen(screen);
     for (const route of VIEWS) {
@@ -247,14 +273,16 @@ async function isAccessibleEverywhere(tab: BrowserTab): Promise<void> {
   }
 }
 
-async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
+async function hidesCancelForWaitingCommit({ cluster, tab }: Fixture): Promise<void> {
   const { primary } = await cluster.settled();
   const standbys = await cluster.standbys();
   const receivers = await Promise.all(
-    standbys.map(async (one) => Number((await one.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0])),
+    standbys.map(async (standby) => Number((await standby.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0])),
   );
   await showView(tab, "activity");
   await runCtl(cluster, "failover pause");
+
+  // With all WAL receivers stopped, no standby can acknowledge the commit.
   for (const pid of receivers) sendSignal(pid, "SIGSTOP");
   const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
   try {
@@ -268,15 +296,18 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
   }
 }
 
-async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
+async function survivesNodeFailures({ cluster, browser }: Fixture): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const tab = await openPageOf(browser, primary);
   await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
-  await plan(tab, RELOAD_BUTTON);
+  await openPlan(tab, RELOAD_BUTTON);
+
+  // Record the highest number of primaries that the diagram ever shows at once.
   await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
     const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
     mostPrimaries = Math.max(mostPrimaries, roles.length);
   }).observe(document.body, { subtree: true, characterData: true, childList: true })`);
+
   await primary.kill();
   const next = (await cluster.opened(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
@@ -288,63 +319,74 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   assertEquals(await tab.run("mostPrimaries"), 1);
   assertEquals(await accessibilityFaults(tab), []);
 
+  // With a second node down, there is no quorum.
   await next.kill();
   await tab.untilText(".summary", /The cluster state is unknown: 1 of 3 nodes[^]*may be out of date/);
   assertEquals(await accessibilityFaults(tab), []);
-  await present(cluster.nodes.find((one) => one !== primary && one !== next), "a third node").kill();
+
+  await present(cluster.nodes.find((node) => node !== primary && node !== next), "a third node").kill();
   await tab.untilText(".summary", /All nodes are unreachable. This data is out of date[^]*\d+ s ago/);
   assertEquals(await accessibilityFaults(tab), []);
+
   for (const node of cluster.nodes) node.restart();
   await tab.untilText("h1", /^Writable/);
   assertEquals(scriptComplaints(tab), []);
-  assertEquals(requestsElsewhere(cluster, tab), []);
+  assertEquals(externalRequests(cluster, tab), []);
 }
 
-function requestsElsewhere({ nodes }: PgCluster, { requests }: BrowserTab): string[] {
+/** Returns the URLs that the tab has requested from anything but the cluster's nodes. */
+function externalRequests({ nodes }: PgCluster, { requests }: BrowserTab): string[] {
   const members = nodes.map(({ agent }) => `${agent.client.url}/`);
   // Chromium draws the icon of a date field from a data: address.
-  return requests.filter((url) => !["data:", ...members].some((one) => url.startsWith(one)));
+  return requests.filter((url) => !["data:", ...members].some((prefix) => url.startsWith(prefix)));
 }
 
-async function rehearsesUpgrade({ tab }: Scene): Promise<void> {
+async function rehearsesUpgrade({ tab }: Fixture): Promise<void> {
   await showView(tab, "upgrade");
-  assertMatch(await plan(tab, "Upgrade…", { to: "/nowhere" }), /copy of the schema[^]*--dry-run/);
+  assertMatch(await openPlan(tab, "Upgrade…", { to: "/nowhere" }), /copy of the schema[^]*--dry-run/);
   await confirmPlan(tab);
   await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
 }
 
-const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
-  ["refuses a wrong or revoked token, and gives a reader no buttons", signsIn],
-  ["switches over by button after a dry run, and replays that", switchesOver],
-  ["works with the keyboard alone", worksByKeyboard],
-  ["checks and changes a setting, names its author, and goes back", changesSettings],
-  ["shows a node, and maintains, reloads and restarts it", actsOnNode],
-  ["makes a backup, and plans a restore", backsUp],
-  ["rehearses an upgrade, and shows its obstacle", rehearsesUpgrade],
-  ["shows who blocks whom, shows markup as text, and passes axe in every view", showsBlockers],
-  ["offers no cancel for a commit that waits for standbys", sparesWaitingCommit],
+const STEPS: readonly (readonly [string, (fixture: Fixture) => Promise<void>])[] = [
+  ["rejects an invalid or revoked token, and disables all actions for a read-only token", signsIn],
+  ["performs a switchover after a dry run, and replays its steps", switchesOver],
+  ["lets the user pause failover with only the keyboard", worksByKeyboard],
+  ["validates a parameter change, lists it in the audit log, and rolls it back", changesSettings],
+  ["puts a standby into maintenance, reloads it and restarts it", actsOnNode],
+  ["creates a backup, and shows the plan for a restore", backsUp],
+  ["shows why the dry run of an upgrade failed", rehearsesUpgrade],
+  ["shows blocking sessions with their markup escaped, and passes the accessibility checks", showsBlockers],
+  ["does not offer to cancel a commit that waits for synchronous standbys", hidesCancelForWaitingCommit],
 ];
 
 Deno.test({
-  ...needing("the page in a browser", "chromium"),
+  ...needing("the web UI", "chromium"),
   async fn(t): Promise<void> {
     await using target = await makeTestTarget();
     await using browser = await startBrowser();
     await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags } }, async (cluster) => {
       const tab = await openPageOf(browser, cluster.node(1));
-      const scene = { cluster, browser, tab };
-      await t.step("loads without a complaint, and takes the token out of its address", async () => {
+      const fixture = { cluster, browser, tab };
+
+      await t.step("loads without console errors, and removes the token from the URL", async () => {
         assertEquals([await tab.run("location.hash"), tab.complaints], ["", []]);
       });
+
       for (const [name, run] of STEPS) {
         await showView(tab, "");
-        assert(await t.step(name, () => run(scene)), "The later steps were not tried");
+        assert(await t.step(name, () => run(fixture)), "The later steps were not tried");
       }
-      await t.step("has no error in a script, and asks only members", () => {
-        assertEquals([scriptComplaints(tab), requestsElsewhere(cluster, tab)], [[], []]);
+
+      await t.step("raises no script error, and sends requests only to the cluster's nodes", () => {
+        assertEquals([scriptComplaints(tab), externalRequests(cluster, tab)], [[], []]);
       });
+
       await tab.goTo("about:blank");
-      await t.step("goes on when its node is killed, and says when it is old", () => outlivesItsNode(scene));
+      await t.step(
+        "reconnects when its node is killed, and marks the view as stale without a quorum",
+        () => survivesNodeFailures(fixture),
+      );
     });
   },
 });

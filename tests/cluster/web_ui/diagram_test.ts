@@ -4,7 +4,7 @@ import { LAPTOP, openPageOf } from "../../kits/browser/page_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { needing } from "../../kits/programs.ts";
 
-/** The page's own script exports nothing. */
+/** Returns a module of the web UI without imports and exports, because the loaded bundle exposes no functions. */
 function readAsScript(name: string): string {
   const url = new URL(`../../../server/web_ui/browser/${name}`, import.meta.url);
   return Deno.readTextFileSync(url).replaceAll(/^(?:import .*|export )/gm, "");
@@ -31,12 +31,13 @@ const FIND_OVERFLOWS = `(() => {
 })()`;
 
 Deno.test(
-  needing("the texts of up to seven nodes fit their cards", "chromium"),
+  needing("the diagram fits each node's text into its card, for up to seven nodes", "chromium"),
   () =>
     withPgCluster({ size: 1 }, async (cluster) => {
       await using browser = await startBrowser();
       const tab = await openPageOf(browser, cluster.node(1));
       await tab.setScreen(LAPTOP);
+
       assertEquals(await tab.run(FIND_OVERFLOWS), "");
     }),
 );
