@@ -1,3 +1,6 @@
+// A real Prometheus scrapes the cluster and evaluates the shipped alert rules. `shows()` waits until a PromQL query has
+// a result. The steps share one cluster and run in order.
+
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
@@ -20,30 +23,33 @@ const START_MS = 180_000;
 /** After this long, another session is opened: a change of primary may have ended the first. */
 const SESSION_MS = 15_000;
 /** Alerts that the test's certificate, or a full or busy machine, may raise. */
-const EXCUSED = "Pgraft(CertificateExpiresSoon|Disk.*|NodeOverloaded|FrequentElections|PrimaryChanged)";
+const IGNORED_ALERTS = "Pgraft(CertificateExpiresSoon|Disk.*|NodeOverloaded|FrequentElections|PrimaryChanged)";
 
 type Step = (cluster: PgCluster, prometheus: TestPrometheus) => Promise<void>;
 
+/** Returns the PromQL selector of a firing alert. */
 function firing(alert: string, labels = ""): string {
   return `ALERTS{alertname="Pgraft${alert}",alertstate="firing",${labels}}`;
 }
 
-async function change(cluster: PgCluster, method: "POST" | "PUT", path: string, body: object): Promise<void> {
-  const answer = await cluster.node(1).agent.client.request(method, path, body);
-  if (answer.kind !== "ok") throw new Error(answer.detail);
+async function sendRequest(cluster: PgCluster, method: "POST" | "PUT", path: string, body: object): Promise<void> {
+  const response = await cluster.node(1).agent.client.request(method, path, body);
+  if (response.kind !== "ok") throw new Error(response.detail);
 }
 
 const STEPS: Readonly<Record<string, Step>> = {
-  "every rule finds its series, and a healthy cluster raises no alarm": async (cluster, { shows, healthyRules }) => {
+  "every rule finds its series, and a healthy cluster raises no alert": async (cluster, { shows, healthyRules }) => {
     const scrape = docBlock("docs/operate/monitoring.md#scrape", {
       "pg1:8008": cluster.node(1).agent.api,
       "/etc/pgraft/ca.crt": authorityFileOf(cluster.node(1).agent),
     });
     assertMatch(await outputOfScript(scrape), /^pgraft_cluster_writable [01]$/m);
+
     await shows("sum(pgraft_cluster_writable) == 3");
     await shows("min(pgraft_cluster_failover_candidates) == 2");
     await shows("sum(pgraft_postgresql_slot_active) == 2");
     await shows("count(0 < pgraft_disk_free_bytes < pgraft_disk_size_bytes) == 9");
+
     for (const { expr } of ALERT_RULES) {
       for (const selector of selectorsOf(expr)) {
         // A finding has a series only while it holds.
@@ -51,20 +57,23 @@ const STEPS: Readonly<Record<string, Step>> = {
       }
     }
     assertEquals(await healthyRules(), ALERT_RULES.map(({ name }) => name));
+
     await shows(firing("CertificateExpiresSoon", 'node="node1"'));
-    await shows(`absent(ALERTS{alertname!~"${EXCUSED}"})`);
+    await shows(`absent(ALERTS{alertname!~"${IGNORED_ALERTS}"})`);
   },
 
   "a killed primary raises alerts until it is back": async (cluster, { shows }) => {
     const { primary, epoch } = await cluster.settled();
+
     await primary.kill();
     await shows(firing("NodeDown", `instance="${primary.agent.api}"`));
     await shows(firing("NoSpareNode"));
     await shows(`pgraft_postgresql_epoch > ${epoch}`);
     await shows("max(pgraft_cluster_failover_candidates) == 1");
+
     primary.restart();
     await cluster.settled();
-    await shows(`absent(ALERTS{alertname!~"${EXCUSED}"})`);
+    await shows(`absent(ALERTS{alertname!~"${IGNORED_ALERTS}"})`);
   },
 
   "every panel of the dashboard has data": async (cluster, { shows }) => {
@@ -73,7 +82,8 @@ const STEPS: Readonly<Record<string, Step>> = {
       using _session = await connectPostgres({ place });
       return await shows("pgraft_router_sessions offset 1s", SESSION_MS);
     }, { what: "a routed session is scraped" });
-    // This cluster names no places. tests/install/docs/places_test.ts reads those metrics.
+
+    // This cluster defines no failure domains. tests/install/docs/places_test.ts reads those metrics.
     const { "Zones and sites": _, ...rows } = DASHBOARD_ROWS;
     for (const { kind, expr } of Object.values(rows).flat()) {
       const query = expr.replaceAll("$job", "pgraft").replaceAll("$__rate_interval", "1m");
@@ -81,22 +91,24 @@ const STEPS: Readonly<Record<string, Step>> = {
     }
   },
 
-  "unfinished work of an operator raises alerts": async (cluster, { shows }) => {
+  "maintenance, a pending restart and a pause each raise an alert": async (cluster, { shows }) => {
     await until(async () => {
       for (const { id } of await cluster.standbys()) {
-        await change(cluster, "PUT", `/v1/nodes/${id}/maintenance`, { maintenance: true });
+        await sendRequest(cluster, "PUT", `/v1/nodes/${id}/maintenance`, { maintenance: true });
       }
-      await change(cluster, "POST", "/v1/config", { parameters: { shared_buffers: "24MB" } });
+      await sendRequest(cluster, "POST", "/v1/config", { parameters: { shared_buffers: "24MB" } });
       return true;
     }, { what: "the changes are made" });
+
     await shows(firing("RestartPending"));
     await shows(firing("LongMaintenance"));
     await shows(firing("NoFailoverCandidate"));
-    await until(() => change(cluster, "POST", "/v1/pause", {}), { what: "failover is paused" });
+
+    await until(() => sendRequest(cluster, "POST", "/v1/pause", {}), { what: "failover is paused" });
     await shows(firing("FailoverPaused"));
   },
 
-  "a lost majority raises alerts": async (cluster, { shows, healthyRules }) => {
+  "a lost quorum raises alerts": async (cluster, { shows, healthyRules }) => {
     await Promise.all([cluster.node(1).kill(), cluster.node(2).kill()]);
     await shows(firing("NotWritable"));
     await shows(firing("NoLeader"));
@@ -105,7 +117,7 @@ const STEPS: Readonly<Record<string, Step>> = {
 };
 
 Deno.test({
-  name: "Prometheus watches a cluster (needs prometheus)",
+  name: "monitoring with Prometheus (needs prometheus)",
   ignore: !hasPrometheus(),
   fn: (t) =>
     withCertificates(async (directory) => {
@@ -116,6 +128,7 @@ Deno.test({
         "raft-election-timeout": "3s",
       };
       await using target = await makeTestTarget();
+
       await withPgCluster({
         flags: { ...flags, ...target.flags },
         certificateOf: () => ({ ...files, ca }),

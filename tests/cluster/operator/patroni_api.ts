@@ -20,6 +20,7 @@ async function valueOf(node: PgNode, sql: string): Promise<string> {
 async function showsStatus(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   const version = Number(await valueOf(primary, "show server_version_num"));
+
   await untilResponse(primary, "/patroni", PATRONI_NODE_RESPONSE, (body) => {
     assertEquals([body.role, body.state, body.server_version], ["primary", "running", version]);
     assertEquals(body.replication?.[0]?.application_name, `node${standby.id}`);
@@ -36,6 +37,8 @@ async function showsStatus(cluster: PgCluster): Promise<void> {
         ),
       ),
   );
+
+  // A null token sends the request without credentials.
   await curlNode(standby, "GET /cluster", 200, undefined, null);
   await untilMetricLines(primary, [
     `patroni_primary{scope=".+",name="node${primary.id}"} 1`,
@@ -75,11 +78,16 @@ async function schedules(cluster: PgCluster): Promise<void> {
     new Date(Date.now() + days * DAY_MS).toISOString().replace("Z", "+00:00")
   );
   const leader = `node${primary.id}`;
+
   await runCtl(cluster, `switchover --at ${at} --yes`);
   await runCtl(cluster, `restart ${standby.id} --role standby --at ${schedule} --yes`);
+
   await untilResponse(primary, "/cluster", PATRONI_CLUSTER_RESPONSE, (body) => {
     assertEquals<unknown>(body.scheduled_switchover, { at, from: leader });
-    assertEquals<unknown>(body.members.flatMap((one) => one.scheduled_restart ?? []), [{ schedule, role: "replica" }]);
+    assertEquals<unknown>(body.members.flatMap((member) => member.scheduled_restart ?? []), [{
+      schedule,
+      role: "replica",
+    }]);
   });
   for (const kind of ["switchover", "restart"]) await runCtl(cluster, `${kind} cancel`);
 }
@@ -88,11 +96,14 @@ async function showsHistory(cluster: PgCluster): Promise<void> {
   await healthyPair(cluster);
   await runCtl(cluster, "switchover --yes");
   const { primary } = await healthyPair(cluster);
+
   const file = await valueOf(
     primary,
     "select pg_read_file('pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history')",
   );
   const [timeline, lsn = ""] = file.trim().split("\n").at(-1)?.split("\t") ?? [];
+
+  // The reason and the time, the third and fourth column, are not compared.
   await untilResponse(
     primary,
     "/history",
@@ -105,7 +116,7 @@ async function showsHistory(cluster: PgCluster): Promise<void> {
 /** What scripts for Patroni do, by the title of the step. */
 export const PATRONI_API_STEPS = {
   "Patroni's status, metrics and readiness agree with PostgreSQL": showsStatus,
-  "/config hides values from readers": showsConfig,
+  "/config hides values from a token with the read permission": showsConfig,
   "/cluster shows a scheduled switchover and restart": schedules,
   "/history matches PostgreSQL's timeline history": showsHistory,
 };

@@ -20,20 +20,22 @@ const DASHBOARD_NAMES = `cluster_has_quorum cluster_nodes_total cluster_nodes_he
   http_requests_5xx memory_usage_bytes daemon_uptime_seconds node_wal_lsn replication_connections_active
   replication_connections_total http_request_duration_ms`.split(/\s+/);
 
-async function ask(node: PgNode, line: string, status: number, body?: object): Promise<Record<string, unknown>> {
+/** Sends "METHOD path" to ramd's API, asserts the status, and returns the JSON body. */
+async function callApi(node: PgNode, line: string, status: number, body?: object): Promise<Record<string, unknown>> {
   return JSON.parse(await curlNode(node, line.replace(" ", " /api/v1/"), status, body));
 }
 
 function untilHealth(node: PgNode, status: number): Promise<void> {
   return until(async () => {
     await curlNode(node, "GET /health", status);
-    await ask(node, "GET health", status);
+    await callApi(node, "GET health", status);
   }, { what: `node ${node.id} answers ${status}` });
 }
 
 async function checksHealth(cluster: PgCluster): Promise<void> {
   const { standby } = await healthyPair(cluster);
   for (const node of cluster.nodes) await untilHealth(node, 200);
+
   await curlNode(standby, `POST /v1/nodes/${standby.id}/stop`, 200);
   await untilHealth(standby, 503);
   await curlNode(standby, "GET /health?exclude=postgresql", 200);
@@ -42,53 +44,56 @@ async function checksHealth(cluster: PgCluster): Promise<void> {
     "ramd_node_healthy{.*} 0",
     "ramd_cluster_nodes_healthy 2",
   ]);
+
   const path = `maintenance/${standby.id}`;
-  assertMatch(JSON.stringify(await ask(standby, `GET ${path}`, 200)), /"maintenance_mode":true/);
-  await ask(standby, `POST ${path}`, 200, { enabled: false });
+  assertMatch(JSON.stringify(await callApi(standby, `GET ${path}`, 200)), /"maintenance_mode":true/);
+  await callApi(standby, `POST ${path}`, 200, { enabled: false });
   await untilHealth(standby, 200);
 }
 
 async function showsCluster(cluster: PgCluster): Promise<void> {
   await healthyPair(cluster);
   await until(async () => {
-    const all = await Promise.all(cluster.nodes.map((node) => ask(node, "GET cluster/status", 200)));
-    for (const one of all) {
-      assertEquals(Object.keys(one), Object.keys(RAMD_CLUSTER_RESPONSE.entries));
-      assertEquals([one.node_count, one.has_quorum], [3, true]);
+    const statuses = await Promise.all(cluster.nodes.map((node) => callApi(node, "GET cluster/status", 200)));
+    for (const status of statuses) {
+      assertEquals(Object.keys(status), Object.keys(RAMD_CLUSTER_RESPONSE.entries));
+      assertEquals([status.node_count, status.has_quorum], [3, true]);
     }
-    assertEquals(all.filter((one) => one.is_leader).length, 1);
+    assertEquals(statuses.filter((status) => status.is_leader).length, 1);
   }, { what: "the nodes agree" });
 }
 
 async function showsNodes(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
-  const { data } = await ask(standby, `GET nodes/${primary.id}`, 200);
+  const { data } = await callApi(standby, `GET nodes/${primary.id}`, 200);
   await untilResponse(standby, "/api/v1/nodes", RAMD_NODES_RESPONSE, ({ data: { nodes } }) => {
-    assertEquals(nodes.filter((one) => one.is_primary), [data]);
-    assertEquals(nodes.map((one) => one.postgresql_port), cluster.nodes.map(({ port }) => port));
+    assertEquals(nodes.filter((node) => node.is_primary), [data]);
+    assertEquals(nodes.map((node) => node.postgresql_port), cluster.nodes.map(({ port }) => port));
   });
-  assertEquals((await ask(standby, "GET nodes/999", 404)).error, "Node not found");
-  await ask(standby, "GET nodes/abc", 400);
+
+  assertEquals((await callApi(standby, "GET nodes/999", 404)).error, "Node not found");
+  await callApi(standby, "GET nodes/abc", 400);
 }
 
 async function refusesWrongRoutes(cluster: PgCluster): Promise<void> {
-  await ask(cluster.node(1), "DELETE nodes", 405);
-  const { error } = await ask(cluster.node(1), "GET nothing", 404);
+  await callApi(cluster.node(1), "DELETE nodes", 405);
+  const { error } = await callApi(cluster.node(1), "GET nothing", 404);
   assertMatch(String(error), /^Endpoint not found/);
 }
 
 async function promotes(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
-  const { error } = await ask(standby, `POST promote/${primary.id}`, 409);
+  const { error } = await callApi(standby, `POST promote/${primary.id}`, 409);
   assertMatch(String(error), FAILOVER.isPrimary);
-  await ask(standby, `POST demote/${standby.id}`, 409);
-  const done = await ask(standby, `POST promote/${standby.id}`, 200);
+  await callApi(standby, `POST demote/${standby.id}`, 409);
+
+  const done = await callApi(standby, `POST promote/${standby.id}`, 200);
   assertEquals([done.promoted_node_id, done.demoted_node_id], [standby.id, primary.id]);
 }
 
-async function sparesHealthyPrimary(cluster: PgCluster): Promise<void> {
+async function keepsHealthyPrimary(cluster: PgCluster): Promise<void> {
   const { standby } = await healthyPair(cluster);
-  assertEquals((await ask(standby, "POST failover", 200)).status, "no_action");
+  assertEquals((await callApi(standby, "POST failover", 200)).status, "no_action");
 }
 
 async function needsToken(cluster: PgCluster): Promise<void> {
@@ -99,12 +104,13 @@ async function needsToken(cluster: PgCluster): Promise<void> {
     await curlNode(primary, "GET /health", 200, undefined, token);
     await curlNode(primary, "GET /prometheus", 200, undefined, token);
   }
+
   await untilResponse(
     primary,
     "/api/v1/security/audit?limit=1",
     RAMD_AUDIT_RESPONSE,
     (rows) =>
-      assertEquals(rows.map((one) => [one.user, one.resource, one.result]), [[
+      assertEquals(rows.map((row) => [row.user, row.resource, row.result]), [[
         "nobody",
         "/api/v1/failover",
         "unauthorized",
@@ -112,7 +118,7 @@ async function needsToken(cluster: PgCluster): Promise<void> {
   );
 }
 
-async function askOften(cluster: PgCluster, path: string, times: number): Promise<void> {
+async function requestRepeatedly(cluster: PgCluster, path: string, times: number): Promise<void> {
   for (let i = 0; i < times; i++) {
     await curlNode(cluster.node(1), `GET ${path}`, 200);
   }
@@ -122,6 +128,7 @@ async function servesMetrics(cluster: PgCluster): Promise<void> {
   const { primary } = await healthyPair(cluster);
   const { headers } = await primary.agent.client.fetchUnauthenticated("/metrics", { method: "HEAD" });
   assertMatch(headers.get("content-type") ?? "", /^text\/plain/);
+
   await untilMetricLines(primary, [
     "ramd_cluster_nodes_total 3$",
     "ramd_cluster_has_quorum 1$",
@@ -130,8 +137,9 @@ async function servesMetrics(cluster: PgCluster): Promise<void> {
     "ramd_http_requests_4xx \\d",
     "ramd_demotions_total [1-9]",
   ]);
+
   const faults = checkExposition(await curlNode(primary, "GET /metrics", 200));
-  assertEquals(faults.filter((one) => !one.includes("after pgraft_")), []);
+  assertEquals(faults.filter((fault) => !fault.includes("after pgraft_")), []);
 }
 
 async function feedsDashboards(cluster: PgCluster): Promise<void> {
@@ -140,7 +148,7 @@ async function feedsDashboards(cluster: PgCluster): Promise<void> {
 }
 
 async function refusesBootstrap(cluster: PgCluster): Promise<void> {
-  const { error } = await ask(cluster.node(1), "POST bootstrap/primary", 409, {});
+  const { error } = await callApi(cluster.node(1), "POST bootstrap/primary", 409, {});
   assertMatch(String(error), /is already bootstrapped/);
 }
 
@@ -148,23 +156,28 @@ async function reloadsFile(cluster: PgCluster): Promise<void> {
   const node = cluster.node(1);
   const file = node.agent.configFile;
   const before = await Deno.readTextFile(file);
-  assertEquals((await ask(node, "POST config/reload", 200)).status, "no_changes");
+  assertEquals((await callApi(node, "POST config/reload", 200)).status, "no_changes");
+
   await Deno.writeTextFile(file, `${before}[log]\nlevel = loud\n`);
-  await ask(node, "POST config/reload", 409);
+  await callApi(node, "POST config/reload", 409);
+
+  // A reload applies only one of these two changes.
   await Deno.writeTextFile(file, `${before}[log]\nlevel = warning\naudit = all\n`);
-  const done = await ask(node, "POST config/reload", 200);
+  const done = await callApi(node, "POST config/reload", 200);
   assertEquals([done.status, done.changes_detected, done.changes_applied], ["partial", 2, 1]);
+
   await Deno.writeTextFile(file, before);
-  assertEquals((await ask(node, "POST config/reload", 200)).status, "success");
+  assertEquals((await callApi(node, "POST config/reload", 200)).status, "success");
 }
 
 async function setsSync(cluster: PgCluster): Promise<void> {
   const { primary } = await healthyPair(cluster);
   const line = "POST replication/sync";
-  await ask(primary, line, 400, { mode: "remote_apply" });
-  await ask(primary, line, 400, { mode: "on", num_sync_standbys: 2 });
+  await callApi(primary, line, 400, { mode: "remote_apply" });
+  await callApi(primary, line, 400, { mode: "on", num_sync_standbys: 2 });
+
   for (const [mode, connected] of [["off", 0], ["remote_write", 2]] as const) {
-    await ask(primary, line, 200, { mode, num_sync_standbys: 1 });
+    await callApi(primary, line, 200, { mode, num_sync_standbys: 1 });
     await untilResponse(
       primary,
       "/api/v1/replication/sync",
@@ -178,6 +191,7 @@ async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   // An older rule without standbys would forbid the failover.
   await untilResponse(standby, "/v1/explain", EXPLAIN_RESPONSE, ({ sync_rules }) => assertEquals(sync_rules.length, 1));
+
   await curlNode(standby, "POST /v1/pause", 200, {});
   await primary.kill();
   await untilResponse(
@@ -186,35 +200,36 @@ async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
     PATRONI_CLUSTER_RESPONSE,
     ({ members }) => assert(members.every(({ role }) => role !== "leader")),
   );
+
   await until(async () => {
-    await ask(standby, "POST failover", 200);
-    const { primary_node_id: id } = await ask(standby, "GET cluster/status", 200);
+    await callApi(standby, "POST failover", 200);
+    const { primary_node_id: id } = await callApi(standby, "GET cluster/status", 200);
     assert(id !== -1 && id !== primary.id);
   }, { what: "another node is the primary", timeoutMs: 90_000 });
 
   await curlNode(standby, "POST /v1/resume", 200, {});
   const node = { node_id: primary.id };
-  await ask(standby, "POST cluster/remove-node", 200, node);
-  await ask(standby, "POST cluster/add-node", 409, { ...node, address: "127.0.0.1", port: 2 });
+  await callApi(standby, "POST cluster/remove-node", 200, node);
+  await callApi(standby, "POST cluster/add-node", 409, { ...node, address: "127.0.0.1", port: 2 });
   await untilResponse(standby, "/api/v1/nodes", RAMD_NODES_RESPONSE, ({ data }) => assertEquals(data.total_count, 2));
 }
 
 /** What clients of ramd do, by the title of the step. The last one leaves two nodes. */
 export const RAMD_API_STEPS: Readonly<Record<string, (cluster: PgCluster) => Promise<void>>> = {
-  "H1 health is 200 on each node, and 503 without its PostgreSQL": checksHealth,
-  "H2 the cluster's status is flat, and one node leads": showsCluster,
-  "H3 nodes are listed, found, and refused by a wrong ID": showsNodes,
-  "H4 a wrong method is 405, and an unknown path 404": refusesWrongRoutes,
-  "H5 a promotion answers in JSON, also if it fails": promotes,
-  "H6 a failover without a target spares a healthy primary": sparesHealthyPrimary,
-  "H7 only health and metrics are open, and a refusal is audited": needsToken,
-  "H8 unlike ramd, no limit per minute refuses a load balancer's 101st check": (cluster) =>
-    askOften(cluster, "/liveness", 101),
-  "H9 /metrics answers HEAD and GET with ramd's names": servesMetrics,
-  "H10 the primary has every name of ramd's dashboards": feedsDashboards,
-  "H11 100 requests in a row succeed": (cluster) => askOften(cluster, "/api/v1/cluster/status", 100),
-  "H12 a second bootstrap is refused": refusesBootstrap,
-  "a reload counts its changes, and a wrong file changes nothing": reloadsFile,
+  "health returns 200 on each node, and 503 if its PostgreSQL is stopped": checksHealth,
+  "cluster/status has ramd's fields, and exactly one node is the leader": showsCluster,
+  "nodes lists the nodes, and rejects an unknown or malformed ID": showsNodes,
+  "a wrong method returns 405, and an unknown path 404": refusesWrongRoutes,
+  "promote responds with JSON, even if it fails": promotes,
+  "a failover without a target does nothing while the primary is healthy": keepsHealthyPrimary,
+  "only health and metrics work without a token, and a rejection is audited": needsToken,
+  "unlike in ramd, no rate limit rejects a load balancer's 101st check": (cluster) =>
+    requestRepeatedly(cluster, "/liveness", 101),
+  "/metrics answers HEAD and GET with ramd's names": servesMetrics,
+  "the primary exposes every metric that ramd's dashboards use": feedsDashboards,
+  "100 requests in a row succeed": (cluster) => requestRepeatedly(cluster, "/api/v1/cluster/status", 100),
+  "a second bootstrap is refused": refusesBootstrap,
+  "a reload counts its changes, and an invalid file changes nothing": reloadsFile,
   "synchronous replication is turned off and on": setsSync,
   "a lost primary of a paused cluster is replaced and removed": replacesLostPrimary,
 };
