@@ -35,20 +35,25 @@ async function changesRules(cluster: PgCluster): Promise<void> {
   };
   const [{ name }] = JSON.parse(await runCtl(cluster, "config hba list --json")).rules;
   assertMatch((await tryCtl(cluster, "config hba add bad 'host all all all nonsense'")).err, /nonsense/);
+
   await runCtl(cluster, `config hba add closed 'host template1 all all reject' --before ${name}`);
   await until(() => assertRejects(logIn, Error, "reject"), { what: "the rule applies" });
+
+  // Without a confirmation, ctl exits with 2.
   assertEquals((await tryCtl(cluster, "config hba remove closed")).code, 2);
   await runCtl(cluster, "config hba remove closed --dry-run");
   await runCtl(cluster, "config hba remove closed --force");
-  await until(logIn, { what: "the rule is gone" });
+  await until(logIn, { what: "the rule no longer applies" });
 }
 
 async function replacesConfig(cluster: PgCluster): Promise<void> {
   const exported = await runCtl(cluster, "config export");
   const longer = `${exported}more = host a b all md5\n[postgresql.parameters]\nDateStyle = ISO, DMY\n`;
+
   assertEquals((await tryCtl(cluster, "config edit --replace - --force", "")).code, 2);
   assertMatch(await runCtl(cluster, "config edit --replace - --dry-run", longer), /\+ datestyle = ISO, DMY/);
   assertMatch(await runCtl(cluster, "config edit --replace - --force", longer), /is applied/);
+
   await runCtl(cluster, "config edit --replace - --force", exported);
   assertEquals(await runCtl(cluster, "config export"), exported);
 }
@@ -64,13 +69,17 @@ async function editsInTerminal(cluster: PgCluster): Promise<void> {
     await type("[postgresql.parameters]", "Enter", "lock_timeout = 77s", "Enter");
     await shows(/\+ lock_timeout = 77s *\nContinue\? \[y\/N\]$/);
   };
+
+  // The first edit is refused, because the configuration changes before it is confirmed.
   await edit();
   await runCtl(cluster, "config set work_mem=5MB");
   await type("y", "Enter");
   await shows(/Your edits are saved in/);
+
   await edit();
   await type("y", "Enter");
   await shows(/is applied *\n\+ lock_timeout/);
+
   assertEquals(
     await runCtl(cluster, "config get lock_timeout") + await runCtl(cluster, "config get work_mem"),
     "77s\n5MB\n",
@@ -83,16 +92,17 @@ async function demotesOnlyThePrimary(cluster: PgCluster): Promise<void> {
   for (const line of ["demote", "switchover --leader"]) {
     assertMatch((await tryCtl(cluster, `${line} node${standby.id} --force`)).err, /is the primary, not node/);
   }
+
   assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), /is the primary now/);
 }
 
 /** Everyday commands and health checks. */
 export const COMMAND_STEPS: readonly ClusterStep[] = [
-  ["ctl shows the members in 80 columns, and as data", showsMembers],
+  ["ctl shows the members in 80 columns, and as JSON or CSV", showsMembers],
   ["ctl adds and removes a pg_hba rule", changesRules],
-  ["ctl replaces the configuration by a file", replacesConfig],
-  ["ctl edits it without undoing a colleague's change", editsInTerminal, "tmux"],
-  ["the role checks take Patroni's parameters", answersRoleChecks],
+  ["ctl replaces the configuration with a file", replacesConfig],
+  ["ctl config edit does not overwrite a concurrent change", editsInTerminal, "tmux"],
+  ["the health checks accept Patroni's query parameters", answersRoleChecks],
   ["ctl demotes a node only if it is the primary", demotesOnlyThePrimary],
-  ["HAProxy's checks lead clients through failovers", failsOverBehindHaproxy, "haproxy"],
+  ["HAProxy follows failovers with the health checks", failsOverBehindHaproxy, "haproxy"],
 ];

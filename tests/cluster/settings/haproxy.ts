@@ -37,27 +37,30 @@ function listener({ nodes }: PgCluster, port: number, check: string): string {
 
 /** Kills two primaries while a client writes through a real HAProxy. */
 export async function failsOverBehindHaproxy(cluster: PgCluster): Promise<void> {
-  const [writes, reads] = [freePort(), freePort()];
+  const [writePort, readPort] = [freePort(), freePort()];
   const file = join(cluster.root, "haproxy.cfg");
   await Deno.writeTextFile(
     file,
     "global\nmaxconn 100\ndefaults\ntimeout connect 4s\ntimeout client 30m\ntimeout server 30m\n" +
-      listener(cluster, writes, "") + listener(cluster, reads, "OPTIONS /replica?lag=16MB"),
+      listener(cluster, writePort, "") + listener(cluster, readPort, "OPTIONS /replica?lag=16MB"),
   );
+
   await using _haproxy = startProcess({ name: "haproxy", command: findProgram("haproxy"), args: ["-db", "-f", file] });
   await (await cluster.settled()).primary.query(`create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
-  await using ledger = startLedger({ hosts: [{ host: "127.0.0.1", port: writes }], everyMs: 20, connectMs: 5000 });
+  await using ledger = startLedger({ hosts: [{ host: "127.0.0.1", port: writePort }], everyMs: 20, connectMs: 5000 });
+
   for (let round = 0; round < FAILOVERS; round++) {
     await ledger.untilAcknowledged(10);
     const { primary } = await cluster.settled();
     await primary.kill();
     await ledger.untilAcknowledged(10);
     await until(async () => {
-      using reader = await connectPostgres({ place: { host: "127.0.0.1", port: reads } });
+      using reader = await connectPostgres({ place: { host: "127.0.0.1", port: readPort } });
       return reader.parameters.get("in_hot_standby") === "on" || null;
-    }, { what: "HAProxy leads readers to a standby" });
+    }, { what: "HAProxy routes readers to a standby" });
     primary.restart();
   }
+
   const { lost, twice } = await checkLedger(cluster, ledger);
   assertEquals([lost, twice], [[], []]);
 }
@@ -72,18 +75,19 @@ async function untilStatuses(node: PgNode, expected: Readonly<Record<string, num
   }, { what: `node ${node.id} passes the checks of its role` });
 }
 
-/** Changes the roles of the standbys, and asks each path without a token. */
+/** Changes the roles of the standbys, and requests each health check without a token. */
 export async function answersRoleChecks(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const standbys = await cluster.standbys();
-  const [one, other] = [present(standbys[0], "a standby"), present(standbys[1], "a second standby")];
+  const [standby, other] = [present(standbys[0], "a standby"), present(standbys[1], "a second standby")];
+
   await untilStatuses(primary, {
     "/?tag_x=1": 200,
     "/read-only-sync?lag=0": 200,
     "/read-only?tag_x=1": 503,
     "/quorum": 503,
   });
-  await untilStatuses(one, {
+  await untilStatuses(standby, {
     "/": 503,
     "/quorum": 200,
     "/sync": 503,
@@ -92,17 +96,17 @@ export async function answersRoleChecks(cluster: PgCluster): Promise<void> {
     "/replica?replication_state=x": 503,
   });
 
-  await one.query("select pg_wal_replay_pause()");
+  await standby.query("select pg_wal_replay_pause()");
   await primary.query("create table ballast as select generate_series(1, 50000)");
-  await untilStatuses(one, { "/replica?lag=1MB": 503, "/replica?lag=1GB": 200 });
-  await one.query("select pg_wal_replay_resume()");
-  await untilStatuses(one, { "/replica?lag=1048576": 200 });
+  await untilStatuses(standby, { "/replica?lag=1MB": 503, "/replica?lag=1GB": 200 });
+  await standby.query("select pg_wal_replay_resume()");
+  await untilStatuses(standby, { "/replica?lag=1048576": 200 });
 
   const setNosync = async (nosync: boolean): Promise<void> =>
-    assertEquals((await one.agent.client.request("PUT", `/v1/nodes/${one.id}/tags`, { nosync })).kind, "ok");
+    assertEquals((await standby.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nosync })).kind, "ok");
   await setNosync(true);
-  await untilStatuses(one, { "/async?tag_nosync=True": 200, "/quorum": 503 });
+  await untilStatuses(standby, { "/async?tag_nosync=True": 200, "/quorum": 503 });
   await untilStatuses(other, { "/sync": 200, "/quorum": 200, "/replica?tag_nosync=true": 503 });
   await setNosync(false);
-  await untilStatuses(one, { "/quorum": 200 });
+  await untilStatuses(standby, { "/quorum": 200 });
 }
