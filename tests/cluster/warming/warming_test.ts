@@ -1,3 +1,6 @@
+// Cache warming loads the primary's most used pages, its hot set, into the standbys' shared buffers. The steps share
+// one cluster and run in order. The hot set is the table `orders` in the database `shop`.
+
 import { assert, assertEquals, assertMatch, assertNotEquals, assertStringIncludes } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { basename, join } from "node:path";
@@ -26,27 +29,31 @@ const TABLE_BLOCKS = 3000;
 const WARMING_TIMEOUT_MS = 180_000;
 const CHURN_ROUNDS = 15;
 
+/** Returns SQL for a table with one row per block. */
 function createTable(name: string): string {
   return `create table ${name} (id int, filler text) with (fillfactor = 10);
     insert into ${name} select id, repeat('x', 1000) from generate_series(1, ${TABLE_BLOCKS}) as id`;
 }
 
+/** Returns SQL that makes a table's pages hot. */
 function readRepeatedly(table: string): string {
   return `select count(*) from ${table};`.repeat(3);
 }
 
-async function inShop(node: PgNode, ...statements: string[]): Promise<string> {
+/** Runs statements in the database `shop`, and returns the first value of the last one. */
+async function queryShop(node: PgNode, ...statements: string[]): Promise<string> {
   using connection = await node.connect("shop");
   let value = "";
   for (const statement of statements) value = (await connection.query(statement, CHANGE_TIMEOUT_MS)).rows[0]?.[0] ?? "";
   return value;
 }
 
+/** Counts the blocks of `orders` in the node's shared buffers. */
 async function bufferedBlocks(node: PgNode): Promise<number> {
   const sql =
     "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('orders') and relforknumber = 0" +
     " and reldatabase = (select oid from pg_database where datname = current_database())";
-  return Number(await inShop(node, sql));
+  return Number(await queryShop(node, sql));
 }
 
 async function warmingOf(cluster: PgCluster, node: PgNode): Promise<WarmingJson | null> {
@@ -81,19 +88,21 @@ function setRate(cluster: PgCluster, rate: string): Promise<string> {
 }
 
 testOnCluster("cache warming:", {}, [
-  ["it is off until a command turns it on, and leaves a node alone that cannot be promoted", async (cluster) => {
+  ["is off by default, and once enabled skips a standby with the nofailover tag", async (cluster) => {
     const { primary } = await cluster.settled();
     const [first, second] = await cluster.standbys();
     const [standby, excluded] = [present(first, "a standby"), present(second, "another standby")];
     await runCtl(cluster, "database create shop");
-    await inShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
+    await queryShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
+
     // After a restart, a standby replays from its last restartpoint.
     for (const node of [standby, excluded]) {
-      await until(() => inShop(node, "table orders limit 1"), { what: "the table is replayed" });
+      await until(() => queryShop(node, "table orders limit 1"), { what: "the table is replayed" });
       await node.query("checkpoint");
       await completeMemberTask(cluster, node, "restart");
     }
-    await inShop(primary, readRepeatedly("orders"));
+
+    await queryShop(primary, readRepeatedly("orders"));
     await runCtl(cluster, `node tags ${excluded.id} nofailover=true`);
     assertEquals([await warmingOf(cluster, standby), await bufferedBlocks(standby)], [null, 0]);
 
@@ -111,6 +120,7 @@ testOnCluster("cache warming:", {}, [
 
   ["a rolling restart switches over only after the standbys have loaded the hot set", async (cluster) => {
     await setRate(cluster, "2MB");
+
     const { code, err } = await tryCtl(cluster, "restart --all --yes");
     assertEquals(code, 0, err);
     assertMatch(err, /Warming.* \d+ %/);
@@ -119,8 +129,10 @@ testOnCluster("cache warming:", {}, [
 
   ["a manual switchover to a cold standby warns, and does not wait for its loading", async (cluster) => {
     const { primary } = await cluster.settled();
-    await inShop(primary, readRepeatedly("orders"));
+    await queryShop(primary, readRepeatedly("orders"));
     const target = present((await cluster.standbys())[0], "a standby");
+
+    // At this rate the restarted standby is still loading during the switchover.
     await setRate(cluster, "64kB");
     await completeMemberTask(cluster, target, "restart");
     assertNotEquals((await warmingOf(cluster, target))?.state, "loaded");
@@ -140,38 +152,43 @@ testOnCluster("cache warming:", {}, [
       const standbys = await cluster.standbys();
       await runCtl(cluster, "database create scratch");
       await runCtl(cluster, "database warm scratch");
-      await inShop(primary, readRepeatedly("orders"), "checkpoint");
+      await queryShop(primary, readRepeatedly("orders"), "checkpoint");
       for (const standby of standbys) await completeMemberTask(cluster, standby, "restart");
       for (const standby of standbys) await untilWarming(cluster, standby, "loading");
+
+      // Lock, rewrite and drop what the standbys are loading.
       for (let round = 0; round < CHURN_ROUNDS; round++) {
-        await inShop(primary, "begin; lock table orders; select pg_switch_wal(); select pg_sleep(0.2); commit");
+        await queryShop(primary, "begin; lock table orders; select pg_switch_wal(); select pg_sleep(0.2); commit");
       }
-      await inShop(primary, "vacuum full orders", createTable("items"), "truncate items", "drop table items");
+      await queryShop(primary, "vacuum full orders", createTable("items"), "truncate items", "drop table items");
       await primary.query("create database copy template scratch", CHANGE_TIMEOUT_MS);
       await primary.query("alter database scratch rename to former");
       await primary.query("drop database former", CHANGE_TIMEOUT_MS);
+
       await primary.kill();
       await untilFailedOver(fault);
       primary.restart();
     });
+
     await setRate(cluster, "0");
     const { primary } = await cluster.settled();
-    await inShop(primary, readRepeatedly("orders"));
+    await queryShop(primary, readRepeatedly("orders"));
     for (const standby of await cluster.standbys()) {
       await until(async () => await bufferedBlocks(standby) >= TABLE_BLOCKS || null, {
-        what: `node ${standby.id} holds the new primary's hot set`,
+        what: `node ${standby.id} has loaded the new primary's hot set`,
         timeoutMs: WARMING_TIMEOUT_MS,
       });
     }
   }],
 
-  ["a database that is replaced under its name is warmed by the next list", async (cluster) => {
+  ["a database that is replaced under its name is warmed again", async (cluster) => {
     const { primary } = await cluster.settled();
     await primary.query("drop database copy", CHANGE_TIMEOUT_MS);
     await primary.query("create database restored template shop", CHANGE_TIMEOUT_MS);
     await primary.query("drop database shop", CHANGE_TIMEOUT_MS);
     await primary.query("alter database restored rename to shop");
-    await inShop(primary, readRepeatedly("orders"), "checkpoint");
+    await queryShop(primary, readRepeatedly("orders"), "checkpoint");
+
     const standby = present((await cluster.standbys())[0], "a standby");
     const [[lsn] = []] = (await primary.query("select pg_current_wal_lsn()")).rows;
     await until(
@@ -182,13 +199,14 @@ testOnCluster("cache warming:", {}, [
     );
     await standby.query("checkpoint");
     await completeMemberTask(cluster, standby, "restart");
+
     await until(async () => await bufferedBlocks(standby) >= TABLE_BLOCKS || null, {
-      what: "the standby holds the new database's hot set",
+      what: "the standby has loaded the new database's hot set",
       timeoutMs: WARMING_TIMEOUT_MS,
     });
   }],
 
-  ["dropping the extension turns it off", async (cluster) => {
+  ["dropping the extension turns warming off", async (cluster) => {
     await runCtl(cluster, docBlock("docs/operate/cache-warming.md#off").replace("pgraft ctl ", ""));
     await until(async () => (await cluster.view()).members.every(({ warming }) => !warming) || null, {
       what: "no node shows warming",
@@ -206,6 +224,7 @@ Deno.test("without pg_buffercache, the command names the package, and the cluste
       const isOwnLink = await Deno.realPath(join(root, path, "..")).then((parent) => parent.startsWith(root));
       if (isOwnLink && basename(path).startsWith("pg_buffercache")) await Deno.remove(join(root, path));
     }
+
     await withPgCluster(
       { size: 2, flags: { ...LONG_TIMEOUT_FLAGS, "postgresql-bin-dir": binDir } },
       async (cluster) => {
