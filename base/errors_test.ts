@@ -7,6 +7,7 @@ Deno.test("nullIfSystemError() handles an errno for which Deno sets no code", as
   child.kill();
   await child.status;
 
+  // Reading the /proc file of a process that has exited fails with ESRCH.
   const noSuchProcess = assertThrows(() => stat.readSync(new Uint8Array(1)));
   assertEquals(nullIfSystemError(noSuchProcess), null);
 });

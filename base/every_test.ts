@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { delayToNextTick, every } from "./timers.ts";
 
-/** A clock with one timer, which a test runs. */
-function createBench(startMs: number): {
+/** A fake clock with one timer, which the test fires. */
+function createFakeClock(startMs: number): {
   clock: Parameters<typeof every>[0];
-  /** Moves on to when the timer is due, and runs it that much late. */
+  /** Fires the timer `lateMs` after it is due, and returns that time. */
   next(lateMs?: number): number;
   isArmed(): boolean;
 } {
@@ -35,9 +35,11 @@ function createBench(startMs: number): {
 }
 
 Deno.test("every() calls at multiples of its period, however late a call came", () => {
-  const { clock, next } = createBench(1020);
+  const { clock, next } = createFakeClock(1020);
   let calls = 0;
+
   every(clock, 250, () => calls += 1);
+
   assertEquals(next(), 1250);
   assertEquals(next(3), 1503);
   assertEquals(next(), 1750);
@@ -47,24 +49,27 @@ Deno.test("every() calls at multiples of its period, however late a call came", 
 });
 
 Deno.test("every() does not call twice for a timer that ran early", () => {
-  const { clock, next } = createBench(0);
+  const { clock, next } = createFakeClock(0);
   every(clock, 250, () => {});
+
   assertEquals(next(-0.4), 249.6);
   assertEquals(next(), 500);
 });
 
 Deno.test("every() coincides with a timer whose period divides its own", () => {
   for (const nowMs of [0, 17, 249, 251, 499.5, 1234.5]) {
-    const rare = nowMs + delayToNextTick(nowMs, 1000);
-    let often = nowMs + delayToNextTick(nowMs, 250);
-    while (often < rare) often += delayToNextTick(often, 250);
-    assertEquals(often, rare);
+    const slowTickMs = nowMs + delayToNextTick(nowMs, 1000);
+    let fastTickMs = nowMs + delayToNextTick(nowMs, 250);
+    while (fastTickMs < slowTickMs) fastTickMs += delayToNextTick(fastTickMs, 250);
+    assertEquals(fastTickMs, slowTickMs);
   }
 });
 
 Deno.test("every() stops once cancelled, also from within a call", () => {
-  const { clock, next, isArmed } = createBench(0);
+  const { clock, next, isArmed } = createFakeClock(0);
   const timer = every(clock, 250, () => timer.cancel());
+
   next();
+
   assert(!isArmed());
 });

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { isObject } from "./json.ts";
 
-Deno.test("isObject() refuses null, arrays and plain values", () => {
+Deno.test("isObject() rejects null, arrays and primitives", () => {
   assertEquals([null, [], "a", 1, {}].filter(isObject), [{}]);
 });

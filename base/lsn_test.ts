@@ -9,17 +9,17 @@ Deno.test("parseLsn() and formatLsn() are inverse", () => {
   }
 });
 
-Deno.test("parseLsn() orders positions as bytes", () => {
+Deno.test("parseLsn() returns the byte offset in the WAL", () => {
   assertEquals(parseLsn("1/0"), 2 ** 32);
   assertEquals(parseLsn("0/b374d848"), 0xb374d848);
 });
 
-Deno.test("parseLsn() refuses text that is not an LSN", () => {
+Deno.test("parseLsn() rejects text that is not an LSN", () => {
   const texts = ["", "0", "/", "0/", "/0", "0/0 ", "g/0", "0/123456789", "-1/0"];
   for (const text of texts) assertEquals(parseLsn(text), null, text);
 });
 
-Deno.test("parseLsn() refuses what a number does not hold exactly", () => {
+Deno.test("parseLsn() rejects an LSN above Number.MAX_SAFE_INTEGER", () => {
   assertEquals(parseLsn("200000/0"), null);
   assertEquals(parseLsn("FFFFFFFF/FFFFFFFF"), null);
 });

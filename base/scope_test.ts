@@ -17,35 +17,43 @@ Deno.test("a scope aborts its tasks, waits for them, and then releases its resou
       });
     });
   }
+
   assertEquals(events, ["last write", "log closed", "lock released"]);
 });
 
-Deno.test("a task that fails keeps neither the others from ending nor the resources from their release", async () => {
+Deno.test("a scope still awaits its other tasks and releases its resources when one task fails", async () => {
   const events: string[] = [];
   const scope = new Scope();
+
   scope.defer(() => void events.push("released"));
   scope.onAbort(() => Promise.reject(new Error("Broken")));
   scope.onAbort(() => setImmediate().then(() => events.push("ended")));
+
   await assertRejects(() => scope.close(), Error, "Broken");
   assertEquals(events, ["ended", "released"]);
 });
 
-Deno.test("a scope that is a resource runs until its turn, and one with a parent is aborted at once", async () => {
+Deno.test("a nested scope is aborted when it is released, or immediately if it has the parent's signal", async () => {
   await using outer = new Scope();
-  const [staged, child] = [outer.use(new Scope()), outer.use(new Scope(outer.signal))];
+  const [independent, child] = [outer.use(new Scope()), outer.use(new Scope(outer.signal))];
   let aborted: boolean[] = [];
-  outer.defer(() => void (aborted = [staged.signal.aborted, child.signal.aborted]));
+
+  // Resources are released in reverse order, so this runs before either nested scope is closed.
+  outer.defer(() => void (aborted = [independent.signal.aborted, child.signal.aborted]));
   await outer.close();
+
   assertEquals(aborted, [false, true]);
-  assert(staged.signal.aborted && new Scope(outer.signal).signal.aborted);
+  assert(independent.signal.aborted && new Scope(outer.signal).signal.aborted);
 });
 
-Deno.test("onAbort() runs at once if the abort is over, and every close() waits for it", async () => {
+Deno.test("onAbort() runs immediately on an aborted scope, and every close() waits for it", async () => {
   const scope = new Scope();
   let isDone = false;
+
   scope.abort();
   scope.onAbort(() => setImmediate().then(() => isDone = true));
   await Promise.race([scope.close(), scope.close()]);
+
   assert(isDone);
 });
 
@@ -57,6 +65,7 @@ Deno.test("a mutex runs one call at a time, and an error reaches only its own ca
     isOver = true;
     throw new Error("Broken");
   });
+
   assert(await mutex.run(() => Promise.resolve(isOver)));
   await assertRejects(() => first, Error, "Broken");
 });

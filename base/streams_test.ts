@@ -13,8 +13,11 @@ Deno.test("transientChunksOf() reads all chunks into the same memory", async () 
     },
   });
   const seen: { chunk: number[]; memory: number[] }[] = [];
+
   for await (const chunk of transientChunksOf(new Response(body), new AbortController().signal)) {
     seen.push({ chunk: [...chunk], memory: [...new Uint8Array(chunk.buffer, 0, 2)] });
   }
+
+  // The second chunk overwrites the first byte, and the 2 of the first chunk is still behind it.
   assertEquals(seen, [{ chunk: [1, 2], memory: [1, 2] }, { chunk: [3], memory: [3, 2] }]);
 });

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { editDistance, findNearestWord } from "./suggestions.ts";
 
-Deno.test("editDistance() counts single changes, a swap of neighbours as one", () => {
+Deno.test("editDistance() counts insertions, deletions, substitutions and transpositions as one edit each", () => {
   const table: readonly (readonly [string, string, number])[] = [
     ["", "", 0],
     ["abc", "", 3],
@@ -19,7 +19,7 @@ Deno.test("editDistance() counts single changes, a swap of neighbours as one", (
   }
 });
 
-Deno.test("findNearestWord() names the nearest word, and none when all are far", () => {
+Deno.test("findNearestWord() returns the nearest word, or null if none is close", () => {
   const known = ["listen", "advertise", "election_timeout"];
   assertEquals(findNearestWord("lsiten", known), "listen");
   assertEquals(findNearestWord("electiontimeout", known), "election_timeout");
@@ -27,6 +27,6 @@ Deno.test("findNearestWord() names the nearest word, and none when all are far",
   assertEquals(findNearestWord("listen", []), null);
 });
 
-Deno.test("findNearestWord() takes the first of equally near words", () => {
+Deno.test("findNearestWord() returns the first of equally near words", () => {
   assertEquals(findNearestWord("cat", ["car", "cap"]), "car");
 });

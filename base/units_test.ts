@@ -41,35 +41,39 @@ const DURATIONS: readonly (readonly [string, number | null])[] = [
   ["1toString", null],
 ];
 
-Deno.test("parseByteSize() reads PostgreSQL's units and refuses the rest", () => {
+Deno.test("parseByteSize() accepts PostgreSQL's units and rejects others", () => {
   for (const [text, bytes] of SIZES) {
     assertEquals(parseByteSize(text), bytes, `size ${JSON.stringify(text)}`);
   }
 });
 
-Deno.test("parseDurationMs() reads PostgreSQL's units and refuses the rest", () => {
+Deno.test("parseDurationMs() accepts PostgreSQL's units and rejects others", () => {
   for (const [text, ms] of DURATIONS) {
     assertEquals(parseDurationMs(text), ms, `duration ${JSON.stringify(text)}`);
   }
 });
 
-Deno.test("parseDurationMs() counts a plain number in the unit that is given", () => {
+Deno.test("parseDurationMs() applies the default unit only to a plain number", () => {
   assertEquals(parseDurationMs("3", { unit: "s" }), 3000);
   assertEquals(parseDurationMs("3ms", { unit: "s" }), 3);
 });
 
-Deno.test("formatByteSize() writes the largest unit that stays whole", () => {
-  const table: readonly (readonly [number, string])[] = [[0, "0"], [1000, "1000"], [1024, "1kB"], [1536, "1536"], [
-    1048576,
-    "1MB",
-  ], [1073741824, "1GB"]];
+Deno.test("formatByteSize() uses the largest unit that gives an integer", () => {
+  const table: readonly (readonly [number, string])[] = [
+    [0, "0"],
+    [1000, "1000"],
+    [1024, "1kB"],
+    [1536, "1536"],
+    [1048576, "1MB"],
+    [1073741824, "1GB"],
+  ];
   for (const [bytes, text] of table) {
     assertEquals(formatByteSize(bytes), text);
     assertEquals(parseByteSize(text), bytes);
   }
 });
 
-Deno.test("formatDuration() writes the largest unit that stays whole", () => {
+Deno.test("formatDuration() uses the largest unit that gives an integer", () => {
   const table: readonly (readonly [number, string])[] = [
     [0, "0ms"],
     [100, "100ms"],

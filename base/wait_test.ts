@@ -4,8 +4,8 @@ import { pause, pollUntil, waitForChange, withDeadline, withTimeout } from "./wa
 
 const LONG_MS = 60_000;
 
-/** A signal that counts who listens to it. */
-function counted(): { abort: AbortController; listeners(): number } {
+/** Returns an abort controller, and the number of listeners on its signal. */
+function countingController(): { abort: AbortController; listeners(): number } {
   const abort = new AbortController();
   const { signal } = abort;
   const add = signal.addEventListener.bind(signal);
@@ -25,21 +25,23 @@ function counted(): { abort: AbortController; listeners(): number } {
 }
 
 Deno.test("pause() leaves no listener on a long-lived signal", async () => {
-  const { abort, listeners } = counted();
+  const { abort, listeners } = countingController();
   for (let i = 0; i < 3; i++) await pause(systemClock(), 1, abort.signal);
+
   assertEquals(listeners(), 0);
 });
 
-Deno.test("pause() ends when its signal is aborted, and keeps no timer", async () => {
-  const { abort, listeners } = counted();
+Deno.test("pause() resolves when its signal is aborted, and leaves no timer", async () => {
+  const { abort, listeners } = countingController();
   const waiting = pause(systemClock(), LONG_MS, abort.signal);
   assertEquals(listeners(), 1);
+
   abort.abort();
   await waiting;
   assertEquals(listeners(), 0);
 });
 
-Deno.test("pause() does not begin when its signal was aborted before", async () => {
+Deno.test("pause() resolves immediately if its signal is already aborted", async () => {
   await pause(systemClock(), LONG_MS, AbortSignal.abort());
 });
 
@@ -49,6 +51,7 @@ const SHORT = { ...LONG, timeoutMs: 1 };
 Deno.test("withTimeout() returns the value, the error or null, and leaves no timer", async () => {
   assertEquals(await withTimeout(Promise.resolve(1), LONG), { value: 1 });
   await assertRejects(() => withTimeout(Promise.reject(new Error("no")), LONG));
+
   const late = Promise.withResolvers<void>();
   assertEquals(await withTimeout(late.promise, SHORT), null);
   late.reject(new Error("A late error is not an unhandled rejection"));
@@ -62,17 +65,20 @@ Deno.test("waitForChange() sees a condition that holds for one change only, and 
   };
   let value = 0;
   const waiting = waitForChange(onChange, () => value === 1, LONG);
+
   for (value of [1, 2]) for (const listener of listeners) listener();
+
   assertEquals(await waiting, true);
   assertEquals(await waitForChange(onChange, () => false, SHORT), false);
   assertEquals(listeners.size, 0);
 });
 
-Deno.test("pollUntil() ends with the first value, at the timeout, or at an abort", async () => {
+Deno.test("pollUntil() returns the first non-null value, or null on a timeout or an abort", async () => {
   const values = [null, null, 0];
   const everyMs = 1;
   assertEquals(await pollUntil(() => values.shift(), { ...LONG, everyMs }), 0);
   assertEquals(await pollUntil(() => null, { ...SHORT, everyMs }), null);
+
   const signal = AbortSignal.abort();
   assertEquals(await pollUntil(() => null, { ...LONG, everyMs, signal }), null);
 });

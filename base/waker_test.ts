@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { systemClock } from "./clock.ts";
 import { Waker } from "./wait.ts";
 
-Deno.test("a waker keeps one wake for the next sleep", async () => {
+Deno.test("Waker remembers earlier wake-ups for one sleep only", async () => {
   const waker = new Waker(systemClock());
   waker.wake();
   waker.wake();
@@ -16,7 +16,7 @@ Deno.test("a waker keeps one wake for the next sleep", async () => {
   await waiting;
 });
 
-Deno.test("reset() discards an earlier wake-up, but not a later one", async () => {
+Deno.test("Waker.reset() discards an earlier wake-up, but not a later one", async () => {
   const waker = new Waker(systemClock());
   waker.wake();
   waker.reset();

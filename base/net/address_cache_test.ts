@@ -6,6 +6,7 @@ import { AddressCache, LOOKUP_INTERVAL_MS, LOOKUP_TIMEOUT_MS } from "./address_c
 const A = "10.0.0.1";
 const B = "10.0.0.2";
 
+/** An address cache with a manual clock, and DNS lookups that the test completes. */
 class Fixture {
   readonly clock = manualClock();
   readonly lookups: PromiseWithResolvers<string[]>[] = [];
@@ -25,7 +26,7 @@ class Fixture {
   }
 }
 
-Deno.test("a failed lookup keeps the addresses, and an answer replaces them unless it only reorders them", async () => {
+Deno.test("AddressCache keeps its addresses when a lookup fails or only reorders them", async () => {
   const dns = new Fixture();
   const steps = [
     { answer: null, known: [], fallback: [] },
@@ -40,24 +41,30 @@ Deno.test("a failed lookup keeps the addresses, and an answer replaces them unle
   }
 });
 
-Deno.test("a lookup that hangs delays callers once, is not repeated, and counts when it answers", async () => {
+Deno.test("AddressCache waits once for a hanging lookup, does not repeat it, and uses its late result", async () => {
   const dns = new Fixture();
   await dns.answer("one", [A]);
+
+  // This lookup hangs until `answer()` below.
   dns.clock.pass(LOOKUP_INTERVAL_MS);
   const waiting = dns.cache.fallbackFor("one");
   dns.clock.pass(LOOKUP_TIMEOUT_MS);
   assertEquals(await waiting, [A]);
+
   dns.clock.pass(LOOKUP_INTERVAL_MS);
   assertEquals(await dns.cache.fallbackFor("one"), [A]);
+
   await dns.answer("one", [B]);
   assertEquals(dns.lookups.length, 2);
   assertEquals(dns.cache.lastKnown("one"), [B]);
 });
 
-Deno.test("a name that no longer resolves loses an address that moves to another name", async () => {
+Deno.test("AddressCache drops a fallback address once another host resolves to it", async () => {
   const dns = new Fixture();
+
   await dns.answer("one", [A]);
   await dns.answer("one", null);
   await dns.answer("two", [A]);
+
   assertEquals(await dns.cache.fallbackFor("one"), []);
 });

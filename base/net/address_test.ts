@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { formatHostPort, isLoopback, isUnspecified, parseHost, parseHostPort } from "./address.ts";
 
 Deno.test("parseHostPort() reads names, IPv4 and bracketed IPv6", () => {
-  const table: readonly (readonly [string, string | null])[] = [
+  const table: readonly (readonly [text: string, normalized: string | null])[] = [
     ["10.0.0.1:7400", "10.0.0.1:7400"],
     ["localhost:1", "localhost:1"],
     ["Node-1.Example.org:65535", "node-1.example.org:65535"],
@@ -38,14 +38,17 @@ Deno.test("parseHostPort() reads names, IPv4 and bracketed IPv6", () => {
   }
 });
 
-Deno.test("parseHost() takes IPv6 with and without brackets", () => {
+Deno.test("parseHost() accepts IPv6 with and without brackets", () => {
   assertEquals(parseHost("::1"), "::1");
   assertEquals(parseHost("[::1]"), "::1");
-  assertEquals(parseHost(`${"a".repeat(254)}`), null);
 });
 
-Deno.test("isLoopback() and isUnspecified() know the special hosts", () => {
-  const table: readonly (readonly [string, boolean, boolean])[] = [
+Deno.test("parseHost() rejects a name longer than the 253 characters of DNS", () => {
+  assertEquals(parseHost("a".repeat(254)), null);
+});
+
+Deno.test("isLoopback() and isUnspecified() recognize loopback and wildcard addresses", () => {
+  const table: readonly (readonly [host: string, loopback: boolean, unspecified: boolean])[] = [
     ["localhost", true, false],
     ["127.0.0.1", true, false],
     ["127.8.9.10", true, false],

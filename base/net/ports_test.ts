@@ -5,8 +5,8 @@ import type { Random } from "../random.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-/** Draws `ports` first, then others. */
-function drawing(...ports: number[]): Random & { readonly left: number[] } {
+/** A random source that makes `freePorts()` try `ports` first. `left` holds the draws not yet used. */
+function randomYielding(...ports: number[]): Random & { readonly left: number[] } {
   const span = HIGHEST_FREE_PORT - LOWEST_FREE_PORT + 1;
   const left = ports.map((port) => (port - LOWEST_FREE_PORT + 0.5) / span);
   return { left, next: () => left.shift() ?? Math.random() };
@@ -25,7 +25,7 @@ Deno.test("freePorts() finds ports that can be bound together, below the ephemer
 Deno.test("freePorts() skips a port that is in use", () => {
   const [taken = 0] = freePorts(1);
   using _listener = Deno.listen({ hostname: "127.0.0.1", port: taken });
-  const random = drawing(taken);
+  const random = randomYielding(taken);
 
   const [port] = freePorts(1, { random });
 
@@ -35,7 +35,8 @@ Deno.test("freePorts() skips a port that is in use", () => {
 
 Deno.test("freePorts() skips a port that fetch blocks, and one that the caller marks as taken", () => {
   const [taken = 0] = freePorts(1);
-  const random = drawing(10_080, taken);
+  // 10080 is on the Fetch standard's list of bad ports.
+  const random = randomYielding(10_080, taken);
 
   const [port] = freePorts(1, { random, isTaken: (port) => port === taken });
 

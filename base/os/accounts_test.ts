@@ -14,9 +14,9 @@ Deno.test("findGroup() finds groups by name, and returns null for unknown ones",
 });
 
 Deno.test("currentUserAndGroup() returns this process's user and group", async () => {
-  const ask = async (flag: string): Promise<string> => {
+  const runId = async (flag: string): Promise<string> => {
     const { stdout } = await new Deno.Command("id", { args: [flag, "-n"] }).output();
     return new TextDecoder().decode(stdout).trim();
   };
-  assertEquals(currentUserAndGroup(), { user: await ask("-u"), group: await ask("-g") });
+  assertEquals(currentUserAndGroup(), { user: await runId("-u"), group: await runId("-g") });
 });

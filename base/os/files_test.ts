@@ -5,7 +5,7 @@ import { listNames, pathExists, readTextFileIfExists, removeIfExists, writePriva
 Deno.test("writePrivateFile() writes everything despite short writes", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });
   const { write } = Deno.FsFile.prototype;
-  // As a disk does that is nearly full.
+  // Simulate the short writes of a nearly full disk.
   Deno.FsFile.prototype.write = function (data): Promise<number> {
     return write.call(this, data.subarray(0, 7));
   };
@@ -20,11 +20,12 @@ Deno.test("writePrivateFile() writes everything despite short writes", async () 
   }
 });
 
-Deno.test("a missing path is no error for the file helpers, but other failures are", async () => {
+Deno.test("the file helpers tolerate a missing path, but throw on other failures", async () => {
   const root = await Deno.makeTempDir();
   try {
     await writePrivateFile(`${root}/b`, Uint8Array.of(66));
     await Deno.symlink("nowhere", `${root}/a`);
+
     assertEquals(await listNames(root), ["a", "b"]);
     assertEquals(await pathExists(`${root}/a`), true);
     assertEquals(await readTextFileIfExists(`${root}/b`), "B");
@@ -38,6 +39,7 @@ Deno.test("a missing path is no error for the file helpers, but other failures a
   } finally {
     await removeIfExists(root);
   }
+
   assertEquals(await listNames(root), []);
 });
 

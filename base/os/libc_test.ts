@@ -21,5 +21,6 @@ Deno.test("large buffers do not stay resident after they are freed", async () =>
   const command = new Deno.Command(Deno.execPath(), { args: ["eval", PRINT_RETAINED_BYTES], stderr: "inherit" });
   const { stdout } = await command.output();
   const retainedBytes = JSON.parse(new TextDecoder().decode(stdout));
+
   assert(retainedBytes < BUFFER_BYTES / 2, `${retainedBytes} bytes stayed resident`);
 });

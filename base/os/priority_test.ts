@@ -3,7 +3,7 @@ import { getPriority } from "node:os";
 import { type CommandLine, inNewSession } from "./subprocess.ts";
 import { normalNice, resetPriority, setNice } from "./priority.ts";
 
-/** How nice a process is that is started so. */
+/** Runs the command, which must be `nice`, and returns the nice value that it prints. */
 function niceOf({ program, args }: CommandLine): number {
   const { stdout } = new Deno.Command(program, { args: [...args] }).outputSync();
   return Number(new TextDecoder().decode(stdout));
@@ -12,10 +12,11 @@ function niceOf({ program, args }: CommandLine): number {
 const PLAIN: CommandLine = { program: "nice", args: [] };
 
 Deno.test("inNewSession() starts a child at normal priority, and the parent keeps its own", () => {
-  const refused = setNice(-3);
-  if (refused !== null) {
-    // Whoever may not claim anything is told so, and is as before.
-    assertMatch(refused, /EACCES|EPERM|permi/i);
+  const error = setNice(-3);
+
+  if (error !== null) {
+    // Without the privilege to raise priority, setNice() returns the error and changes nothing.
+    assertMatch(error, /EACCES|EPERM|permi/i);
     assertEquals(niceOf(inNewSession("nice", [])), Math.max(normalNice(), getPriority(0)));
     return;
   }
@@ -27,6 +28,7 @@ Deno.test("inNewSession() starts a child at normal priority, and the parent keep
   } finally {
     resetPriority();
   }
+
   assertEquals(getPriority(0), 0);
 });
 

@@ -2,6 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { parseProcessStat, readProcessStat } from "./processes.ts";
 
 Deno.test("parseProcessStat() handles a command name that looks like fields", () => {
+  // The command name is "a) S 7 (b c". CPU time is 250 user ticks plus 13 system ticks.
   const text = "42 (a) S 7 (b c) T 7 42 41 0 -1 4194560 100 0 1 0 250 13 0 0 20 -5 1 0 987654 1000 200\n";
   assertEquals(parseProcessStat(text), {
     state: "T",

@@ -23,7 +23,7 @@ Deno.exit();
 `;
 
 /** Returns whether the default CAs verify a server, or the error if not even an unverified handshake works. */
-function connectWith(variablesOf: (caFile: string) => Record<string, string>): Promise<string> {
+function connectWith(envFor: (caFile: string) => Record<string, string>): Promise<string> {
   return withTempDirectory(async (directory) => {
     const authority = await makeAuthority(directory);
     const { cert, key } = await authority.issue("server");
@@ -35,7 +35,7 @@ function connectWith(variablesOf: (caFile: string) => Record<string, string>): P
     const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
       args: ["run", "--allow-all", "--no-config", script, cert, key],
       clearEnv: true,
-      env: { DENO_DIR: join(directory, "cache"), ...variablesOf(caFile) },
+      env: { DENO_DIR: join(directory, "cache"), ...envFor(caFile) },
     }).output();
     return new TextDecoder().decode(success ? stdout : stderr).trim();
   });
@@ -47,9 +47,9 @@ const SOURCES = {
   NODE_EXTRA_CA_CERTS: (file: string) => ({ NODE_EXTRA_CA_CERTS: file }),
 };
 
-for (const [source, variablesOf] of Object.entries(SOURCES)) {
+for (const [source, envFor] of Object.entries(SOURCES)) {
   Deno.test(`an unparsable certificate in ${source} does not affect the other CAs`, async () => {
-    assertEquals(await connectWith(variablesOf), "trusted");
+    assertEquals(await connectWith(envFor), "trusted");
   });
 }
 
