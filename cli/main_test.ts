@@ -10,14 +10,14 @@ const assertWording = wordingOf(import.meta.url);
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");
 
-interface Ended {
+interface ProcessResult {
   readonly code: number;
   readonly out: string;
   readonly err: string;
 }
 
 /** Runs the program as a process of its own. */
-async function pgraft(args: readonly string[], env: Readonly<Record<string, string>> = {}): Promise<Ended> {
+async function pgraft(args: readonly string[], env: Readonly<Record<string, string>> = {}): Promise<ProcessResult> {
   const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", PROGRAM, ...args],
     env: { PGRAFT_API: "", NO_COLOR: "", ...env },
@@ -27,7 +27,7 @@ async function pgraft(args: readonly string[], env: Readonly<Record<string, stri
   return { code, out: decoder.decode(stdout), err: decoder.decode(stderr) };
 }
 
-Deno.test("pgraft --version names version, deno and system", async () => {
+Deno.test("pgraft --version prints the versions of pgraft and Deno, and the platform", async () => {
   const { code, out, err } = await pgraft(["--version"]);
 
   assertEquals([code, err], [0, ""]);
@@ -49,7 +49,7 @@ Deno.test("pgraft ctl reaches a node from a process of its own", async () => {
   assertEquals([code, out], [0, "v"]);
 });
 
-Deno.test("pgraft ctl exits 1 where nobody listens", async () => {
+Deno.test("pgraft ctl exits 1 when no node is listening", async () => {
   const { code } = await pgraft(["ctl", "status"], { PGRAFT_API: `127.0.0.1:${freePort()}` });
 
   assertEquals(code, 1);
@@ -68,7 +68,7 @@ async function onTerminal(env: Readonly<Record<string, string>>): Promise<string
 }
 
 Deno.test({
-  name: "pgraft colours a terminal, but not with NO_COLOR or a dumb one",
+  name: "pgraft uses colors on a terminal, except with NO_COLOR or TERM=dumb",
   ignore: !hasScript,
   fn: async () => {
     assertStringIncludes(await onTerminal({}), `\x1b[1m${COMMAND_LINE.usageHeading}`);
@@ -77,13 +77,13 @@ Deno.test({
   },
 });
 
-Deno.test("pgraft colours no pipe", async () => {
+Deno.test("pgraft uses no colors in a pipe", async () => {
   const { out } = await pgraft(["ctl"], { TERM: "xterm" });
 
   assertEquals(out.includes("\x1b"), false);
 });
 
-Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
+Deno.test("pgraft exits 130 on Ctrl-C", async () => {
   await using node = startFakeNode(() => Response.json({ nodes: [] }));
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],
@@ -92,12 +92,12 @@ Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
     stdout: "piped",
   }).spawn();
   let text = "";
-  let isTold = false;
+  let isInterrupted = false;
   for await (const chunk of child.stdout) {
     text += new TextDecoder().decode(chunk);
-    // The first line shows that it watches, so that it hears the signal.
-    if (!isTold && text.includes("\n")) {
-      isTold = true;
+    // The first line of output shows that the signal handler is installed.
+    if (!isInterrupted && text.includes("\n")) {
+      isInterrupted = true;
       child.kill("SIGINT");
     }
   }
@@ -107,7 +107,7 @@ Deno.test("pgraft ends with 130 at Ctrl-C", async () => {
   assertEquals(JSON.parse(text.split("\n")[0] ?? "").nodes, []);
 });
 
-Deno.test("pgraft ends when the reader of its output has gone", async () => {
+Deno.test("pgraft exits 141, as for SIGPIPE, when its output pipe is closed", async () => {
   await using node = startFakeNode(() => Response.json({ nodes: [] }));
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],

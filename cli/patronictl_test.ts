@@ -32,11 +32,13 @@ const REPLACEMENTS = {
 Deno.test("a command or option of patronictl fails with pgraft's name for it", async (t) => {
   const root = buildCommandTree();
   const messages: Record<string, string> = {};
+
   for (const [line, replacement] of Object.entries(REPLACEMENTS)) {
     const parsed = parseCommandLine(root, ["ctl", ...line.split(" ")], {});
     assert(parsed.kind === "usage_error", line);
     assertStringIncludes(parsed.message, replacement);
     messages[line] = parsed.message;
   }
+
   await assertWording(t, messages);
 });

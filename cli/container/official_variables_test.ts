@@ -4,7 +4,7 @@ import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } fro
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () => {
+Deno.test("newDatabaseSettings() parses each spelling of initdb's arguments", () => {
   const cases = [
     ["", "en_US.utf8", ""],
     ["-k -E UTF8 --auth-host=md5 --no-locale", "C", ""],
@@ -17,7 +17,7 @@ Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () 
   }
 });
 
-Deno.test("serverArgumentSettings() takes parameters and nothing else", async (t) => {
+Deno.test("serverArgumentSettings() accepts server parameters and rejects other options", async (t) => {
   assertEquals(serverArgumentSettings(["-c", "cron.a=b=c", "--work-mem=1MB", "-cjit=off"]), {
     "postgresql.parameters.cron.a": "b=c",
     "postgresql.parameters.work_mem": "1MB",
@@ -26,7 +26,7 @@ Deno.test("serverArgumentSettings() takes parameters and nothing else", async (t
   await assertWording(t, assertThrows(() => serverArgumentSettings(["-N", "5"]), Error).message);
 });
 
-Deno.test("containerHbaSettings() admits nobody whom an adopted database refused", () => {
+Deno.test("containerHbaSettings() keeps an adopted database's pg_hba.conf rules, and adds none", () => {
   const file = "# mine\n\nhost app app \\\n10.1.0.0/16 md5\n";
   assertEquals(Object.values(containerHbaSettings({}, file)), ["host app app 10.1.0.0/16 md5"]);
 });

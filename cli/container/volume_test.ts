@@ -7,7 +7,7 @@ import { findVolumeLayout, type VolumeQuery } from "./volume.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-/** Each file holds `17`. */
+/** Runs a test on a temporary home directory with a volume at `mount`. Each file holds `17`, as PG_VERSION would. */
 async function withVolume(
   mount: string,
   files: readonly string[],
@@ -32,7 +32,7 @@ async function refusalOf(query: VolumeQuery): Promise<string> {
 }
 
 Deno.test("findVolumeLayout() finds the database wherever its volume is mounted", async () => {
-  const cases = [
+  const cases: [mount: string, files: string[], dataDir: string, database: string][] = [
     ["", [], "17/docker", "none"],
     ["", [".pgraft-image", "data/.empty"], "17/docker", "none"],
     ["", ["17/docker/PG_VERSION"], "17/docker", "in_place"],
@@ -45,7 +45,7 @@ Deno.test("findVolumeLayout() finds the database wherever its volume is mounted"
     ["data", [], "data/pgdata", "none"],
     ["data", ["data/PG_VERSION"], "data/pgdata", "at_top"],
     ["data", ["data/pgdata/PG_VERSION"], "data/pgdata", "in_place"],
-  ] as const;
+  ];
   for (const [mount, files, ...expected] of cases) {
     await withVolume(mount, files, async (query) => {
       const { dataDir, database } = await findVolumeLayout(query);
@@ -54,7 +54,7 @@ Deno.test("findVolumeLayout() finds the database wherever its volume is mounted"
   }
 });
 
-Deno.test("findVolumeLayout() starts no empty database beside one that it would not use", async (t) => {
+Deno.test("findVolumeLayout() refuses to create an empty database beside data that it would not use", async (t) => {
   await withVolume("", ["17/docker/PG_VERSION"], async (query) => {
     await assertWording(t, await refusalOf({ ...query, major: "18" }));
   });
@@ -66,14 +66,14 @@ Deno.test("findVolumeLayout() starts no empty database beside one that it would 
   });
 });
 
-Deno.test("findVolumeLayout() of an image with two versions takes that of the data, else the first", async (t) => {
-  const cases = [
+Deno.test("findVolumeLayout() picks the data's major version in a two-version image, or else the first", async (t) => {
+  const cases: [files: string[], major: string, nextMajor: string, expected: string][] = [
     [[], "16", "17", "16"],
     [["17/docker/PG_VERSION"], "17", "18", "17"],
     [["17/docker/PG_VERSION"], "16", "17", "17"],
     // An upgrade keeps the directory's name.
     [["16/docker/PG_VERSION"], "16", "17", "17"],
-  ] as const;
+  ];
   for (const [files, major, nextMajor, expected] of cases) {
     await withVolume("", files, async (query) => {
       assertEquals((await findVolumeLayout({ ...query, major, nextMajor })).major, expected);
@@ -88,6 +88,7 @@ Deno.test("moveDatabaseDown() resumes after a crash", () =>
   withVolume("data", ["data/pgdata.moving/PG_VERSION", "data/base/1", "data/lost+found/x"], async (query) => {
     const layout = await findVolumeLayout(query);
     assertEquals(layout.database, "at_top");
+
     await moveDatabaseDown(layout);
     assertEquals(await listNames(layout.dataDir), ["PG_VERSION", "base"]);
     assertEquals(await listNames(dirname(layout.dataDir)), ["lost+found", "pgdata"]);

@@ -6,7 +6,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const requests: Array<[string[], string, unknown]> = [
+const REQUESTS: Array<[args: string[], route: string, body: unknown]> = [
   [["node", "add", "4", "h:7400"], "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
   [
     ["add-node", "4", "h", "7400", "--role", "witness"],
@@ -43,14 +43,15 @@ const requests: Array<[string[], string, unknown]> = [
   [["raft", "log", "read", "7", "--stale"], "GET /v1/log/7?stale=true", null],
 ];
 
-const WORLD: FakeIoOptions = {
+/** Standard input, a file that is not UTF-8, and one that starts with a byte order mark. */
+const FAKE_IO: FakeIoOptions = {
   input: "from input\n",
   files: { bin: new Uint8Array([255, 0]), bom: new Uint8Array([0xef, 0xbb, 0xbf, 0x78]) },
 };
 
-for (const [line, route, body] of requests) {
-  Deno.test(`ctl ${line.join(" ")} sends ${route}`, async () => {
-    const { code, seen, err } = await ctl(line, () => Response.json({}), WORLD);
+for (const [args, route, body] of REQUESTS) {
+  Deno.test(`ctl ${args.join(" ")} sends ${route}`, async () => {
+    const { code, seen, err } = await ctl(args, () => Response.json({}), FAKE_IO);
     const [first] = seen;
 
     assertEquals([code, err, seen.length], [0, "", 1]);
@@ -62,7 +63,7 @@ for (const [line, route, body] of requests) {
   });
 }
 
-const answers: Array<[string[], unknown, string]> = [
+const OUTPUTS: Array<[args: string[], response: unknown, stdout: string]> = [
   [["kv", "put", "k", "v", "-q"], { revision: 6, created: false }, ""],
   [["kv", "get", "k"], { key: "k", value: "v\x1b" }, "v\x1b"],
   [["kv", "get", "k"], { key: "k", value_base64: "aGk=" }, "hi"],
@@ -79,15 +80,15 @@ const answers: Array<[string[], unknown, string]> = [
   ],
 ];
 
-for (const [line, answer, want] of answers) {
-  Deno.test(`ctl ${line.join(" ")} prints ${JSON.stringify(want)}`, async () => {
-    const { code, out } = await ctl(line, () => Response.json(answer));
+for (const [args, response, expected] of OUTPUTS) {
+  Deno.test(`ctl ${args.join(" ")} prints ${JSON.stringify(expected)}`, async () => {
+    const { code, out } = await ctl(args, () => Response.json(response));
 
-    assertEquals([code, out], [0, want]);
+    assertEquals([code, out], [0, expected]);
   });
 }
 
-const reports: Array<[string[], unknown]> = [
+const REPORTS: Array<[string[], unknown]> = [
   [["raft", "transfer"], { leader_id: 2, term: 7 }],
   [["kv", "put", "k", "v"], { revision: 5, created: true }],
   [["kv", "put", "k", "v"], { revision: 6, created: false }],
@@ -98,58 +99,58 @@ const reports: Array<[string[], unknown]> = [
   [["raft", "log", "wait", "7"], { index: 7 }],
 ];
 
-for (const [line, answer] of reports) {
-  Deno.test(`ctl ${line.join(" ")} reports ${JSON.stringify(answer)}`, async (t) => {
-    const { code, out } = await ctl(line, () => Response.json(answer));
+for (const [args, response] of REPORTS) {
+  Deno.test(`ctl ${args.join(" ")} reports ${JSON.stringify(response)}`, async (t) => {
+    const { code, out } = await ctl(args, () => Response.json(response));
 
     assertEquals(code, 0);
     await assertWording(t, out);
   });
 }
 
-Deno.test("--json prints what the API answered, also of changes", async () => {
-  const answer = { revision: 5, created: true };
-  const { out } = await ctl(["kv", "put", "k", "v", "--json", "-q"], () => Response.json(answer));
+Deno.test("--json prints the API's response to a write, even with --quiet", async () => {
+  const response = { revision: 5, created: true };
+  const { out } = await ctl(["kv", "put", "k", "v", "--json", "-q"], () => Response.json(response));
 
-  assertEquals(JSON.parse(out), answer);
+  assertEquals(JSON.parse(out), response);
 });
 
-Deno.test("kv get gives a terminal no control characters", async () => {
+Deno.test("kv get escapes control characters on a terminal", async () => {
   const { out } = await ctl(["kv", "get", "k"], () => Response.json({ value: "a\x1b[2J\n" }), { isTerminal: true });
 
   assertEquals(out, "a\\u001b[2J\n\n");
 });
 
-Deno.test("kv list says that there is more", async (t) => {
+Deno.test("kv list notes that the result was truncated", async (t) => {
   const { err } = await ctl(["kv", "list", "-n1"], () => Response.json({ kvs: [{ key: "k" }], more: true }));
 
   await assertWording(t, err);
 });
 
-const usage: string[][] = [
+const INVALID_ARGS: string[][] = [
   ["kv", "put", "k"],
   ["kv", "put", "k", "v", "--file", "bin"],
   ["kv", "put", "k", "%%", "--base64"],
   ["node", "add", "4", "h"],
 ];
 
-for (const line of usage) {
-  Deno.test(`ctl ${line.join(" ")} exits 2 and asks nobody`, async (t) => {
-    const { code, err, seen } = await ctl(line, () => Response.json({}), WORLD);
+for (const args of INVALID_ARGS) {
+  Deno.test(`ctl ${args.join(" ")} exits 2 and sends no request`, async (t) => {
+    const { code, err, seen } = await ctl(args, () => Response.json({}), FAKE_IO);
 
     assertEquals([code, seen.length], [2, 0]);
     await assertWording(t, err);
   });
 }
 
-Deno.test("a file that is not there is named", async (t) => {
+Deno.test("kv put --file names a file that does not exist", async (t) => {
   const { code, err } = await ctl(["kv", "put", "k", "--file", "nowhere"], () => Response.json({}));
 
   assertEquals(code, 1);
   await assertWording(t, err);
 });
 
-Deno.test("a port where nobody listens is named with what to do", async (t) => {
+Deno.test("ctl names an address that refuses connections, and suggests pgraft serve", async (t) => {
   const api = `127.0.0.1:${freePort()}`;
   const { code, out, err } = await runMain(["ctl", "--api", api, "status"]);
 

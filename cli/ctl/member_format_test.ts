@@ -53,20 +53,22 @@ for (const [bytes, want] of amounts) {
   });
 }
 
-Deno.test("postgresCells() shows timeline, lag and whether commits count on a member", () => {
+Deno.test("postgresCells() shows a node's timeline, its lag and whether it is a synchronous standby", () => {
   const { members } = CLUSTER;
-  assertEquals(members.map((member) => postgresCells(CLUSTER, member)), [["2", "-", "-"], ["2", "1.5 kB", "yes"], [
-    "-",
-    "-",
-    "-",
-  ]]);
-  const unheard = { ...STANDBY, id: 4, timeline: 0, lag_bytes: null };
-  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, unheard)), ["-", "-", "no"]);
-  const dead = { ...STANDBY, role: "none", state: "stopped" };
-  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, dead)), ["2", "1.5 kB", "no"]);
+  assertEquals(members.map((member) => postgresCells(CLUSTER, member)), [
+    ["2", "-", "-"], // primary
+    ["2", "1.5 kB", "yes"], // standby
+    ["-", "-", "-"], // witness
+  ]);
+
+  const neverReported = { ...STANDBY, id: 4, timeline: 0, lag_bytes: null };
+  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, neverReported)), ["-", "-", "no"]);
+
+  const stopped = { ...STANDBY, role: "none", state: "stopped" };
+  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, stopped)), ["2", "1.5 kB", "no"]);
 });
 
-Deno.test("describeQuorum() names whom commits wait for", async (t) => {
+Deno.test("describeQuorum() lists the standbys that commits wait for", async (t) => {
   const cases = [
     [0, []],
     [1, []],
@@ -76,22 +78,24 @@ Deno.test("describeQuorum() names whom commits wait for", async (t) => {
     [2, ["a", "b", "c"]],
   ] as const;
   const texts: Record<string, string> = {};
+
   for (const [required, standbys] of cases) texts[`${required} of [${standbys}]`] = describeQuorum(required, standbys);
+
   await assertWording(t, texts);
 });
 
-Deno.test("a sealed node is shown as waiting", () => {
+Deno.test("formatMemberState() shows a sealed node as waiting", () => {
   assertEquals(formatMemberState(sampleOf(MEMBER, { state: "waiting" })), "waiting");
 });
 
-Deno.test("formatPhases() leaves out what is not known", async (t) => {
+Deno.test("formatPhases() omits phases of unknown duration", async (t) => {
   const phases_ms = { detect: 0, compare: 30, promote: null, verify: null, open: null };
   await assertWording(t, formatPhases({ phases_ms }));
   assertEquals(formatPhases(null), "");
 });
 
-Deno.test("formatMemberState() says how far a copy is, as soon as that is known", async (t) => {
-  const copyOf = (
+Deno.test("formatMemberState() shows a clone's progress once its size is known", async (t) => {
+  const progressOf = (
     done_bytes: number,
     total_bytes: number,
     remaining_ms: number | null = null,
@@ -102,15 +106,16 @@ Deno.test("formatMemberState() says how far a copy is, as soon as that is known"
     total_bytes,
     remaining_ms,
   });
-  const cloning = (copy: MemberJson["transfer_progress"], step = 1): string =>
-    formatMemberState({ state: "cloning", transfer_progress: copy }, step);
+  const cloning = (progress: MemberJson["transfer_progress"], step = 1): string =>
+    formatMemberState({ state: "cloning", transfer_progress: progress }, step);
+
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");
-  assertEquals(cloning(copyOf(0, 0)), "cloning");
+  assertEquals(cloning(progressOf(0, 0)), "cloning");
   await assertWording(t, {
-    "45.9 %": cloning(copyOf(459, 1000, 180_000)),
-    "45.9 % in steps of 10": cloning(copyOf(459, 1000, 180_000), 10),
-    "the source has grown": cloning(copyOf(9, 8)),
-    "running at 50 %": formatMemberState({ state: "running", transfer_progress: copyOf(1, 2) }),
+    "45.9 %": cloning(progressOf(459, 1000, 180_000)),
+    "45.9 % in steps of 10": cloning(progressOf(459, 1000, 180_000), 10),
+    "the source has grown": cloning(progressOf(9, 8)),
+    "running at 50 %": formatMemberState({ state: "running", transfer_progress: progressOf(1, 2) }),
   });
 });

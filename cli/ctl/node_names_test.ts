@@ -8,7 +8,7 @@ const assertWording = wordingOf(import.meta.url);
 
 const NODES = [{ id: 1, name: "node1" }, { id: 2, name: "twin" }, { id: 3, name: "twin" }];
 
-/** Knows its members, and does whatever it is asked. */
+/** A fake node that lists `NODES`, and accepts every other request. */
 const NODE: FakeResponder = ({ method, path }) =>
   Response.json(
     method === "GET" && path === "/v1/nodes"
@@ -26,7 +26,7 @@ const cases: Array<[string[], string, unknown]> = [
 ];
 
 for (const [line, route, body] of cases) {
-  Deno.test(`ctl ${line.join(" ")} finds the number of node1`, async () => {
+  Deno.test(`ctl ${line.join(" ")} resolves the name node1 to its ID`, async () => {
     const { code, err, seen } = await ctl(line, NODE);
     const change = seen.find(({ method }) => method !== "GET");
 
@@ -36,7 +36,7 @@ for (const [line, route, body] of cases) {
   });
 }
 
-Deno.test("a name that no node or more than one has is refused with the names there are", async (t) => {
+Deno.test("ctl rejects an unknown or ambiguous node name, and lists the known names", async (t) => {
   for (const name of ["node9", "twin"]) {
     const { code, err, seen } = await ctl(["switchover", "--yes", name], NODE);
 
@@ -45,11 +45,12 @@ Deno.test("a name that no node or more than one has is refused with the names th
   }
 });
 
-Deno.test("ctl's sentences use the names that come with an answer, and leave the words of the user alone", async (t) => {
+Deno.test("ctl replaces node IDs with names in its messages, but not in the user's own text", async (t) => {
   const named: FakeResponder = () =>
     Response.json({ leader_id: 5, term: 1, name: "node 5" }, { headers: { [NAMES_HEADER]: '[[5,"node2"]]' } });
   const transfer = await ctl(["raft", "transfer"], named);
   const create = await ctl(["database", "create", "node 5"], named);
+
   assertStringIncludes(transfer.out, "node2");
   assertStringIncludes(create.out, "node 5");
   await assertWording(t, transfer.out + create.out);

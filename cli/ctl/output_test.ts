@@ -3,7 +3,7 @@ import { load, YAML11_SCHEMA } from "js-yaml";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { formatData, formatStreamItem } from "./output.ts";
 
-Deno.test("YAML quotes each text that a reader could take for something else", async () => {
+Deno.test("YAML output quotes strings that a parser could read as another type", async () => {
   const body = {
     mode: "off",
     lsn: "0/30",
@@ -46,6 +46,7 @@ Deno.test("YAML reads back as the same data in versions 1.1 and 1.2", async () =
   ];
   const body = { texts, again: texts };
   const yaml = await formatData("yaml", body);
+
   assertEquals([load(yaml), load(yaml, { schema: YAML11_SCHEMA })], [body, body]);
 });
 
@@ -63,7 +64,7 @@ Deno.test("CSV has a row for each item of a list, and one row for anything else"
   }
 });
 
-Deno.test("a stream is YAML documents, and never CSV", async () => {
+Deno.test("a stream is formatted as YAML documents, and cannot be CSV", async () => {
   assertEquals(await formatStreamItem("yaml", { a: 1 }), "---\na: 1\n");
   await assertRejects(() => formatStreamItem("csv", {}), Error, "--output json");
 });
@@ -71,6 +72,7 @@ Deno.test("a stream is YAML documents, and never CSV", async () => {
 Deno.test("--output selects the format, and must agree with --json", async () => {
   const routes = fakeRoutes({ "POST /v1/pause": { paused: true } });
   assertEquals((await ctl(["failover", "pause", "-o", "yaml"], routes)).out, "paused: true\n");
+
   const { code, seen } = await ctl(["failover", "pause", "-o", "csv", "--json"], routes);
   assertEquals([code, seen], [2, []]);
 });

@@ -10,7 +10,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const SOME = routersWith(
+const ROUTERS = routersWith(
   routerIn("failing", { token: "shop", address: "10.0.0.5" }),
   routerIn("unknown", { address: "10.0.0.6", version: null, sessions: null }),
   routerIn("passing", { address: "10.0.0.7", version: "0.9.0", lost_ms: 180_000 }),
@@ -38,13 +38,13 @@ function hasRevoked({ seen }: CtlTestResult): boolean {
 Deno.test("status lists the standalone routers, and a node's router whose test does not pass", async (t) => {
   const nodes = [{ id: 1, self_test: routerIn("intermittent").self_test }];
 
-  const { out } = await ctl(["status"], clusterWith({ ...SOME, nodes }));
+  const { out } = await ctl(["status"], clusterWith({ ...ROUTERS, nodes }));
 
   await assertWording(t, out);
 });
 
 Deno.test("status summarizes many routers, and lists all of them with --wide", async (t) => {
-  const many = Array.from({ length: 40 }, (_, at) => routerIn("passing", { address: `10.0.1.${at}` }));
+  const many = Array.from({ length: 40 }, (_, index) => routerIn("passing", { address: `10.0.1.${index}` }));
   const cluster = clusterWith(routersWith(routerIn("failing", { token: "shop" }), ...many));
 
   const short = await ctl(["status"], cluster);
@@ -55,19 +55,19 @@ Deno.test("status summarizes many routers, and lists all of them with --wide", a
 });
 
 Deno.test("token revoke names the routers that use the token, and needs a confirmation", async (t) => {
-  const refused = await ctl(["token", "revoke", "web"], clusterWith(SOME));
-  const confirmed = await ctl(["token", "revoke", "web", "--yes"], clusterWith(SOME));
+  const refused = await ctl(["token", "revoke", "web"], clusterWith(ROUTERS));
+  const confirmed = await ctl(["token", "revoke", "web", "--yes"], clusterWith(ROUTERS));
 
   assertEquals([refused.code, hasRevoked(refused), confirmed.code, hasRevoked(confirmed)], [2, false, 0, true]);
   await assertWording(t, refused.err);
 });
 
 Deno.test("token revoke does not ask about a token that no router uses", async () => {
-  assertEquals(hasRevoked(await ctl(["token", "revoke", "ci"], clusterWith(SOME))), true);
+  assertEquals(hasRevoked(await ctl(["token", "revoke", "ci"], clusterWith(ROUTERS))), true);
 });
 
 Deno.test("a dry run of token revoke lists the routers and revokes nothing", async () => {
-  const result = await ctl(["token", "revoke", "web", "--dry-run", "--yes"], clusterWith(SOME));
+  const result = await ctl(["token", "revoke", "web", "--dry-run", "--yes"], clusterWith(ROUTERS));
 
   assertEquals([result.code, hasRevoked(result)], [0, false]);
   assertStringIncludes(result.out, "10.0.0.8");
@@ -80,7 +80,7 @@ Deno.test("a dry run of token revoke does not call a token unused if the node is
 });
 
 Deno.test("upgrade --check lists the routers that are older than a node, and does not wait for them", async (t) => {
-  const { code, out } = await ctl(["upgrade", "--check"], clusterWith(SOME));
+  const { code, out } = await ctl(["upgrade", "--check"], clusterWith(ROUTERS));
 
   assertEquals(code, 0);
   await assertWording(t, out);

@@ -28,19 +28,20 @@ Deno.test("reportLines() shows every figure and the verdict", async (t) => {
   await assertWording(t, reportLines(REPORT, createPaint(false)).join("\n"));
 });
 
-Deno.test("a check that found something exits 1, and says what", async () => {
+Deno.test("printReport() returns exit code 1 and prints the problems of a failed check", async () => {
   const problems = ["the primary lacks 2 acknowledged rows"];
   const report = { ...REPORT, ok: false, problems, rows_lost: 2 };
   for (const json of [false, true]) {
-    const said: string[] = [];
+    const output: string[] = [];
     const io = {
       ...systemIo(),
       color: false,
-      out: (text: string | Uint8Array) => Promise.resolve(void said.push(`${text}`)),
+      out: (text: string | Uint8Array) => Promise.resolve(void output.push(`${text}`)),
     };
     assertEquals(await printReport(report, { json }, io), 1);
-    assertStringIncludes(said.join(""), problems.join(""));
-    if (json) assertEquals(JSON.parse(said.join("")), report);
+    assertStringIncludes(output.join(""), problems.join(""));
+
+    if (json) assertEquals(JSON.parse(output.join("")), report);
     assertEquals(await printReport(REPORT, { json }, io), 0);
   }
 });

@@ -9,6 +9,7 @@ Deno.test("progress is printed before any node responds, and then with each node
   const views = [null, v.parse(CLUSTER_RESPONSE, sampleOf(CLUSTER_RESPONSE, body))];
   const lines: string[] = [];
   const printedAll = Promise.withResolvers<void>();
+
   function printLine(line: string): Promise<void> {
     if (lines.push(line) === views.length) printedAll.resolve();
     return Promise.resolve();
@@ -18,5 +19,7 @@ Deno.test("progress is printed before any node responds, and then with each node
     await printedAll.promise;
   }
   assertEquals(lines.length, 2);
-  assertStringIncludes(lines[1] ?? "", "node1 running, node2 stopped");
+
+  const [_beforeResponse, withStates = ""] = lines;
+  assertStringIncludes(withStates, "node1 running, node2 stopped");
 });

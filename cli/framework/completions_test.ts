@@ -11,24 +11,25 @@ for (const shell of SHELLS) {
     const script = completionScript(shell, ROOT);
     for (const { definition } of ROOT.list()) {
       for (const path of [definition.path, ...definition.aliases ?? []]) {
-        const place = path.split(" ").filter(Boolean).map((word) => `/${word}`).join("");
-        assertStringIncludes(script, `'${place}'`);
+        const commandPath = path.split(" ").filter(Boolean).map((word) => `/${word}`).join("");
+        assertStringIncludes(script, `'${commandPath}'`);
       }
       for (const key of Object.keys(definition.options ?? {})) {
         const name = longOptionName(key);
+        // Fish declares long options without their dashes.
         assertStringIncludes(script, shell === "fish" ? name.slice(2) : name);
       }
     }
   });
 }
 
-Deno.test("completions prints the script that was asked for", async () => {
+Deno.test("completions prints the script for the requested shell", async () => {
   const { code, out } = await runMain(["completions", "zsh"]);
 
   assertEquals([code, out], [0, completionScript("zsh", ROOT)]);
 });
 
-Deno.test("completions names the shells it knows", async () => {
+Deno.test("completions lists the supported shells for an unknown one", async () => {
   const { code, err } = await runMain(["completions", "csh"]);
 
   assertEquals(code, 2);
@@ -48,19 +49,21 @@ printf '%s\\n' "\${COMPREPLY[@]}"`;
 
 const cases: Array<[string, string[], string[]]> = [
   ["a command", ["pgraft", "se"], ["serve"]],
-  ["a command below", ["pgraft", "ctl", "raft", "tr"], ["transfer"]],
+  ["a subcommand", ["pgraft", "ctl", "raft", "tr"], ["transfer"]],
   ["past an option's value", ["pgraft", "ctl", "--api", "kv", "sw"], ["switchover"]],
-  ["below another name", ["pgraft", "ctl", "cluster", "failover", "pa"], ["pause"]],
+  ["a subcommand of an alias", ["pgraft", "ctl", "cluster", "failover", "pa"], ["pause"]],
   ["native names only", ["pgraft", "ctl", "d"], ["dsn", "database"]],
   ["no internal command", ["pgraft", "ad"], ["adopt"]],
   ["an option", ["pgraft", "ctl", "kv", "put", "k", "--if"], ["--if-revision"]],
-  ["the words of an option", ["pgraft", "ctl", "node", "add", "--role", "w"], ["witness"]],
-  ["the words that the same option has elsewhere", ["pgraft", "ctl", "dsn", "--role", "p"], ["primary"]],
-  ["the words of a group's option", ["pgraft", "ctl", "config", "hba", "list", "-o", "y"], ["yaml"]],
-  ["the words of an argument", ["pgraft", "completions", "f"], ["fish"]],
-  ["a command below one that has an action", ["pgraft", "ctl", "upgrade", "f"], ["finish"]],
-  ["an option of that action", ["pgraft", "ctl", "upgrade", "--kee"], ["--keep-old"]],
-  ["no such option below it", ["pgraft", "ctl", "upgrade", "cancel", "--d"], [""]],
+  ["the values of an option", ["pgraft", "ctl", "node", "add", "--role", "w"], ["witness"]],
+  ["the values that an option of the same name has in another command", ["pgraft", "ctl", "dsn", "--role", "p"], [
+    "primary",
+  ]],
+  ["the values of a group's option", ["pgraft", "ctl", "config", "hba", "list", "-o", "y"], ["yaml"]],
+  ["the values of an argument", ["pgraft", "completions", "f"], ["fish"]],
+  ["a subcommand of a runnable command", ["pgraft", "ctl", "upgrade", "f"], ["finish"]],
+  ["an option of a runnable command", ["pgraft", "ctl", "upgrade", "--kee"], ["--keep-old"]],
+  ["no option of the parent for a subcommand", ["pgraft", "ctl", "upgrade", "cancel", "--d"], [""]],
   ["a subcommand after an option", ["pgraft", "ctl", "sql", "--node", "functions", "q"], ["query"]],
   ["a setting", ["pgraft", "serve", "--raft-el"], ["--raft-election-timeout"]],
 ];

@@ -19,12 +19,14 @@ for (const node of ROOT.list()) {
 
   Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
     const text = fullHelp(node, false);
+
     for (const line of [...text.split("\n"), ...shortHelp(node, false).split("\n")]) {
       // A command line to copy is not broken, so it must be short enough.
       assert(line.length <= HELP_WIDTH, line);
       assertEquals(line, line.trimEnd());
     }
     const examples = text.indexOf("Examples:");
+
     assert(examples > 0 && examples < text.indexOf(COMMAND_LINE.usageHeading), text);
     assert(!text.includes("undefined") && !text.includes("null"), text);
   });
@@ -40,7 +42,7 @@ for (const node of ROOT.list()) {
   });
 }
 
-Deno.test("--help goes to standard output and ends well at every level", async () => {
+Deno.test("--help prints to standard output and exits 0 for every command", async () => {
   for (const { definition } of ROOT.list()) {
     const { code, out, err } = await runMain([...definition.path.split(" ").filter(Boolean), "--help"]);
 
@@ -50,10 +52,10 @@ Deno.test("--help goes to standard output and ends well at every level", async (
 });
 
 Deno.test("help COMMAND prints what COMMAND --help prints", async () => {
-  const one = await runMain(["help", "ctl", "kv", "put"]);
-  const other = await runMain(["ctl", "kv", "put", "--help"]);
+  const viaCommand = await runMain(["help", "ctl", "kv", "put"]);
+  const viaFlag = await runMain(["ctl", "kv", "put", "--help"]);
 
-  assertEquals(one, other);
+  assertEquals(viaCommand, viaFlag);
 });
 
 Deno.test("help suggests the nearest command for an unknown one", async (t) => {
@@ -63,7 +65,7 @@ Deno.test("help suggests the nearest command for an unknown one", async (t) => {
   await assertWording(t, err);
 });
 
-Deno.test("ctl help all tells the exit codes", async (t) => {
+Deno.test("ctl help all lists the exit codes", async (t) => {
   const { out } = await runMain(["ctl", "help", "all"]);
 
   const exitCodes = out.split("\n").filter((line) => /^ +\d+ {2,}/.test(line)).join("\n");
@@ -83,8 +85,10 @@ Deno.test("a group without a command prints short help", async (t) => {
 Deno.test("headings list each visible command exactly once", () => {
   for (const node of ROOT.list()) {
     const { headings } = node.definition;
+
     if (!headings) continue;
     const words = node.visibleChildren().map(([word]) => word);
+
     assertEquals(Object.values(headings).flat().sort(), words.toSorted());
     for (const word of words) assertMatch(fullHelp(node, false), new RegExp(`^  ${word}\\b`, "m"));
   }
@@ -115,9 +119,9 @@ Deno.test("a help topic lists the equivalents of ramctrl's commands", async () =
   }
 });
 
-Deno.test("messages and help advise native names", () => {
+Deno.test("messages and help recommend commands by their canonical names, not by aliases", () => {
   const sources = globSync("{cli,pg,server}/**/*.{ts,js}", { cwd: REPOSITORY_ROOT });
-  const foreign = sources.filter((file) => !file.endsWith("_test.ts")).flatMap((file) => {
+  const violations = sources.filter((file) => !file.endsWith("_test.ts")).flatMap((file) => {
     const text = Deno.readTextFileSync(`${REPOSITORY_ROOT}/${file}`);
     return [...text.matchAll(/pgraft (ctl [a-z-]+)( [a-z-]+)?/g)].flatMap(([advice, first = "", second = ""]) => {
       const path = ROOT.find(...(first + second).split(" ")) ? first + second : first;
@@ -128,10 +132,11 @@ Deno.test("messages and help advise native names", () => {
       return isNative ? [] : `${file}: ${advice}; write pgraft ${definition.instead ?? definition.path}`;
     });
   });
-  assertEquals(foreign, []);
+
+  assertEquals(violations, []);
 });
 
-Deno.test("a wrong command line says what to read, on standard error", async (t) => {
+Deno.test("a usage error points to --help on standard error", async (t) => {
   const { code, out, err } = await runMain(["ctl", "node", "lst"]);
 
   assertEquals([code, out], [2, ""]);
@@ -139,7 +144,7 @@ Deno.test("a wrong command line says what to read, on standard error", async (t)
   assertStringIncludes(err, "pgraft ctl node --help");
 });
 
-Deno.test("a wrong command line cannot inject terminal escapes", async () => {
+Deno.test("a usage error escapes terminal control characters", async () => {
   const { err } = await runMain(["ctl\x1b[2J\x9b"]);
 
   assertEquals(err.includes("\x1b") || err.includes("\x9b"), false);

@@ -7,8 +7,8 @@ const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
 
-/** What a command line came to, in one line to compare. */
-function parsed(line: readonly string[], env = {}): string {
+/** Parses a command line, and summarizes the result: its kind, the command, and the arguments of a run. */
+function summarize(line: readonly string[], env = {}): string {
   const result = parseCommandLine(ROOT, line, env);
   switch (result.kind) {
     case "run":
@@ -23,14 +23,15 @@ function parsed(line: readonly string[], env = {}): string {
   }
 }
 
+/** Returns the parsed value of one option, or the summary of the failure. */
 function optionOf(line: readonly string[], key: string, env = {}): unknown {
   const result = parseCommandLine(ROOT, line, env);
-  return result.kind === "run" ? result.options[key] : parsed(line, env);
+  return result.kind === "run" ? result.options[key] : summarize(line, env);
 }
 
 const PUT = ["ctl", "kv", "put"];
 
-const lines: Array<[string, string[], string]> = [
+const COMMAND_LINES: Array<[string, string[], string]> = [
   ["shows short help of the program", [], "group "],
   ["shows short help of a group", ["ctl", "kv"], "group ctl kv"],
   ["shows help of the program", ["-h"], "help "],
@@ -40,30 +41,30 @@ const lines: Array<[string, string[], string]> = [
   ["shows the version", ["--version"], "version"],
   ["shows the version by its letter", ["-V"], "version"],
   ["takes an argument", [...PUT, "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
-  ["takes other words", ["ctl", "kv", "set", "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
-  ["takes other words in another group", ["ctl", "show", "nodes"], 'run ctl node list {"node":null}'],
-  ["takes another word of a group", ["ctl", "node", "ls"], 'run ctl node list {"node":null}'],
-  ["takes options before the words below", ["ctl", "-j", "kv", "get", "k"], 'run ctl kv get {"key":"k"}'],
+  ["accepts an alias", ["ctl", "kv", "set", "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
+  ["accepts an alias from another group", ["ctl", "show", "nodes"], 'run ctl node list {"node":null}'],
+  ["accepts an alias within a group", ["ctl", "node", "ls"], 'run ctl node list {"node":null}'],
+  ["accepts options before a subcommand", ["ctl", "-j", "kv", "get", "k"], 'run ctl kv get {"key":"k"}'],
   ["takes no option after --", [...PUT, "--", "-k", "--json"], 'run ctl kv put {"key":"-k","value":"--json"}'],
-  ["takes a lone hyphen as a word", [...PUT, "k", "-"], 'run ctl kv put {"key":"k","value":"-"}'],
+  ["treats a lone hyphen as an argument", [...PUT, "k", "-"], 'run ctl kv put {"key":"k","value":"-"}'],
   [
-    "leaves true to the arguments",
+    "treats true after a flag as an argument",
     [...PUT, "k", "--json", "true"],
     'run ctl kv put {"key":"k","value":"true"}',
   ],
   ["leaves numbers as they are written", [...PUT, "007", "1e3"], 'run ctl kv put {"key":"007","value":"1e3"}'],
   ["takes an empty value", [...PUT, "k", ""], 'run ctl kv put {"key":"k","value":""}'],
   [
-    "hands all else to a command with flags of its own",
+    "passes unknown options on to a command that parses its own",
     ["serve", "--node-id", "1", "--check"],
     'run serve {"settings":["--node-id","1"]}',
   ],
-  ["leaves what follows --watch that is no number", ["ctl", "status", "-w", "x"], 'wrong in "ctl status"'],
-  ["names a command that is near", ["clt"], 'wrong in ""'],
-  ["names nothing that is far", ["zzzzzzzz"], 'wrong in ""'],
-  ["names a command below", ["ctl", "node", "lits"], 'wrong in "ctl node"'],
-  ["names an option that is near", ["ctl", "status", "--jsn"], 'wrong in "ctl status"'],
-  ["refuses an unknown letter in a cluster", ["ctl", "status", "-jZ"], 'wrong in "ctl status"'],
+  ["does not take a non-numeric word as the value of --watch", ["ctl", "status", "-w", "x"], 'wrong in "ctl status"'],
+  ["suggests a similar command", ["clt"], 'wrong in ""'],
+  ["suggests nothing if no command is similar", ["zzzzzzzz"], 'wrong in ""'],
+  ["suggests a similar subcommand", ["ctl", "node", "lits"], 'wrong in "ctl node"'],
+  ["suggests a similar option", ["ctl", "status", "--jsn"], 'wrong in "ctl status"'],
+  ["rejects an unknown letter among combined short options", ["ctl", "status", "-jZ"], 'wrong in "ctl status"'],
   ["refuses a value where none belongs", ["ctl", "status", "--json=no"], 'wrong in "ctl status"'],
   ["asks for a missing value", ["ctl", "status", "--timeout"], 'wrong in "ctl status"'],
   ["takes no option for a value", ["ctl", "status", "--timeout", "--json"], 'wrong in "ctl status"'],
@@ -87,12 +88,12 @@ const lines: Array<[string, string[], string]> = [
   ],
   ["takes no subcommand after --", ["ctl", "sql", "--", "query", "-l"], 'run ctl sql {"rest":["query","-l"]}'],
   ["suggests a subcommand of a runnable command", ["ctl", "health", "docter"], 'wrong in "ctl health"'],
-  ["does not find what every object has", ["constructor"], 'wrong in ""'],
+  ["does not mistake a property of Object.prototype for a command", ["constructor"], 'wrong in ""'],
 ];
 
-for (const [name, line, want] of lines) {
+for (const [name, line, want] of COMMAND_LINES) {
   Deno.test(`parseCommandLine() ${name}`, async (t) => {
-    assertEquals(parsed(line), want);
+    assertEquals(summarize(line), want);
     const result = parseCommandLine(ROOT, line, {});
     if (result.kind === "usage_error") await assertWording(t, result.message);
   });
@@ -101,14 +102,14 @@ for (const [name, line, want] of lines) {
 const STATUS = ["ctl", "status"];
 const api = (hostPort: string, scheme: string | null = null): unknown => ({ hostPort, scheme });
 
-const options: Array<[string, string[], string, unknown]> = [
+const options: Array<[name: string, line: string[], key: string, want: unknown]> = [
   ["a default", STATUS, "timeout", 10_000],
   ["seconds", [...STATUS, "--timeout", "3"], "timeout", 3000],
   ["a unit", [...STATUS, "--timeout=500ms"], "timeout", 500],
-  ["a value behind its letter", [...STATUS, "-t5"], "timeout", 5000],
-  ["a value behind its letter and =", [...STATUS, "-t=5"], "timeout", 5000],
-  ["a value behind a cluster", [...STATUS, "-jqt5"], "timeout", 5000],
-  ["the flags of a cluster", [...STATUS, "-jqt5"], "quiet", true],
+  ["a value attached to a short option", [...STATUS, "-t5"], "timeout", 5000],
+  ["a value after a short option and =", [...STATUS, "-t=5"], "timeout", 5000],
+  ["a value after combined short options", [...STATUS, "-jqt5"], "timeout", 5000],
+  ["combined short flags", [...STATUS, "-jqt5"], "quiet", true],
   ["a flag that is not given", STATUS, "json", false],
   ["no --watch", STATUS, "watch", null],
   ["--watch alone", [...STATUS, "--watch"], "watch", 2000],
@@ -135,7 +136,7 @@ Deno.test("parseCommandLine() takes the environment only where no option is give
   assertEquals(optionOf(STATUS, "api", { PGRAFT_API: "" }), []);
 });
 
-Deno.test("parseCommandLine() names the variable that is wrong", async (t) => {
+Deno.test("parseCommandLine() names an environment variable with an invalid value", async (t) => {
   const result = parseCommandLine(ROOT, STATUS, { PGRAFT_API: "a:b:c" });
 
   assert(result.kind === "usage_error");
@@ -143,13 +144,13 @@ Deno.test("parseCommandLine() names the variable that is wrong", async (t) => {
   await assertWording(t, result.message);
 });
 
-Deno.test("every example that a shell would not change is a command line that runs", () => {
+Deno.test("every help example without shell syntax parses", () => {
   for (const { definition } of ROOT.list()) {
     for (const line of Object.keys(definition.examples)) {
       const [program, ...args] = line.split(" ");
       if (/[|$'<>~]/.test(line)) continue;
       assertEquals(program, "pgraft");
-      assertEquals(parsed(args).split(" ")[0], "run", line);
+      assertEquals(summarize(args).split(" ")[0], "run", line);
     }
   }
 });

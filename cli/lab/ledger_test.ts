@@ -1,20 +1,22 @@
 import { assertEquals } from "@std/assert";
 import { LedgerWriter, verifyRows, type WriterRecord } from "./ledger.ts";
 
+/** The writer tried rows 1 to 9. Seven were acknowledged, and the outcome of rows 4 and 8 is unknown. */
 const LEDGER: WriterRecord = { acknowledged: 7, last: 9, indeterminate: [4, 8] };
 
 Deno.test("verifyRows() counts lost and duplicate rows", async () => {
-  for (
-    const [held, twice, verdict] of [["7", "0", { lost: 0, twice: 0 }], ["5", "0", { lost: 2, twice: 0 }], ["7", "1", {
-      lost: 0,
-      twice: 1,
-    }]] as const
-  ) {
-    const asked: (readonly string[])[] = [];
+  // `held` and `twice` are the counts that the database returns.
+  const cases = [
+    { held: "7", twice: "0", verdict: { lost: 0, twice: 0 } },
+    { held: "5", twice: "0", verdict: { lost: 2, twice: 0 } },
+    { held: "7", twice: "1", verdict: { lost: 0, twice: 1 } },
+  ];
+  for (const { held, twice, verdict } of cases) {
+    const queryParams: (readonly string[])[] = [];
     const found = await verifyRows(
       {
         run: (_text, _timeoutMs, params = []) => {
-          asked.push(params);
+          queryParams.push(params);
           return Promise.resolve([{ held, twice }]);
         },
       },
@@ -22,11 +24,11 @@ Deno.test("verifyRows() counts lost and duplicate rows", async () => {
       "rows",
     );
     assertEquals(found, verdict);
-    assertEquals(asked, [["9", "{4,8}"]]);
+    assertEquals(queryParams, [["9", "{4,8}"]]);
   }
 });
 
-Deno.test("a writer tries each number once, and takes a new session after a failure", async () => {
+Deno.test("LedgerWriter tries each row once, and reconnects after a failure", async () => {
   const events: string[] = [];
   const done = Promise.withResolvers<void>();
   const writer: LedgerWriter<Disposable> = new LedgerWriter({

@@ -18,58 +18,69 @@ async function startAs(program: string, args: readonly string[], cwd = "/"): Pro
   return child;
 }
 
-Deno.test("removeLabDirectory() ends nodes, guards and PostgreSQL, and no process of the user", async () => {
+Deno.test("removeLabDirectory() kills nodes, guards and PostgreSQL, but not the user's processes", async () => {
   const root = await createLabDirectory();
   const started = await Promise.all([
+    // These four belong to the lab.
     startAs("pgraft", ["serve", "--config", `${root}/node1.conf`]),
     startAs("/bin/sh", ["pgraft-guard", `${root}/node1/pg`]),
     startAs("/usr/bin/postgres", ["-D", `${root}/node1/pg`]),
     startAs("postgres: walwriter", [], root),
+    // These four only use its directory, and survive until the test's own SIGTERM.
     startAs("tail", ["-f", `${root}/node1.log`]),
     startAs("bash", [], root),
     startAs("psql", ["-h", `${root}/node1/run`, "postgres"]),
     startAs("pgraft", ["serve", "--config", "/etc/pgraft.conf"], root),
   ]);
+
   try {
     await removeLabDirectory(root);
   } finally {
     for (const { pid } of started) sendSignal(pid, "SIGTERM");
   }
-  const ends = await Promise.all(started.map(({ status }) => status));
+  const statuses = await Promise.all(started.map(({ status }) => status));
   await Promise.all(started.map(({ stdin }) => stdin.close()));
-  assertEquals(ends.map(({ signal }) => signal), [...Array(4).fill("SIGKILL"), ...Array(4).fill("SIGTERM")]);
+
+  assertEquals(statuses.map(({ signal }) => signal), [...Array(4).fill("SIGKILL"), ...Array(4).fill("SIGTERM")]);
 });
 
-Deno.test("removeStaleDirectories() ends what a killed demo left, and leaves the living ones alone", async () => {
-  const [own, living, dead] = [await createLabDirectory(), await createLabDirectory(), await createLabDirectory()];
-  await using left = await startAs("postgres: checkpointer", [], dead);
+Deno.test("removeStaleDirectories() cleans up after a killed demo, and leaves running demos alone", async () => {
+  const [own, live, dead] = [await createLabDirectory(), await createLabDirectory(), await createLabDirectory()];
+  await using orphan = await startAs("postgres: checkpointer", [], dead);
   try {
-    // The same process id of another beginning is another process.
+    // The PID exists, but with another start time, so it counts as reused.
     await Deno.writeTextFile(join(dead, "demo.pid"), `${Deno.pid} 1\n`);
-    assertEquals(processesUsing(dead), [left.pid]);
-    const swept = await removeStaleDirectories(own);
-    assert(swept.includes(dead) && !swept.includes(living));
-    await left.status;
-    await left.stdin.close();
-    assertEquals(processStartTime(left.pid), null);
-    await Deno.writeTextFile(join(living, "demo.pid"), "");
+    assertEquals(processesUsing(dead), [orphan.pid]);
+
+    const removed = await removeStaleDirectories(own);
+    assert(removed.includes(dead) && !removed.includes(live));
+
+    await orphan.status;
+    await orphan.stdin.close();
+    assertEquals(processStartTime(orphan.pid), null);
+
+    // A demo that has not written its PID yet is not stale.
+    await Deno.writeTextFile(join(live, "demo.pid"), "");
     await removeStaleDirectories(own);
-    assertEquals((await Deno.stat(living)).isDirectory, true);
+    assertEquals((await Deno.stat(live)).isDirectory, true);
   } finally {
-    await Promise.all([own, living].map(removeLabDirectory));
+    await Promise.all([own, live].map(removeLabDirectory));
   }
 });
 
-Deno.test("freePorts() finds others while some are taken", () => {
+Deno.test("freePorts() skips ports that are in use", () => {
   const first = freePorts(15);
   const listeners = first.map((port) => Deno.listen({ hostname: "127.0.0.1", port }));
   const second = freePorts(15);
+
   for (const listener of listeners) listener.close();
+
   assertEquals(new Set([...first, ...second]).size, 30);
 });
 
 Deno.test("two demos get different ports, also if they draw the same numbers", () => {
-  using marks = new DisposableStack();
-  const ports = [1, 1].flatMap((seed) => reserveDemoPorts(15, marks, seededRandom(seed)));
+  using reservations = new DisposableStack();
+  const ports = [1, 1].flatMap((seed) => reserveDemoPorts(15, reservations, seededRandom(seed)));
+
   assertEquals(new Set(ports).size, 30);
 });

@@ -1,9 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
 import { StopListener } from "./stop_listener.ts";
 
-async function withEnding(run: (ending: StopListener) => Promise<void>): Promise<void> {
-  using ending = new StopListener();
-  await run(ending);
+async function withListener(run: (listener: StopListener) => Promise<void>): Promise<void> {
+  using listener = new StopListener();
+  await run(listener);
 }
 
 const WAIT_MS = 10_000;
@@ -17,34 +17,40 @@ async function whenAborted(signal: AbortSignal): Promise<void> {
   await promise.finally(() => clearTimeout(timer));
 }
 
-Deno.test("StopListener stops gracefully with the first signal, and at once with the second", () =>
-  withEnding(async (ending) => {
-    const { signal, forceSignal } = ending;
+Deno.test("StopListener requests a graceful stop on the first signal, and a forced one on the second", () =>
+  withListener(async (listener) => {
+    const { signal, forceSignal } = listener;
+
     Deno.kill(Deno.pid, "SIGHUP");
     await whenAborted(signal);
     assert(!forceSignal.aborted);
+
     Deno.kill(Deno.pid, "SIGHUP");
     await whenAborted(forceSignal);
-    assertEquals(ending.failure, null);
+    assertEquals(listener.failure, null);
   }));
 
-Deno.test("StopListener stops gracefully with an error that is not caught, and keeps the first", () =>
-  withEnding(async (ending) => {
-    const { signal, forceSignal } = ending;
+Deno.test("StopListener requests a graceful stop on an uncaught error, and keeps the first error", () =>
+  withListener(async (listener) => {
+    const { signal, forceSignal } = listener;
+
     setTimeout(() => {
       throw new Error("thrown by a timer");
     }, 0);
     await whenAborted(signal);
     Promise.reject(new Error("of no interest any more"));
     await new Promise((resolve) => setTimeout(resolve, 0));
-    assertEquals(ending.failure?.message, "thrown by a timer");
+
+    assertEquals(listener.failure?.message, "thrown by a timer");
     assert(!forceSignal.aborted);
   }));
 
-Deno.test("StopListener stops gracefully with a rejection that is not caught", () =>
-  withEnding(async (ending) => {
-    const { signal } = ending;
+Deno.test("StopListener requests a graceful stop on an unhandled rejection", () =>
+  withListener(async (listener) => {
+    const { signal } = listener;
+
     Promise.reject(new Error("rejected"));
     await whenAborted(signal);
-    assertEquals(ending.failure?.message, "rejected");
+
+    assertEquals(listener.failure?.message, "rejected");
   }));

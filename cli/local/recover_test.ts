@@ -24,6 +24,7 @@ Deno.test("recover creates nothing if there is no node", async (t) => {
     assertEquals(code, 1);
     await assertWording(t, err.replaceAll(directory, "DIRECTORY"));
   }
+
   assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
   await Deno.remove(directory);
 });
@@ -31,6 +32,7 @@ Deno.test("recover creates nothing if there is no node", async (t) => {
 Deno.test("recover requires --lost before any check if it cannot prompt", async () => {
   const directory = await Deno.makeTempDir();
   const { code, err } = await recover(directory);
+
   assertEquals(code, EXIT.usage);
   assertStringIncludes(err, "--lost");
   await Deno.remove(directory);

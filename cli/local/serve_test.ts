@@ -17,21 +17,21 @@ Deno.test("serve --check prints every setting with its source, and runs nothing"
   assertStringIncludes(out, "; --raft-listen");
 });
 
-Deno.test("serve --check exits 2 for a wrong setting", async () => {
+Deno.test("serve --check exits 2 for an unknown setting, and suggests the nearest", async () => {
   const { code, out } = await runMain(["serve", "--check", "--node-di=1"]);
 
   assertEquals(code, 2);
   assertStringIncludes(COMMAND_LINE.suggestion.exec(out)?.[1] ?? "", "--node-id");
 });
 
-Deno.test("serve exits 2 for a wrong setting, and says so on standard error", async () => {
+Deno.test("serve exits 2 for an invalid value, and reports it on standard error", async () => {
   const { code, out, err } = await runMain(["serve", "--node-id", "x"]);
 
   assertEquals([code, out], [2, ""]);
   assertStringIncludes(err, "--node-id");
 });
 
-Deno.test("serve takes settings from the environment, and leaves those of ctl alone", async () => {
+Deno.test("serve reads settings from the environment, and ignores the variables of ctl", async () => {
   const { code, out } = await runMain(["serve", "--check", ...NODE], {
     env: { PGRAFT_NODE_NAME: "n9", PGRAFT_API: "h:1", PGRAFT_TOKEN_FILE: "/t", PGRAFT_CA_FILE: "/c" },
   });

@@ -10,6 +10,7 @@ Deno.test("only the first line of backup list says whether the backups can be re
   const text = "Backups may not be restorable: a test restore has failed";
   const backups = sampleOf(BACKUPS_RESPONSE, { health: { text }, archive: { restorable_from_ms: 1000 } });
   const { out } = await ctl(["backup", "list"], fakeRoutes({ "GET /v1/backups": backups, "GET /v1/nodes": {} }));
+
   assertEquals(out.split("\n").filter((line) => /restorable|be restored/.test(line)), [text]);
   await assertWording(t, out);
 });
@@ -19,5 +20,6 @@ Deno.test("backup list names the kept backups of other archives", async (t) => {
   const old = { id: "a", origin: "started on host db1", is_newer: false, kept_backups: kept };
   const backups = { ...sampleOf(BACKUPS_RESPONSE, {}), other_archives: [old] };
   const { out } = await ctl(["backup", "list"], fakeRoutes({ "GET /v1/backups": backups, "GET /v1/nodes": {} }));
+
   await assertWording(t, out);
 });

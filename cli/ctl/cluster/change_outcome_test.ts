@@ -4,7 +4,7 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const ANSWERS: [Record<string, string>, number][] = [
+const ANSWERS: [response: Record<string, string>, exitCode: number][] = [
   [{ state: "unknown" }, 4],
   [{ state: "committed" }, 0],
   [{ state: "started" }, 4],
@@ -14,14 +14,14 @@ const ANSWERS: [Record<string, string>, number][] = [
 ];
 
 for (const [answer, expected] of ANSWERS) {
-  Deno.test(`change says in words that a change is ${answer.state}`, async (t) => {
+  Deno.test(`raft change reports a change that is ${answer.state}`, async (t) => {
     const { code, out } = await ctl(["raft", "change", "a/1"], fakeRoutes({ "GET /v1/changes/a%2F1": answer }));
     assertEquals(code, expected);
     await assertWording(t, out);
   });
 }
 
-Deno.test("change --cancel has it cancelled", async () => {
+Deno.test("raft change --cancel sends a DELETE for the change", async () => {
   const { code, seen } = await ctl(
     ["raft", "change", "a", "--cancel"],
     fakeRoutes({ "DELETE /v1/changes/a": { state: "cancelled" } }),

@@ -1,3 +1,6 @@
+// `ctl switchover`, `failover` and `history`, against a fake node. Exit codes: 1 is a failure, 2 a usage error, 4 an
+// unknown outcome, 130 Ctrl-C.
+
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { HISTORY_RESPONSE } from "../../../server/status/schemas.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
@@ -32,9 +35,9 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   downtime_ms: 77,
   discarded_wal: [{ id: 1, bytes: 2048, commits: 3 }],
 });
-const CHANGED = { primary: 2, epoch: 4, record: RECORD };
+const PRIMARY_CHANGE = { primary: 2, epoch: 4, record: RECORD };
 
-const EXPLAINED = {
+const EXPLANATION = {
   phase: "running",
   epoch: 3,
   paused: false,
@@ -50,11 +53,11 @@ const EXPLAINED = {
 };
 
 const NODE = fakeRoutes({
-  "GET /v1/explain": EXPLAINED,
+  "GET /v1/explain": EXPLANATION,
   "GET /v1/failover/history": { history: [RECORD] },
   "GET /v1/cluster": { primary: { id: 1 } },
-  "POST /v1/switchover": CHANGED,
-  "POST /v1/failover": CHANGED,
+  "POST /v1/switchover": PRIMARY_CHANGE,
+  "POST /v1/failover": PRIMARY_CHANGE,
   "POST /v1/dry-run": { nodes: [1], archive: "The archive has more" },
 });
 
@@ -67,53 +70,56 @@ const requests: Array<[string[], string, unknown]> = [
   [["failover", "2", "--allow-data-loss", "--yes"], "POST /v1/failover", { target: 2, allow_data_loss: true }],
 ];
 
-for (const [line, route, body] of requests) {
-  Deno.test(`ctl ${line.join(" ")} sends ${route} once, and tells how it went`, async (t) => {
-    const { code, out, err, seen } = await ctl(line, NODE);
+for (const [args, route, body] of requests) {
+  Deno.test(`ctl ${args.join(" ")} sends ${route} once, and reports the result`, async (t) => {
+    const { code, out, err, seen } = await ctl(args, NODE);
     const changes = seen.filter(({ method }) => method !== "GET");
 
     assertEquals(code, 0);
     await assertWording(t, out);
-    if (line.includes("--allow-data-loss")) await assertWording(t, err);
+    if (args.includes("--allow-data-loss")) await assertWording(t, err);
     else assertEquals(err, "");
     assertEquals(changes.map(({ method, path }) => `${method} ${path}`), [route]);
     assertEquals(changes[0]?.body, body);
   });
 }
 
-Deno.test("a confirmed switchover is bound to the primary that the question named", async (t) => {
+Deno.test("a confirmed switchover applies only to the primary that the prompt named", async (t) => {
   assertEquals((await ctl(["switchover"], NODE)).code, 2);
   const { err, seen } = await ctl(["switchover"], NODE, { typed: "y" });
   await assertWording(t, err);
   assertEquals(seen.at(-1)?.body, { from: 1 });
 });
 
-Deno.test("switchover --json prints what the API answered", async () => {
+Deno.test("switchover --json prints the API's response", async () => {
   const { out } = await ctl(["switchover", "--yes", "--json"], NODE);
-  assertEquals(JSON.parse(out), CHANGED);
+  assertEquals(JSON.parse(out), PRIMARY_CHANGE);
 });
 
-Deno.test("failover names what it gave up", async (t) => {
-  const record = { ...RECORD, overridden_sync_rules: EXPLAINED.sync_rules };
+Deno.test("failover --allow-data-loss lists the synchronous rules that it overrode", async (t) => {
+  const record = { ...RECORD, overridden_sync_rules: EXPLANATION.sync_rules };
   const { out } = await ctl(
     ["failover", "--allow-data-loss", "--yes"],
-    fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": { ...CHANGED, record } }),
+    fakeRoutes({ "GET /v1/explain": EXPLANATION, "POST /v1/failover": { ...PRIMARY_CHANGE, record } }),
   );
+
   assertStringIncludes(out, "node 1 needs 1 of 2, 3 (epoch 3)");
   await assertWording(t, out);
 });
 
-const answersOf: Array<[string, number, number]> = [["y\n", 0, 1], ["YES\n", 0, 1], ["n\n", 1, 0], ["\n", 1, 0], [
-  "yesterday\n",
-  1,
-  0,
-]];
+const CONFIRMATIONS: Array<[typed: string, exitCode: number, changes: number]> = [
+  ["y\n", 0, 1],
+  ["YES\n", 0, 1],
+  ["n\n", 1, 0],
+  ["\n", 1, 0],
+  ["yesterday\n", 1, 0],
+];
 
-for (const [typed, want, changes] of answersOf) {
-  Deno.test(`failover asks, and takes ${JSON.stringify(typed)} for ${want === 0 ? "yes" : "no"}`, async (t) => {
+for (const [typed, exitCode, changes] of CONFIRMATIONS) {
+  Deno.test(`failover prompts, and takes ${JSON.stringify(typed)} for ${exitCode === 0 ? "yes" : "no"}`, async (t) => {
     const { code, err, seen } = await ctl(["failover"], NODE, { typed });
 
-    assertEquals(code, want);
+    assertEquals(code, exitCode);
     assertEquals(seen.filter(({ method }) => method === "POST").length, changes);
     await assertWording(t, err);
     assertStringIncludes(err, "node 2 can't: its agent is gone");
@@ -142,11 +148,11 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
   const refusal = fakeProblem(409, "conflict", {
     detail: "Acknowledged commits could be lost",
     missing: [1, 2],
-    rules: EXPLAINED.sync_rules,
+    rules: EXPLANATION.sync_rules,
   });
   const { code, err } = await ctl(
     ["failover", "--yes"],
-    fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": refusal }),
+    fakeRoutes({ "GET /v1/explain": EXPLANATION, "POST /v1/failover": refusal }),
   );
 
   assertEquals(code, 1);
@@ -155,7 +161,7 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
 });
 
 for (const verb of ["switchover", "failover"]) {
-  Deno.test(`${verb} whose connection breaks is not known to have happened`, async () => {
+  Deno.test(`${verb} reports an unknown outcome when its connection breaks`, async () => {
     const answer: FakeResponder = (seen, count) =>
       seen.method === "GET" ? NODE(seen, count) : new Response(new ReadableStream({ start: (c) => c.error("cut") }));
     const { code, err, seen } = await ctl([verb, "--yes"], answer);
@@ -167,7 +173,7 @@ for (const verb of ["switchover", "failover"]) {
   });
 }
 
-Deno.test("switchover that is interrupted says where to look", async (t) => {
+Deno.test("an interrupted switchover points to ctl history", async (t) => {
   const { code, err } = await interruptedSwitchover();
 
   assertEquals(code, 130);
@@ -175,25 +181,26 @@ Deno.test("switchover that is interrupted says where to look", async (t) => {
   assertStringIncludes(err, "pgraft ctl history");
 });
 
+/** Runs a switchover, and presses Ctrl-C while the node is handling the request. */
 async function interruptedSwitchover(): Promise<{ readonly code: number; readonly err: string }> {
-  const heard: { interrupt: () => void } = { interrupt: () => {} };
+  const terminal: { interrupt: () => void } = { interrupt: () => {} };
   const { promise, resolve } = Promise.withResolvers<Response>();
   const answer: FakeResponder = (seen, count) => {
     if (seen.method === "GET") return NODE(seen, count);
-    heard.interrupt();
+    terminal.interrupt();
     return promise;
   };
   await using node = startFakeNode(answer);
-  const ended = await runMain(["ctl", "--api", node.api, "switchover", "--yes"], {
+  const result = await runMain(["ctl", "--api", node.api, "switchover", "--yes"], {
     onListen: (interrupt) => {
-      heard.interrupt = interrupt;
+      terminal.interrupt = interrupt;
     },
   });
   resolve(Response.json({}));
-  return ended;
+  return result;
 }
 
-Deno.test("switchover leaves all of its time to the node that answers", async () => {
+Deno.test("switchover gives its whole timeout to the node that responds", async () => {
   const { promise, resolve } = Promise.withResolvers<void>();
   await using node = startFakeNode(async (seen, count) => {
     // Longer than a twentieth of the time, which is what one of twenty addresses would get.
@@ -224,39 +231,42 @@ Deno.test("history shows the changes as an aligned table", async (t) => {
   await assertWording(t, out);
 });
 
-Deno.test("history shows an epoch that nobody was granted, and rules that were given up", async (t) => {
+Deno.test("history shows an epoch without a primary, and overridden synchronous rules", async (t) => {
   const record = {
     ...RECORD,
     to: 0,
     timeline: 0,
     downtime_ms: null,
     phases_ms: { detect: 5, compare: null },
-    overridden_sync_rules: EXPLAINED.sync_rules,
+    overridden_sync_rules: EXPLANATION.sync_rules,
     discarded_wal: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
   };
   const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
+
   await assertWording(t, out);
 });
 
 Deno.test("history --limit cuts the list, also with --json", async () => {
   const history = [4, 3, 2].map((epoch) => ({ ...RECORD, epoch }));
   const { out } = await ctl(["history", "-n2", "--json"], fakeRoutes({ "GET /v1/failover/history": { history } }));
+
   assertEquals(JSON.parse(out), { history: history.slice(0, 2) });
 });
 
-Deno.test("explain tells the phase, the members, the rules and the findings", async (t) => {
+Deno.test("failover status shows the phase, the nodes, the synchronous rules and the findings", async (t) => {
   const { code, out } = await ctl(["failover", "status"], NODE);
 
   assertEquals(code, 0);
   await assertWording(t, out);
 });
 
-Deno.test("explain without a majority tells only what the node knew last", async (t) => {
+Deno.test("failover status shows only the last known state without a quorum", async (t) => {
   const service = { code: "no_quorum", writable: false, spare_nodes: 0, text: "Not writable" };
   const { out } = await ctl(
     ["failover", "status"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next_action: "start_primary_change" } }),
+    fakeRoutes({ "GET /v1/explain": { ...EXPLANATION, service, next_action: "start_primary_change" } }),
   );
+
   assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
   assertNotMatch(out, /Nothing is to be done|attempt|Next action/);
   await assertWording(t, out);
@@ -264,7 +274,7 @@ Deno.test("explain without a majority tells only what the node knew last", async
 
 Deno.test("failover status describes a failover in progress without protocol terms", async (t) => {
   const explanation = {
-    ...EXPLAINED,
+    ...EXPLANATION,
     phase: "selecting_primary",
     next_action: "promote",
     sync_rules: [],
@@ -272,33 +282,36 @@ Deno.test("failover status describes a failover in progress without protocol ter
     explanations: [],
   };
   const { out } = await ctl(["failover", "status"], fakeRoutes({ "GET /v1/explain": explanation }));
+
   assertNotMatch(out, /epoch|seal|grant/i);
   await assertWording(t, out);
 });
 
-Deno.test("explain NODE tells only what concerns it", async (t) => {
-  const one = await ctl(["failover", "status", "2"], NODE);
-  assertEquals([one.code, one.out], [0, "node 2 can't: its agent is gone\n"]);
+Deno.test("failover status NODE shows only that node", async (t) => {
+  const known = await ctl(["failover", "status", "2"], NODE);
+  assertEquals([known.code, known.out], [0, "node 2 can't: its agent is gone\n"]);
   const json = JSON.parse((await ctl(["failover", "status", "2", "-j"], NODE)).out);
-  assertEquals(json.nodes, [EXPLAINED.nodes[1]]);
+  assertEquals(json.nodes, [EXPLANATION.nodes[1]]);
 
-  const none = await ctl(["failover", "status", "9"], NODE);
-  assertEquals(none.code, 1);
-  await assertWording(t, none.err);
+  const unknown = await ctl(["failover", "status", "9"], NODE);
+  assertEquals(unknown.code, 1);
+  await assertWording(t, unknown.err);
 });
 
-Deno.test("explain lets no text act on a terminal", async (t) => {
+Deno.test("failover status escapes terminal control characters", async (t) => {
   const explanations = [{ node_id: 1, code: "x", text: "a\x1b[2J" }];
   const { out } = await ctl(
     ["failover", "status"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, explanations, paused: true } }),
+    fakeRoutes({ "GET /v1/explain": { ...EXPLANATION, explanations, paused: true } }),
   );
+
   assert(!out.includes("\x1b"));
   await assertWording(t, out);
 });
 
-Deno.test("history says that a failover in the mode off may have lost commits", async (t) => {
+Deno.test("history warns that a failover with synchronous mode off may have lost commits", async (t) => {
   const record = { ...RECORD, discarded_wal: [], possible_loss: "the synchronous mode was off" };
   const { out } = await ctl(["history"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
+
   await assertWording(t, out);
 });

@@ -2,11 +2,12 @@ import { assertEquals } from "@std/assert";
 import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
 
 const JOB = { id: 1, kind: "restart", state: "waiting", at_ms: 0, what: "", text: "", author: "", nodes: [] };
-const JOBS = [JOB, { ...JOB, id: 2, kind: "switchover" }, { ...JOB, id: 3, kind: "site" }, {
-  ...JOB,
-  id: 4,
-  state: "done",
-}];
+const JOBS = [
+  JOB,
+  { ...JOB, id: 2, kind: "switchover" },
+  { ...JOB, id: 3, kind: "site" },
+  { ...JOB, id: 4, state: "done" },
+];
 
 /** Command lines, with their exit codes and the requests that they send other than GET. */
 const CASES: Array<[string, number, string[]]> = [

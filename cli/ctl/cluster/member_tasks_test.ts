@@ -11,10 +11,10 @@ interface Member {
   readonly pending?: readonly string[];
 }
 
-/** A cluster that does what it is asked at once; `refusal` is why it does not. */
-function cluster(members: readonly Member[], refusal = ""): FakeResponder {
-  let number = 0;
-  const asked = new Map<number, number>();
+/** A fake cluster that completes each task immediately, or refuses it with the reason `refusal`. */
+function fakeCluster(members: readonly Member[], refusal = ""): FakeResponder {
+  let lastTask = 0;
+  const taskOfNode = new Map<number, number>();
   return ({ method, path }) => {
     if (method === "GET" && path === "/v1/cluster") {
       return Response.json({
@@ -23,27 +23,29 @@ function cluster(members: readonly Member[], refusal = ""): FakeResponder {
           kind: "database",
           role,
           state: role === "primary" ? "running" : "streaming",
-          task: { number: asked.get(id) ?? 0, state: refusal === "" ? "done" : "refused", reason: refusal },
+          task: { number: taskOfNode.get(id) ?? 0, state: refusal === "" ? "done" : "refused", reason: refusal },
         })),
       });
     }
     const id = Number(path.split("/")[3]);
-    number += 1;
-    asked.set(id, number);
-    return Response.json({ id, task_number: number, maintenance: true });
+    lastTask += 1;
+    taskOfNode.set(id, lastTask);
+    return Response.json({ id, task_number: lastTask, maintenance: true });
   };
 }
 
-const THREE: readonly Member[] = [{ id: 1, role: "primary", pending: ["shared_buffers"] }, {
-  id: 2,
-  pending: ["shared_buffers"],
-}, { id: 3 }];
+const MEMBERS: readonly Member[] = [
+  { id: 1, role: "primary", pending: ["shared_buffers"] },
+  { id: 2, pending: ["shared_buffers"] },
+  { id: 3 },
+];
 
+/** Runs a ctl command, and returns the requests other than GET as `paths`. */
 async function runTasks(
-  line: readonly string[],
-  members = THREE,
+  args: readonly string[],
+  members = MEMBERS,
 ): Promise<{ code: number; paths: string[]; out: string }> {
-  const { code, out, seen } = await ctl(line, cluster(members));
+  const { code, out, seen } = await ctl(args, fakeCluster(members));
   const paths = seen.filter(({ method }) => method !== "GET").map(({ method, path }) => `${method} ${path}`);
   return { code, paths, out };
 }
@@ -53,7 +55,7 @@ Deno.test("restart fails if the node comes back with its former settings", async
     if (method !== "GET") {
       return Response.json({ id: Number(path.split("/")[3]), task_number: 1 });
     }
-    const members = THREE.map(({ id, role = "standby", pending = [] }) => ({
+    const members = MEMBERS.map(({ id, role = "standby", pending = [] }) => ({
       id,
       kind: "database",
       role,
@@ -67,24 +69,25 @@ Deno.test("restart fails if the node comes back with its former settings", async
   assertEquals(code, 1);
   assertStringIncludes(err, "no memory");
   await assertWording(t, maskVolatile(err));
+
   const changes = seen.filter(({ method }) => method !== "GET");
   assertEquals(changes.map(({ path }) => path), ["/v1/nodes/2/restart"]);
 });
 
-Deno.test("reload, reinit and maintenance ask the node that is named", async () => {
+Deno.test("reload, password, reinit and maintenance address the named node", async () => {
   const cases: [string[], string][] = [
     [["config", "reload", "2"], "POST /v1/nodes/2/reload"],
     [["replication", "password", "2"], "POST /v1/nodes/2/password"],
     [["node", "reinit", "3", "--yes"], "POST /v1/nodes/3/reinit"],
     [["maintenance", "2", "on"], "PUT /v1/nodes/2/maintenance"],
   ];
-  for (const [line, path] of cases) {
-    const { code, paths } = await runTasks(line);
+  for (const [args, path] of cases) {
+    const { code, paths } = await runTasks(args);
     assertEquals([code, paths], [0, [path]]);
   }
 });
 
-Deno.test("reinit tells how far the copy is until the node streams again", async (t) => {
+Deno.test("reinit reports the clone's progress until the node streams again", async (t) => {
   const states = [
     {
       state: "cloning",
@@ -100,25 +103,26 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
     },
     { state: "streaming", transfer_progress: null },
   ];
-  let looks = 0;
+  let polls = 0;
   const { code, err } = await ctl(["node", "reinit", "2", "--yes"], ({ method }) => {
     if (method !== "GET") return Response.json({ id: 2, task_number: 1 });
-    const now = states[Math.min(looks++, states.length - 1)];
-    const state = looks < states.length ? "running" : "done";
+    const now = states[Math.min(polls++, states.length - 1)];
+    const state = polls < states.length ? "running" : "done";
     return Response.json({ members: [{ id: 2, kind: "database", ...now, task: { number: 1, state } }] });
   });
+
   assertEquals(code, 0);
   await assertWording(t, maskVolatile(err));
 });
 
-Deno.test("what a node refuses is told with its reason", async (t) => {
-  const { code, err } = await ctl(["node", "reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
+Deno.test("reinit prints the reason when the node refuses the task", async (t) => {
+  const { code, err } = await ctl(["node", "reinit", "2", "--yes"], fakeCluster(MEMBERS, "It is the primary"));
   assertEquals(code, 1);
   assertStringIncludes(err, "It is the primary");
   await assertWording(t, maskVolatile(err));
 });
 
-const wrong: string[][] = [
+const invalid: string[][] = [
   ["restart", "2"],
   ["maintenance", "1", "on"],
   ["restart", "2", "--all"],
@@ -128,25 +132,27 @@ const wrong: string[][] = [
   ["node", "reinit", "2"],
 ];
 
-for (const line of wrong) {
-  Deno.test(`ctl ${line.join(" ")} exits 2 and asks for nothing`, async () => {
-    const { code, paths } = await runTasks(line);
+for (const args of invalid) {
+  Deno.test(`ctl ${args.join(" ")} exits 2 and changes nothing`, async () => {
+    const { code, paths } = await runTasks(args);
     assertEquals([code, paths], [2, []]);
   });
 }
 
-Deno.test("restart --check asks whether a node may be restarted, and restarts none", async (t) => {
-  const why = "PostgreSQL on node 3 is cloning";
+Deno.test("restart --check reports whether a node may be restarted, and restarts none", async (t) => {
+  const blocker = "PostgreSQL on node 3 is cloning";
   const answer: FakeResponder = ({ path }) =>
-    path === "/v1/restart?node=2" ? Response.json({ allowed: true }) : fakeProblem(409, "conflict", { detail: why });
+    path === "/v1/restart?node=2"
+      ? Response.json({ allowed: true })
+      : fakeProblem(409, "conflict", { detail: blocker });
 
-  const good = await ctl(["restart", "--check", "2"], answer);
-  assertEquals(good.code, 0);
-  await assertWording(t, good.out);
-  const bad = await ctl(["restart", "--check"], answer);
-  assertEquals([bad.code, bad.out], [1, ""]);
-  assertStringIncludes(bad.err, why);
-  assertEquals([...good.seen, ...bad.seen].map(({ method }) => method), ["GET", "GET"]);
-  const wrong = await ctl(["restart", "--check", "--all"], answer);
-  assertEquals([wrong.code, wrong.seen], [2, []]);
+  const allowed = await ctl(["restart", "--check", "2"], answer);
+  assertEquals(allowed.code, 0);
+  await assertWording(t, allowed.out);
+  const blocked = await ctl(["restart", "--check"], answer);
+  assertEquals([blocked.code, blocked.out], [1, ""]);
+  assertStringIncludes(blocked.err, blocker);
+  assertEquals([...allowed.seen, ...blocked.seen].map(({ method }) => method), ["GET", "GET"]);
+  const invalid = await ctl(["restart", "--check", "--all"], answer);
+  assertEquals([invalid.code, invalid.seen], [2, []]);
 });

@@ -5,7 +5,7 @@ import { CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 
-Deno.test("a switchover warns of a successor that may be cold, and proceeds", async () => {
+Deno.test("switchover warns if the target's cache may be cold, and proceeds", async () => {
   const cases: [string, Partial<WarmingJson> | null, target: string[], warns: boolean][] = [
     ["warming is off", null, [], false],
     ["warm", { share: 0.9 }, [], false],
@@ -22,11 +22,12 @@ Deno.test("a switchover warns of a successor that may be cold, and proceeds", as
       "POST /v1/switchover": { primary: 2, epoch: 2, record: null },
     });
     const { code, err } = await ctl(["switchover", ...target, "--yes"], node);
+
     assertEquals([code, err.includes("node2")], [0, warns], name);
   }
 });
 
-Deno.test("a dry run names the routers that cannot connect to its target, and succeeds", async () => {
+Deno.test("switchover --dry-run lists the routers that cannot reach the target, and succeeds", async () => {
   const unreachable = [[2, null], [3, null], [4, "west"]] as const;
   const preflight = sampleOf(ROUTER_API["POST /v1/router/preflight"].response, {
     unreachable_targets: unreachable.map(([id, site]) => ({ target_id: id, other_site: site, text: `blocked-${id}` })),

@@ -11,23 +11,23 @@ type Versions = readonly [pgraft: string, max_feature_level: number, postgresql:
 const NEW: Versions = ["0.10.0", 3, "17.10"];
 
 /** Node 1 is the primary. As in a real cluster, a node that is down may itself be restarted, and no other. */
-function clusterOf(all: readonly Versions[], down: number | null = null): FakeResponder {
+function clusterOf(versions: readonly Versions[], down: number | null = null): FakeResponder {
   const verdict = (node: number | null) =>
     down === null || down === node
       ? { allowed: true }
       : fakeProblem(409, "conflict", { detail: `node ${down} is down` });
   return fakeRoutes({
     "GET /v1/cluster": {
-      members: all.map(([, , postgresql_version], at) => ({
-        id: at + 1,
+      members: versions.map(([, , postgresql_version], index) => ({
+        id: index + 1,
         kind: "database",
-        role: at === 0 ? "primary" : "standby",
+        role: index === 0 ? "primary" : "standby",
         postgresql_version,
       })),
     },
     "GET /v1/nodes": {
       feature_level: 2,
-      nodes: all.map(([version, max_feature_level], at) => ({ id: at + 1, version, max_feature_level })),
+      nodes: versions.map(([version, max_feature_level], index) => ({ id: index + 1, version, max_feature_level })),
     },
     "GET /v1/restart": verdict(null),
     ...Object.fromEntries([1, 2, 3].map((node) => [`GET /v1/restart?node=${node}`, verdict(node)])),
@@ -35,24 +35,28 @@ function clusterOf(all: readonly Versions[], down: number | null = null): FakeRe
 }
 
 Deno.test("upgrade --check names the next node, the primary last, and says whether to wait", async (t) => {
-  const older: Versions[] = [["0.9.0", 3, "17.10"], ["0.10.0-rc.1", 3, "17.10"], ["0.10.0", 2, "17.10"], [
-    "0.10.0",
-    3,
-    "17.9",
-  ]];
+  // Each is older than NEW in one respect.
+  const older: Versions[] = [
+    ["0.9.0", 3, "17.10"],
+    ["0.10.0-rc.1", 3, "17.10"],
+    ["0.10.0", 2, "17.10"],
+    ["0.10.0", 3, "17.9"],
+  ];
   const advice: Record<string, string[]> = {};
+
   for (const old of older) {
-    const cases: [name: string, all: Versions[], down: number | null][] = [
+    const cases: [name: string, versions: Versions[], down: number | null][] = [
       ["none upgraded", [old, old, old], null],
       ["node 2 upgraded and down", [old, NEW, old], 2],
       ["only the primary left", [old, NEW, NEW], null],
     ];
-    for (const [name, all, down] of cases) {
-      const ended = await ctl(["upgrade", "--check"], clusterOf(all, down));
-      advice[`${old}: ${name}`] = ended.out.trimEnd().split("\n").slice(-2);
-      assertEquals(ended.code, down === null ? 0 : 1, ended.err);
+    for (const [name, versions, down] of cases) {
+      const result = await ctl(["upgrade", "--check"], clusterOf(versions, down));
+      advice[`${old}: ${name}`] = result.out.trimEnd().split("\n").slice(-2);
+      assertEquals(result.code, down === null ? 0 : 1, result.err);
     }
   }
+
   await assertWording(t, advice);
 });
 
@@ -62,13 +66,14 @@ Deno.test("upgrade --check waits for a node whose new version has not started", 
   assertEquals(code, 1);
 });
 
-Deno.test("upgrade --check goes on from a node that has the new pgraft and an older PostgreSQL", async (t) => {
+Deno.test("upgrade --check continues with a node that has the new pgraft and an older PostgreSQL", async (t) => {
   const old: Versions = ["0.9.0", 2, "17.10"];
   const { out } = await ctl(["upgrade", "--check"], clusterOf([old, ["0.10.0", 3, "17.9"], old]));
+
   await assertWording(t, out);
 });
 
-const BEGUN: UpgradeJson = {
+const STARTED: UpgradeJson = {
   number: 1,
   stage: "preparing",
   from: 15,
@@ -86,13 +91,14 @@ const BEGUN: UpgradeJson = {
 };
 const OPEN: Partial<UpgradeJson> = { stage: "open", pause_ms: 3000, rollback_node_id: 3, analyzed: true };
 
-function upgradeThatEnds(end: Partial<UpgradeJson>): FakeResponder {
+/** A fake node that accepts an upgrade, and then reports it in `finalState`. */
+function upgradeEndingIn(finalState: Partial<UpgradeJson>): FakeResponder {
   return fakeRoutes({
-    "POST /v1/upgrade": { upgrade: BEGUN },
-    "GET /v1/upgrade": { upgrade: { ...BEGUN, ...end } },
+    "POST /v1/upgrade": { upgrade: STARTED },
+    "GET /v1/upgrade": { upgrade: { ...STARTED, ...finalState } },
     "POST /v1/router/preflight": { movable: 2, unmovable: [], missing: [] },
-    "POST /v1/upgrade/cancel": { upgrade: { ...BEGUN, stage: "failed" } },
-    "POST /v1/upgrade/finish": { upgrade: { ...BEGUN, stage: "finished" } },
+    "POST /v1/upgrade/cancel": { upgrade: { ...STARTED, stage: "failed" } },
+    "POST /v1/upgrade/finish": { upgrade: { ...STARTED, stage: "finished" } },
     "POST /v1/upgrade/rollback": { since_ms: 4000, commits: 7 },
   });
 }
@@ -108,9 +114,9 @@ Deno.test("upgrade and its subcommands say what happens, and change nothing unle
   const rehearsed: Partial<UpgradeJson> = { stage: "rehearsed", notes: ["A slot will be gone"] };
   const failed: Partial<UpgradeJson> = {
     stage: "failed",
-    steps: [...BEGUN.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
+    steps: [...STARTED.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
   };
-  const cases: [line: string, end: Partial<UpgradeJson>, code: number, changes: string[]][] = [
+  const cases: [line: string, finalState: Partial<UpgradeJson>, code: number, changes: string[]][] = [
     ["--to 18 --dry-run", rehearsed, 0, []],
     ["--to 18 --dry-run --yes", rehearsed, 0, []],
     ["--to 18", rehearsed, 2, []],
@@ -125,24 +131,26 @@ Deno.test("upgrade and its subcommands say what happens, and change nothing unle
     ["rollback --yes", OPEN, 0, ["/v1/upgrade/rollback"]],
   ];
   const outputs: Record<string, string[]> = {};
-  for (const [line, end, code, changes] of cases) {
-    const ended = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(end));
-    outputs[line] = maskVolatile(ended.out + ended.err).trimEnd().split("\n");
-    assertEquals([ended.code, changesOf(ended)], [code, changes], line);
-    if (code === 2) assertStringIncludes(ended.err, "--yes");
+
+  for (const [line, finalState, code, changes] of cases) {
+    const result = await ctl(["upgrade", ...line.split(" ")], upgradeEndingIn(finalState));
+    outputs[line] = maskVolatile(result.out + result.err).trimEnd().split("\n");
+    assertEquals([result.code, changesOf(result)], [code, changes], line);
+    if (code === 2) assertStringIncludes(result.err, "--yes");
   }
+
   await assertWording(t, outputs);
 });
 
-Deno.test("upgrade refuses an option that would be ignored, before it asks the cluster", async () => {
+Deno.test("upgrade rejects an option that would be ignored, before it sends a request", async () => {
   for (const line of ["--yes", "--to 18 --check", "cancel --dry-run", "--dry-run cancel", "--to 18 finish --yes"]) {
-    const { code, seen } = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(OPEN));
+    const { code, seen } = await ctl(["upgrade", ...line.split(" ")], upgradeEndingIn(OPEN));
     assertEquals([code, seen], [2, []], line);
   }
 });
 
 Deno.test("upgrade --check offers the next feature level only when all nodes have it", async () => {
-  const offers = async (all: Versions[]): Promise<boolean> =>
-    (await ctl(["upgrade", "--check"], clusterOf(all))).out.includes("pgraft ctl upgrade level");
+  const offers = async (versions: Versions[]): Promise<boolean> =>
+    (await ctl(["upgrade", "--check"], clusterOf(versions))).out.includes("pgraft ctl upgrade level");
   assertEquals([await offers([NEW, NEW, NEW]), await offers([NEW, NEW, ["0.9.0", 2, "17.10"]])], [true, false]);
 });

@@ -28,7 +28,7 @@ const NODE = fakeRoutes({
   "GET /v1/config?version=2": {
     ...CONFIG,
     parameters: { work_mem: "4MB" },
-    // As of before it was kept.
+    // Version 2 has no cluster settings recorded.
     cluster: {},
   },
   "GET /v1/config/history": { versions: [{ ...CONFIG, changes: CHANGES }] },
@@ -36,27 +36,30 @@ const NODE = fakeRoutes({
   "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
 });
 
-Deno.test("config show tells what is in effect, and who lacks what", async (t) => {
+Deno.test("config show prints the applied settings, and the nodes that have not applied them", async (t) => {
   const { code, out } = await ctl(["config", "show"], NODE);
   assertEquals(code, 0);
   await assertWording(t, out);
 });
 
-Deno.test("config get prints a value, and refuses what is not set", async (t) => {
+Deno.test("config get prints a value, and fails for a parameter that is not set", async (t) => {
   assertEquals((await ctl(["config", "get", "JIT"], NODE)).out, "off\n");
   const mode = await ctl(["config", "get", "synchronous_mode"], NODE);
   assertEquals(mode.out, "strict\n");
+
   const { code, err } = await ctl(["config", "get", "fsync"], NODE);
   assertEquals(code, 1);
   await assertWording(t, err);
 });
 
-Deno.test("config set decides on the version that it saw", async (t) => {
-  const line = [...["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off"], ...["--unset", "port"]];
-  const { code, out, err, seen } = await ctl(line, NODE, { env: { USER: "ann" } });
+Deno.test("config set sends the version that it read as expected_version", async (t) => {
+  const args = ["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off", "--unset", "port"];
+  const { code, out, err, seen } = await ctl(args, NODE, { env: { USER: "ann" } });
   assertEquals([code, err], [0, ""]);
   await assertWording(t, out);
-  assertEquals(seen[1]?.body, {
+
+  const [_read, write] = seen;
+  assertEquals(write?.body, {
     parameters: { work_mem: "64MB", "a.b": "x=y", port: null },
     cluster: { synchronous_mode: "off" },
     author: "ann",
@@ -69,6 +72,7 @@ Deno.test("config set names the members that lack the change, and a restart that
   const changes = [{ name: "max_connections", from: null, to: "200" }];
   const missing = [{ node_id: 3, node: "n3", reason: "It is down" }];
   const node = fakeRoutes({ "GET /v1/config": CONFIG, "POST /v1/config": { ...CONFIG, changes, missing } });
+
   await assertWording(t, (await ctl(["config", "set", "max_connections=200"], node)).out);
 });
 
@@ -79,10 +83,12 @@ Deno.test("config set --dry-run has the node check the change, and says what nee
   });
   const { out, seen } = await ctl(["config", "set", "jit=off", "--dry-run"], node);
   await assertWording(t, out);
-  assertStringIncludes(JSON.stringify(seen[1]?.body), '"dry_run":true');
+
+  const [_read, write] = seen;
+  assertStringIncludes(JSON.stringify(write?.body), '"dry_run":true');
 });
 
-Deno.test("config diff compares with what is in effect", async (t) => {
+Deno.test("config diff compares a version with the applied settings", async (t) => {
   const { out } = await ctl(["config", "diff", "2"], NODE);
   await assertWording(t, out);
 });
@@ -93,20 +99,22 @@ Deno.test("config history shows what each version changed", async (t) => {
 });
 
 Deno.test("config rollback says when nothing differs", async (t) => {
-  const line = ["config", "rollback", "2", "--expect", "3"];
-  const { out, seen } = await ctl(line, NODE);
+  const args = ["config", "rollback", "2", "--expect", "3"];
+  const { out, seen } = await ctl(args, NODE);
   await assertWording(t, out);
-  assertEquals((seen[1]?.body as { version: number }).version, 2);
+
+  const [_read, write] = seen;
+  assertEquals((write?.body as { version: number }).version, 2);
 });
 
-for (const line of [["config", "set"], ["config", "set", "work_mem"]]) {
-  Deno.test(`ctl ${line.join(" ")} exits 2 and changes nothing`, async () => {
-    const { code, seen } = await ctl(line, NODE);
+for (const args of [["config", "set"], ["config", "set", "work_mem"]]) {
+  Deno.test(`ctl ${args.join(" ")} exits 2 and changes nothing`, async () => {
+    const { code, seen } = await ctl(args, NODE);
     assertEquals([code, seen.length], [2, 0]);
   });
 }
 
-Deno.test("config export prints sections of pgraft.conf, and nothing where values are hidden", async () => {
+Deno.test("config export prints sections of pgraft.conf, and fails if values are redacted", async () => {
   const exported = (rule: string | null) =>
     ctl(["config", "export"], fakeRoutes({ "GET /v1/config": { ...CONFIG, hba: [{ name: "a", rule }] } }));
   assertEquals(
@@ -114,6 +122,7 @@ Deno.test("config export prints sections of pgraft.conf, and nothing where value
     "[cluster]\nsynchronous_mode = strict\n[postgresql.parameters]\njit = off\nwork_mem = 64MB\n" +
       '[postgresql.hba]\na = "local all all peer # ours"\n',
   );
+
   const { code, out } = await exported(null);
   assertEquals([code, out], [1, ""]);
 });

@@ -23,7 +23,7 @@ const NODE = fakeRoutes({
   "GET /v1/cluster": { members: [{ id: 3, tags: TAGS }, { id: 4, tags: {} }] },
 });
 
-const cases: Array<[string[], string, unknown]> = [
+const REQUESTS: Array<[string[], string, unknown]> = [
   [["failover", "pause"], "POST /v1/pause", {}],
   [["failover", "resume"], "POST /v1/resume", {}],
   [["replication", "mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }],
@@ -37,9 +37,9 @@ const cases: Array<[string[], string, unknown]> = [
   [["node", "tags", "3"], "GET /v1/cluster", null],
 ];
 
-for (const [line, route, body] of cases) {
-  Deno.test(`ctl ${line.join(" ")} sends ${route}`, async (t) => {
-    const { code, out, err, seen } = await ctl(line, NODE);
+for (const [args, route, body] of REQUESTS) {
+  Deno.test(`ctl ${args.join(" ")} sends ${route}`, async (t) => {
+    const { code, out, err, seen } = await ctl(args, NODE);
     const [first] = seen;
 
     assertEquals([code, err], [0, ""]);
@@ -49,19 +49,19 @@ for (const [line, route, body] of cases) {
   });
 }
 
-Deno.test("mode off warns, unless --quiet is given", async (t) => {
+Deno.test("replication mode off warns, unless --quiet is given", async (t) => {
   const { err } = await ctl(["replication", "mode", "off"], NODE);
   await assertWording(t, err);
   assertEquals((await ctl(["replication", "mode", "off", "-q"], NODE)).err, "");
 });
 
-Deno.test("settings print what the API answered with --json", async () => {
+Deno.test("node tags and failover pause print the API's response with --json", async () => {
   const { out } = await ctl(["node", "tags", "3", "nosync=true", "--json"], NODE);
   assertEquals(JSON.parse(out), { id: 3, tags: TAGS });
   assertEquals(JSON.parse((await ctl(["failover", "pause", "-j"], NODE)).out), { paused: true });
 });
 
-const wrong: string[][] = [
+const INVALID_ARGS: string[][] = [
   ["node", "tags", "3", "nofailover=maybe"],
   ["node", "tags", "3", "nofailovr=true"],
   ["node", "tags", "3", "failover_priority=1001"],
@@ -70,20 +70,20 @@ const wrong: string[][] = [
   ["replication", "mode", "auto"],
 ];
 
-for (const line of wrong) {
-  Deno.test(`ctl ${line.join(" ")} exits 2 and asks nobody`, async () => {
-    const { code, seen } = await ctl(line, NODE);
+for (const args of INVALID_ARGS) {
+  Deno.test(`ctl ${args.join(" ")} exits 2 and sends no request`, async () => {
+    const { code, seen } = await ctl(args, NODE);
     assertEquals([code, seen.length], [2, 0]);
   });
 }
 
-Deno.test("tags of a node without PostgreSQL are refused with where to look", async (t) => {
+Deno.test("node tags fails with a hint for a node without PostgreSQL", async (t) => {
   const { code, err } = await ctl(["node", "tags", "4"], NODE);
   assertEquals(code, 1);
   await assertWording(t, err);
 });
 
-Deno.test("pause is repeated when its outcome is not known: twice is as once", async () => {
+Deno.test("failover pause is retried after an unknown outcome, because it is idempotent", async () => {
   const { code, seen } = await ctl(
     ["failover", "pause"],
     (_seen, count) => count === 1 ? fakeProblem(504, "outcome_unknown") : Response.json({ paused: true }),

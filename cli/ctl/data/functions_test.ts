@@ -12,7 +12,7 @@ const assertWording = wordingOf(import.meta.url);
 
 const FILES = { kind: "installed", directory: "/usr/share/extension" };
 
-Deno.test("ctl sql functions install names the database and tells what became of it", async (t) => {
+Deno.test("ctl sql functions install sends the database name and reports the result", async (t) => {
   const { code, out, seen } = await ctl(
     ["sql", "functions", "install", "--database", "app"],
     fakeRoutes({
@@ -30,7 +30,7 @@ Deno.test("ctl sql functions install names the database and tells what became of
   await assertWording(t, out);
 });
 
-Deno.test("ctl sql functions install says where the files could not be put, and that it is plain SQL", async (t) => {
+Deno.test("ctl sql functions install reports the fallback to plain SQL when the directory is not writable", async (t) => {
   const { out } = await ctl(
     ["sql", "functions", "install"],
     fakeRoutes({
@@ -47,23 +47,26 @@ Deno.test("ctl sql functions install says where the files could not be put, and 
   assertStringIncludes(out, "pgraft ctl sql functions files /usr/share/extension");
 });
 
-Deno.test("ctl sql functions files puts them in place, over older ones and under no newer ones", async () => {
+Deno.test("ctl sql functions files replaces older extension files, but not newer ones", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
   try {
     const control = `${directory}/pgraft.control`;
-    const put = async (): Promise<string> => {
-      const { code, out } = await runMain([...["ctl", "sql", "functions", "files", directory]]);
+    const installFiles = async (): Promise<string> => {
+      const { code, out } = await runMain(["ctl", "sql", "functions", "files", directory]);
       assertEquals(code, 0);
       return EXTENSION_FILES_VERSION.exec(out)?.[1] ?? "";
     };
+
     await Deno.writeTextFile(control, "default_version = '0.9'\n");
-    const version = await put();
+    const version = await installFiles();
     const text = await Deno.readTextFile(control);
     assert(text.includes(`default_version = '${version}'`));
+
     await Deno.writeTextFile(control, "default_version = '99.0'\n");
-    assertEquals(await put(), "99.0");
+    assertEquals(await installFiles(), "99.0");
     assertEquals(await Deno.readTextFile(control), "default_version = '99.0'\n");
-    const { code, err } = await runMain([...["ctl", "sql", "functions", "files", `${directory}/none`]]);
+
+    const { code, err } = await runMain(["ctl", "sql", "functions", "files", `${directory}/none`]);
     assertEquals(code, 1);
     assertStringIncludes(err, extensionFilesNotWrittenMessage(`${directory}/none`));
   } finally {
@@ -71,7 +74,7 @@ Deno.test("ctl sql functions files puts them in place, over older ones and under
   }
 });
 
-Deno.test("ctl sql functions sql prints the functions and asks no node", async () => {
+Deno.test("ctl sql functions sql prints the functions without contacting a node", async () => {
   const { code, out } = await runMain(["ctl", "sql", "functions", "sql"]);
   assertEquals(code, 0);
   assert(out.includes("CREATE OR REPLACE FUNCTION public.pgraft_is_leader()"));
@@ -85,6 +88,7 @@ Deno.test({
     try {
       await Deno.chown(directory, 65_534, null);
       const { code, err } = await runMain(["ctl", "sql", "functions", "files", directory]);
+
       assertEquals(code, 1);
       assertMatch(err, /users other than root can change/);
       assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);

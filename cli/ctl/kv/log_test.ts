@@ -5,7 +5,7 @@ import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
 const entryNotAppliedMessage = (index: number, timeout: string): string =>
   `Entry ${index} was not applied within ${timeout}`;
 
-/** A log with some entries, where the wait for the next one answers as told. */
+/** A fake node whose log has `count` entries. `onWait` responds to a wait for an entry. */
 function logOf(count: number, onWait: (index: number) => Response): FakeResponder {
   const all = Array.from({ length: count }, (_, i) => ({ index: i + 1, data: `e${i + 1}` }));
   return ({ path }) => {
@@ -29,7 +29,7 @@ Deno.test("log tail prints the last entries", async () => {
   assertEquals([code, out], [0, "249  e249\n250  e250\n"]);
 });
 
-Deno.test("log tail reads on where there are more than a page", async () => {
+Deno.test("log tail fetches more than one page", async () => {
   const { out } = await ctl(
     ["raft", "log", "tail", "-n", "250", "--json"],
     logOf(250, () => fakeProblem(504, "outcome_unknown")),
@@ -38,11 +38,12 @@ Deno.test("log tail reads on where there are more than a page", async () => {
   assertEquals(out.trim().split("\n").length, 250);
 });
 
-Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async () => {
+Deno.test("log tail --follow prints new entries, and exits 130 on Ctrl-C", async () => {
+  // The first wait times out, and the second finds entry 4.
   let waits = 0;
   const answer: FakeResponder = (seen, at) => {
-    const isThere = waits >= 2;
-    return logOf(isThere ? 4 : 3, () => {
+    const hasNewEntry = waits >= 2;
+    return logOf(hasNewEntry ? 4 : 3, () => {
       waits += 1;
       return waits === 2 ? Response.json({ index: 4 }) : fakeProblem(504, "outcome_unknown");
     })(seen, at);
@@ -56,7 +57,7 @@ Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async 
   assertEquals([code, out], [130, "3  e3\n4  e4\n"]);
 });
 
-Deno.test("log wait asks again until --timeout, and exits 4", async () => {
+Deno.test("log wait retries until --timeout, and exits 4", async () => {
   let requests = 0;
   const respond = (): Response => {
     requests += 1;

@@ -35,16 +35,20 @@ const BUSY = {
   bytes_from_servers: 1 << 20,
 };
 
-Deno.test("ctl node router status shows where sessions lead, who waits and who was refused", async (t) => {
+Deno.test("ctl node router status shows sessions by target, waiting clients and refusals", async (t) => {
   const { code, out, err } = await ctl(["node", "router", "status"], fakeRoutes({ "GET /v1/router": BUSY }));
   assertEquals([code, err], [0, ""]);
   await assertWording(t, out);
 });
 
-for (const [what, drained] of [["drain", true], ["resume", false]] as const) {
-  Deno.test(`ctl node router ${what} says what became of it`, async (t) => {
-    const path = `POST /v1/router/${what}`;
-    const { code, out, err, seen } = await ctl(["node", "router", what], fakeRoutes({ [path]: { ...IDLE, drained } }));
+for (const [command, drained] of [["drain", true], ["resume", false]] as const) {
+  Deno.test(`ctl node router ${command} reports the router's new state`, async (t) => {
+    const path = `POST /v1/router/${command}`;
+    const { code, out, err, seen } = await ctl(
+      ["node", "router", command],
+      fakeRoutes({ [path]: { ...IDLE, drained } }),
+    );
+
     assertEquals([code, err], [0, ""]);
     await assertWording(t, out);
     assertEquals(seen[0]?.body, {});

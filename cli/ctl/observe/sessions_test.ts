@@ -11,34 +11,35 @@ const SESSIONS = [
   { pid: 14, state: "active" },
   { pid: 15, state: "idle in transaction" },
   { pid: 16, state: "idle" },
-].map((one) => ({ node: "node1", user: "app", state_ms: 1500, statement: "select\n  1", ...one }));
+].map((session) => ({ node: "node1", user: "app", state_ms: 1500, statement: "select\n  1", ...session }));
 
-function list(answer: object, ...words: string[]): ReturnType<typeof ctl> {
-  return ctl(["database", "session", "list", ...words], fakeRoutes({ "GET /v1/sessions": answer }));
+function listSessions(response: object, ...flags: string[]): ReturnType<typeof ctl> {
+  return ctl(["database", "session", "list", ...flags], fakeRoutes({ "GET /v1/sessions": response }));
 }
 
-Deno.test("ctl database session list says what each busy session does", async (t) => {
-  const { code, out, err } = await list({ sessions: SESSIONS });
+Deno.test("ctl database session list shows the activity of each busy session", async (t) => {
+  const { code, out, err } = await listSessions({ sessions: SESSIONS });
   assertEquals([code, err], [0, ""]);
   await assertWording(t, out);
 });
 
-Deno.test("ctl database session list --view chooses the sessions, also in JSON", async () => {
+Deno.test("ctl database session list --view filters the sessions, also with --json", async () => {
   const views = { running: [14], waiting: [12, 13], blocking: [11], all: [11, 12, 13, 14, 15, 16] };
   for (const [view, pids] of Object.entries(views)) {
-    const { out } = await list({ sessions: SESSIONS }, "--view", view, "--json");
+    const { out } = await listSessions({ sessions: SESSIONS }, "--view", view, "--json");
     assertEquals(JSON.parse(out).sessions.map(({ pid }: { pid: number }) => pid), pids);
   }
 });
 
 Deno.test("ctl database session list fits 80 columns, and prints no control character", async () => {
   const evil = `\x1b[2J\x9b${"x".repeat(200)}`;
-  const { out } = await list({ sessions: [{ state: "active", user: evil, statement: evil }] });
+  const { out } = await listSessions({ sessions: [{ state: "active", user: evil, statement: evil }] });
+
   assertEquals(out.match(/.{81}|(?!\n)\p{Cc}/u), null);
 });
 
-Deno.test("ctl database session list says what it lacks, and fails if that is a member", async (t) => {
-  const { code, err } = await list({
+Deno.test("ctl database session list reports an incomplete list, and fails if a node did not respond", async (t) => {
+  const { code, err } = await listSessions({
     sessions: SESSIONS,
     totals: [{ sessions: 9 }],
     missing: [{ reason: "node2 does not answer" }],

@@ -41,7 +41,7 @@ const STATUS = sampleOf(STATUS_RESPONSE, {
   disk_full: false,
   raft: { role: "leader", commit_index: 9, applied_index: 9 },
 });
-const BOTH = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
+const NODE = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
 
 const STANDBY = {
   role: "standby",
@@ -51,46 +51,53 @@ const STANDBY = {
   status_message: null,
   raft: "follower",
 };
-const DATA_MEMBERS = [
+const DATABASE_NODES = [
   { ...STANDBY, role: "primary", state: "running", raft: "leader" },
   STANDBY,
   STANDBY,
-].map((one, at) => ({ ...one, id: at + 1, name: `node${at + 1}`, kind: "database", host: `db${at + 1}`, port: 5432 }));
-const WELL = {
+].map((member, index) => ({
+  ...member,
+  id: index + 1,
+  name: `node${index + 1}`,
+  kind: "database",
+  host: `db${index + 1}`,
+  port: 5432,
+}));
+const HEALTHY = {
   ...CLUSTER,
   service: { writable: true, text: "Writable on node1. Survives the loss of one node" },
   primary: { id: 1, epoch: 3, timeline: 2 },
   sync: { mode: "quorum", standbys: [2, 3], required: 1 },
   backup: null,
-  members: DATA_MEMBERS,
+  members: DATABASE_NODES,
 };
 
 async function statusOf(cluster: object, ...flags: string[]): Promise<string> {
   return (await ctl(["status", ...flags], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }))).out;
 }
 
-Deno.test("status says that all is well, and keeps epochs and terms for --wide", async (t) => {
-  await assertWording(t, await statusOf(WELL));
-  await assertWording(t, await statusOf(WELL, "--wide"));
+Deno.test("status reports a healthy cluster, and shows epochs and terms only with --wide", async (t) => {
+  await assertWording(t, await statusOf(HEALTHY));
+  await assertWording(t, await statusOf(HEALTHY, "--wide"));
 });
 
-Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async (t) => {
+Deno.test("status prints a finding and its remedy below the summary, and does not show a down node as a follower", async (t) => {
   const dead = {
-    ...DATA_MEMBERS[2],
+    ...DATABASE_NODES[2],
     role: "none",
     state: "stopped",
     status_message: AGENT_UNREACHABLE_TEXT,
     status_code: "unreachable",
   };
   const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
-  const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
+  const out = await statusOf({ ...HEALTHY, findings, members: [...DATABASE_NODES.slice(0, 2), dead] }, "--wide");
 
   assertMatch(out, /^.*\n.*node3 does not answer.*Start it\n.*start it\n/);
   assertNotMatch(out, /node3 .*follower/);
   await assertWording(t, out);
 });
 
-Deno.test("status begins with what a client would find, and notes what an operator must know", async (t) => {
+Deno.test("status starts with the availability for clients, and notes tags, maintenance and pending restarts", async (t) => {
   const service = {
     code: "commits_blocked",
     writable: false,
@@ -108,39 +115,39 @@ Deno.test("status begins with what a client would find, and notes what an operat
   const cluster = { ...CLUSTER, service, members };
   const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }));
 
-  const lines = out.split("\n");
-  assertEquals(lines[0], service.text);
+  const [summary] = out.split("\n");
+  assertEquals(summary, service.text);
   await assertWording(t, out);
 });
 
 Deno.test("status names a synchronous standby that was just removed", async () => {
-  assertStringIncludes(await statusOf({ ...WELL, members: DATA_MEMBERS.slice(0, 2) }), "node2 or removed node 3");
+  assertStringIncludes(await statusOf({ ...HEALTHY, members: DATABASE_NODES.slice(0, 2) }), "node2 or removed node 3");
 });
 
-Deno.test("status --json prints what the API answered", async () => {
-  const { out } = await ctl(["status", "--json"], BOTH);
+Deno.test("status --json prints the API's responses", async () => {
+  const { out } = await ctl(["status", "--json"], NODE);
 
   assertEquals(JSON.parse(out), { cluster: CLUSTER, node: STATUS });
 });
 
-Deno.test("status exits 3 while there is no leader, and still shows what there is", async (t) => {
-  const lost = { ...CLUSTER, leader_id: 0, has_quorum: false };
-  const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }));
+Deno.test("status exits 3 without a leader, and still lists the nodes", async (t) => {
+  const leaderless = { ...CLUSTER, leader_id: 0, has_quorum: false };
+  const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": leaderless, "GET /v1/status": STATUS }));
 
   assertEquals(code, 3);
   await assertWording(t, out);
 });
 
-Deno.test("status colours only what may be coloured", async (t) => {
-  const plain = await ctl(["status"], BOTH, { isTerminal: true });
-  const coloured = await ctl(["status"], BOTH, { color: true });
+Deno.test("status uses colors only when they are enabled", async (t) => {
+  const plain = await ctl(["status"], NODE, { isTerminal: true });
+  const coloured = await ctl(["status"], NODE, { color: true });
 
   assertEquals(plain.out.includes("\x1b"), false);
   for (const color of ["\x1b[31m", "\x1b[32m"]) assertStringIncludes(coloured.out, color);
   await assertWording(t, coloured.out.replaceAll("\x1b", "<ESC>"));
 });
 
-Deno.test("a table shows names from elsewhere without letting them act", async () => {
+Deno.test("status escapes control characters in node names", async () => {
   const evil = { ...CLUSTER, members: [{ ...MEMBERS[0], name: "a\x1b[2Jb" }] };
   const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }));
 
@@ -148,7 +155,7 @@ Deno.test("a table shows names from elsewhere without letting them act", async (
 });
 
 Deno.test("status --watch writes lines of JSON until Ctrl-C, and exits 130", async () => {
-  const { code, out } = await ctl(["status", "--watch", "50ms"], BOTH, {
+  const { code, out } = await ctl(["status", "--watch", "50ms"], NODE, {
     onOut: (text, interrupt) => {
       if (text.split("\n").length > 3) interrupt();
     },
@@ -159,8 +166,8 @@ Deno.test("status --watch writes lines of JSON until Ctrl-C, and exits 130", asy
   assertEquals(lines, Array(3).fill({ time: "1970-01-01T00:00:00.000Z", cluster: CLUSTER, node: STATUS }));
 });
 
-Deno.test("status --watch outlives a failure and says it", async () => {
-  const answer: FakeResponder = (seen, count) => count === 1 ? fakeProblem(403, "forbidden") : BOTH(seen, count);
+Deno.test("status --watch reports a failed request and continues", async () => {
+  const answer: FakeResponder = (seen, count) => count === 1 ? fakeProblem(403, "forbidden") : NODE(seen, count);
   const { out } = await ctl(["status", "-w0.05"], answer, {
     onOut: (text, interrupt) => {
       if (text.split("\n").length > 2) interrupt();
@@ -172,7 +179,7 @@ Deno.test("status --watch outlives a failure and says it", async () => {
   assertEquals(second.cluster, CLUSTER);
 });
 
-Deno.test("node list --watch draws anew on a terminal", async (t) => {
+Deno.test("node list --watch clears the screen on a terminal", async (t) => {
   const nodes = { nodes: [{ id: 1, name: "n1", leader: true }] };
   const { code, out } = await ctl(
     ["node", "list", "-w"],
@@ -186,8 +193,8 @@ Deno.test("node list --watch draws anew on a terminal", async (t) => {
 });
 
 Deno.test("a response that does not fit its schema is refused with the field's name", async (t) => {
-  const wrong = (): Response => Response.json({ revision: "secret" });
-  const read = await ctl(["kv", "get", "k"], wrong);
+  const malformed = (): Response => Response.json({ revision: "secret" });
+  const read = await ctl(["kv", "get", "k"], malformed);
   assertEquals([read.code, read.out], [1, ""]);
   await assertWording(t, maskVolatile(read.err));
   assertEquals(read.err.includes("secret"), false);
@@ -210,12 +217,13 @@ Deno.test("status accepts the new fields and states of a later version, and --js
 
 Deno.test("health --wait keeps waiting while fault tolerance is unknown", async () => {
   const text = "Writable on node1. Fault tolerance is unknown";
-  const unknown = { ...WELL, service: { code: "fault_tolerance_unknown", writable: true, text } };
+  const unknown = { ...HEALTHY, service: { code: "fault_tolerance_unknown", writable: true, text } };
   let polls = 0;
   const respond: FakeResponder = (seen, count) => {
     if (seen.path === "/v1/cluster") polls += 1;
-    return fakeRoutes({ "GET /v1/cluster": polls < 3 ? unknown : WELL, "GET /v1/status": STATUS })(seen, count);
+    return fakeRoutes({ "GET /v1/cluster": polls < 3 ? unknown : HEALTHY, "GET /v1/status": STATUS })(seen, count);
   };
   const { code, out } = await ctl(["health", "--wait"], respond);
+
   assertEquals([code, out], [0, "Healthy\n"]);
 });

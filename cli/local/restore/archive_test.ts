@@ -39,6 +39,7 @@ const HISTORY = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }, { t
 
 const ARCHIVE = sampleArchive({ id: ID, cluster: "shop", history: HISTORY, segmentBytes: SEGMENT });
 
+/** A backup repository with one archive. `run()` runs a subcommand of `pgraft archive` on it. */
 interface Sample extends AsyncDisposable {
   readonly root: string;
   readonly path: string;
@@ -55,6 +56,7 @@ function walBytes(timeline: number, startLsn: number, endLsn: number): Buffer<Ar
   );
 }
 
+/** The expected content of a WAL segment, padded with zeros after `endLsn`. */
 function segmentBytes(timeline: number, segment: number, endLsn = (segment + 1) * SEGMENT): Buffer {
   return Buffer.concat([walBytes(timeline, segment * SEGMENT, endLsn)], SEGMENT);
 }
@@ -74,6 +76,7 @@ async function storeWal(store: ObjectStore, history: WalHistory, fromLsn: number
   }
 }
 
+/** Stores a base backup with files of these sizes. Day 0 is a full backup, and later days are incremental. */
 async function storeBackup(
   store: ObjectStore,
   day: number,
@@ -104,7 +107,7 @@ async function storeBackup(
 }
 
 /** Writes an archive with the code that a member uses. */
-async function makeSample(encrypts = true): Promise<Sample> {
+async function createSample(encrypts = true): Promise<Sample> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-test-" });
   const [path, keyFile, key] = [join(root, "target"), join(root, "key"), generateBackupKey()];
   await Deno.mkdir(path);
@@ -140,7 +143,7 @@ async function makeSample(encrypts = true): Promise<Sample> {
 }
 
 async function pathOfObject({ path }: Sample, folder: string, prefix: string): Promise<string> {
-  const name = (await listNames(join(path, ID, folder))).find((one) => one.startsWith(prefix));
+  const name = (await listNames(join(path, ID, folder))).find((entry) => entry.startsWith(prefix));
   return join(path, ID, folder, present(name, prefix));
 }
 
@@ -159,7 +162,7 @@ async function flipBit(path: string): Promise<void> {
 
 Deno.test("a reader that follows docs/internals/backup-format.md gets the files and the WAL, and notices damage", async () => {
   for (const encrypts of [false, true]) {
-    await using sample = await makeSample(encrypts);
+    await using sample = await createSample(encrypts);
     const reader = new FormatReader(sample.path, `${generateBackupKey().secret}\n${sample.secret}\n`);
     assertEquals(
       Object.fromEntries([...reader.files(ID, "1")].map(([path, bytes]) => [path, bytes.toString()])),
@@ -167,13 +170,15 @@ Deno.test("a reader that follows docs/internals/backup-format.md gets the files 
     );
     assertEquals(reader.segment(ID, 2).compare(segmentBytes(4, 2)), 0);
     assertEquals(reader.segment(ID, 4).compare(segmentBytes(4, 4, END_LSN)), 0);
+
     await flipBit(await pathOfObject(sample, "base/0", "00000000"));
     assertThrows(() => reader.files(ID, "1"));
   }
 });
 
-Deno.test("archive wal-get gives what a stock archive would have", async () => {
-  await using sample = await makeSample();
+Deno.test("archive wal-get returns the same segments and history files as a plain WAL archive", async () => {
+  await using sample = await createSample();
+  // Null means that the file is not in the archive.
   const cases: [string, Buffer | RegExp | null][] = [
     ["000000020000000000000001", segmentBytes(2, 1)],
     ["000000020000000000000002", segmentBytes(2, 2, FORK_LSN + 80)],
@@ -197,52 +202,62 @@ Deno.test("archive wal-get gives what a stock archive would have", async () => {
   }
 });
 
-Deno.test("archive wal-get aborts a recovery at whatever is not the end of the archive", async (t) => {
-  const third = "000000040000000000000003 FILE";
+Deno.test("archive wal-get exits 255 on any error other than the end of the archive, which aborts recovery", async (t) => {
+  const getSegment3 = "000000040000000000000003 FILE";
   const wal = (sample: Sample): Promise<string> =>
     pathOfObject(sample, `wal/${walFolderName(2, 4, 2 * SEGMENT)}`, "0000000000300000");
-  const lose = (name: string) => ({ path }: Sample) => Deno.remove(join(path, name), { recursive: true });
-  const cases: [name: string, line: string, harm?: (sample: Sample) => Promise<void>][] = [
-    ["damaged WAL", third, async (sample) => await flipBit(await wal(sample))],
-    ["missing WAL", third, async (sample) => await Deno.remove(await wal(sample))],
-    ["a segment without the history", "000000020000000000000002 FILE", lose(`${ID}/history/00000004`)],
-    ["a history file without the history", "00000003.history FILE", lose(`${ID}/history/00000004`)],
-    ["missing repository", third, lose("")],
-    ["wrong key", third, ({ root }) => Deno.writeTextFile(join(root, "key"), generateBackupKey().secret)],
-    ["several archives", third, ({ path }) => Deno.writeTextFile(join(path, "archives", "2028.1"), "")],
-    ["unknown archive", `${third} --archive 1`],
-    ["unknown option", `${third} --backup-keyfile /a`],
-    ["missing directory", `${third}/none`],
+  const remove = (name: string) => ({ path }: Sample) => Deno.remove(join(path, name), { recursive: true });
+  const cases: [name: string, line: string, damage?: (sample: Sample) => Promise<void>][] = [
+    ["damaged WAL", getSegment3, async (sample) => await flipBit(await wal(sample))],
+    ["missing WAL", getSegment3, async (sample) => await Deno.remove(await wal(sample))],
+    ["a segment without the history", "000000020000000000000002 FILE", remove(`${ID}/history/00000004`)],
+    ["a history file without the history", "00000003.history FILE", remove(`${ID}/history/00000004`)],
+    ["missing repository", getSegment3, remove("")],
+    ["wrong key", getSegment3, ({ root }) => Deno.writeTextFile(join(root, "key"), generateBackupKey().secret)],
+    ["several archives", getSegment3, ({ path }) => Deno.writeTextFile(join(path, "archives", "2028.1"), "")],
+    ["unknown archive", `${getSegment3} --archive 1`],
+    ["unknown option", `${getSegment3} --backup-keyfile /a`],
+    ["missing directory", `${getSegment3}/none`],
     ["unexpanded placeholder", "%f FILE"],
   ];
   const messages: Record<string, string> = {};
-  for (const [name, line, harm] of cases) {
-    await using sample = await makeSample();
-    await harm?.(sample);
+
+  for (const [name, line, damage] of cases) {
+    await using sample = await createSample();
+
+    await damage?.(sample);
     const { code, err } = await sample.run(`wal-get ${line.replace("FILE", join(sample.root, "file"))}`);
+
     // With the wrong key, any of the objects that are read concurrently can fail first.
     const stable = name === "wrong key" ? err.replace(/\S+\/\S+/, "OBJECT") : err;
     messages[name] = maskSample(sample, stable);
+
     assertEquals(code, 255, err);
   }
+
   await assertWording(t, messages);
 });
 
 Deno.test("archive list shows backups and times, also beside an archive that can't be read", async (t) => {
-  await using sample = await makeSample();
+  await using sample = await createSample();
   const { code, out } = await sample.run("list");
   await assertWording(t, maskSample(sample, out));
   assertEquals(code, 0);
+
   await Deno.writeTextFile(join(sample.path, "archives", "2028.1"), "");
-  const both = await sample.run("list --json");
-  const [good, bad] = JSON.parse(both.out).archives;
-  assertEquals([both.code, good.backups[1].parent, good.wal[0].end_lsn, bad.is_readable], [1, "0", "0/4000A0", false]);
+  const withCorrupt = await sample.run("list --json");
+  const [good, bad] = JSON.parse(withCorrupt.out).archives;
+  assertEquals([withCorrupt.code, bad.is_readable], [1, false]);
+
+  const [_full, incremental] = good.backups;
+  assertEquals([incremental.parent, good.wal[0].end_lsn], ["0", "0/4000A0"]);
   assertMatch(bad.problems[0], unreadableArchiveMessage("archives/2028.1"));
 });
 
 Deno.test("archive export refuses bad input, and leaves nothing of a damaged backup", async (t) => {
-  await using sample = await makeSample();
+  await using sample = await createSample();
   const copy = join(sample.root, "copy");
+
   await flipBit(await pathOfObject(sample, "base/1", "00000000"));
   const messages: Record<string, string> = {};
   for (const line of [sample.root, `${copy} --to 2020-01-01T00:00Z`, `${copy} -T /a=/b`, copy]) {
@@ -250,6 +265,7 @@ Deno.test("archive export refuses bad input, and leaves nothing of a damaged bac
     messages[maskSample(sample, line)] = maskSample(sample, err);
     assertEquals([code, await listNames(copy)], [1, []]);
   }
+
   await assertWording(t, messages);
   assertEquals(await listNames(sample.root), ["copy", "key", "target"]);
 });

@@ -3,6 +3,7 @@ import type { CtlClient } from "../../ctl/client.ts";
 import { CommandFailure, EXIT } from "../../framework/failure.ts";
 import { waitForUpload } from "./cluster_archive.ts";
 
+/** Waits until time 1000 is archived, with `call` as the node's API, and returns what was printed. */
 async function outputOfWait(call: () => Promise<unknown>): Promise<string> {
   const lines: string[] = [];
   const client = { call } as unknown as CtlClient;

@@ -1,8 +1,9 @@
 import { assertEquals } from "@std/assert";
 import { RECOVERY_TARGET_TYPE } from "./options.ts";
 
-Deno.test("a state to restore is a time, an LSN or a name, and a mistyped time is no name", () => {
+Deno.test("a recovery target is a time, an LSN or a name, and a mistyped time is rejected", () => {
   const local = (text: string): unknown => ({ kind: "time", atMs: Date.parse(text) });
+  // The current time is noon on 2027-02-01. A time of day means its latest occurrence.
   const cases: [string, unknown][] = [
     ["latest", { kind: "latest" }],
     ["1/A0", { kind: "lsn", lsn: 2 ** 32 + 160 }],

@@ -59,6 +59,7 @@ Deno.test("import translates a patroni.yml, names what has no equivalent, and sh
     "postgresql.hba.rule2": "local all all peer map=staff",
     "postgresql.hba.map1": "map staff alice app",
   });
+
   const untranslated = out.split("\n").filter((line) => line.startsWith("# - ")).join("\n");
   for (const key of ["etcd3", "novelty", "restapi.authentication", "fsync", "pg_hba"]) {
     assertStringIncludes(untranslated, key);
@@ -69,10 +70,11 @@ Deno.test("import translates a patroni.yml, names what has no equivalent, and sh
   assert(!(out + err).includes("hunter2"));
 });
 
-Deno.test("import makes addresses and members of ramd's hosts and ports", async () => {
+Deno.test("import derives addresses and members from ramd's hosts and ports", async () => {
   const lines =
     "node_id=2 hostname=b rale_port=7500 http_port=8080 log_file= node_1_hostname=a node_2_hostname=b database_password=hunter2 novelty=1";
   const { out } = await runImport("ramd.conf", lines.replaceAll(" ", "\n"));
+
   assertEquals(settingsIn(out), {
     "node.id": "2",
     "cluster.members": "1@a:7500, 2@b:7500",
@@ -84,7 +86,7 @@ Deno.test("import makes addresses and members of ramd's hosts and ports", async 
   assert(!out.includes("hunter2"));
 });
 
-Deno.test("import numbers the old extension's node by its place in initial_cluster", async () => {
+Deno.test("import derives the node ID from the position in the old extension's initial_cluster", async () => {
   const text = "pgraft.name = 'b'\npgraft.initial_cluster = 'a=http://a:2380,b=http://b:2380'";
   assertEquals(settingsIn((await runImport("pgraft.conf", text)).out), {
     "node.id": "2",
@@ -101,5 +103,6 @@ Deno.test("import prints nothing for a file that it cannot translate", async (t)
     assert(!err.includes("hunter2"));
     messages[text] = err;
   }
+
   await assertWording(t, messages);
 });
