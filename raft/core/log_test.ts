@@ -27,9 +27,10 @@ function sample(): Log {
 
 const SIZE = ENTRY_OVERHEAD_BYTES + 10;
 
-Deno.test("a log knows terms from its base to its end, and nothing beyond", () => {
+Deno.test("termAt() returns terms from the log's base to its last entry, and null outside", () => {
   const log = sample();
   const terms = [2, 3, 4, 9, 10].map((index) => termAt(log, index));
+
   assertEquals(terms, [null, 1, 2, 5, null]);
   assertEquals([lastIndex(log), lastTerm(log)], [9, 5]);
   assertEquals([lastIndex(createLog(3, 1, [])), lastTerm(createLog(3, 1, []))], [3, 1]);
@@ -38,7 +39,7 @@ Deno.test("a log knows terms from its base to its end, and nothing beyond", () =
   }
 });
 
-Deno.test("sliceLog() keeps its bounds but always gives one entry", () => {
+Deno.test("sliceLog() respects its limits, but returns at least one entry", () => {
   const table = [
     { from: 4, entries: 9, bytes: 9999, expected: [4, 5, 6, 7, 8, 9] },
     { from: 4, entries: 2, bytes: 9999, expected: [4, 5] },
@@ -51,23 +52,29 @@ Deno.test("sliceLog() keeps its bounds but always gives one entry", () => {
     const indexes = sliceLog(sample(), from, entries, bytes).map((e) => e.index);
     assertEquals(indexes, expected);
   }
+
   assertThrows(() => sliceLog(sample(), 3, 1, 1), InvariantError);
 });
 
-Deno.test("appendToLog() refuses a gap, a repetition and a term that goes back", () => {
+Deno.test("appendToLog() rejects a gap, a duplicate index and a lower term", () => {
   for (const wrong of [testEntry(11, 5), testEntry(9, 5), testEntry(10, 4)]) {
     assertThrows(() => appendToLog(sample(), wrong), InvariantError);
   }
+});
+
+Deno.test("appendNew() takes the next index, and does not mark the entry as saved or durable", () => {
   const log = sample();
   assertEquals(appendNew(log, 6, "noop", new Uint8Array()).index, 10);
   assertEquals([log.savedIndex, log.stableIndex], [9, 9]);
 });
 
-Deno.test("truncated entries count neither as written, nor as durable, nor in bytes", () => {
+Deno.test("truncateLog() lowers the saved index, the stable index and the size", () => {
   for (const index of [4, 7, 9, 10]) {
     const log = sample();
+
     truncateLog(log, index);
     const kept = index - 1;
+
     assertEquals([lastIndex(log), log.savedIndex, log.stableIndex], [kept, kept, kept]);
     assertEquals(log.sizeBytes, (kept - 3) * SIZE);
   }
@@ -77,37 +84,51 @@ Deno.test("truncated entries count neither as written, nor as durable, nor in by
 Deno.test("dropLogPrefix() keeps the term of its last entry and refuses what is not durable", () => {
   for (const index of [2, 3, 4, 7, 9]) {
     const log = sample();
+
     dropLogPrefix(log, index);
     const base = Math.max(index, 3);
+
     assertEquals([log.baseIndex, log.baseTerm, lastIndex(log)], [base, termAt(sample(), base), 9]);
     assertEquals(log.sizeBytes, (9 - base) * SIZE);
   }
   const log = sample();
   appendToLog(log, testEntry(10, 5));
+
   assertThrows(() => dropLogPrefix(log, 10), InvariantError);
 });
 
 Deno.test("clearLog() leaves a durable, empty log behind the snapshot", () => {
   const log = sample();
+
   appendToLog(log, testEntry(10, 5));
   clearLog(log, 7, 4);
   const { baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes } = log;
+
   assertEquals([baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes], [7, 4, 7, 7, 0]);
 });
 
 Deno.test("isUpToDate() compares terms first, then lengths", () => {
-  const table: [number, number, boolean][] = [[9, 5, true], [10, 5, true], [8, 5, false], [1, 6, true], [99, 4, false]];
+  const table: [index: number, term: number, expected: boolean][] = [[9, 5, true], [10, 5, true], [8, 5, false], [
+    1,
+    6,
+    true,
+  ], [99, 4, false]];
   for (const [index, term, expected] of table) {
     assertEquals(isUpToDate(sample(), index, term), expected, `${index}@${term}`);
   }
 });
 
 Deno.test("conflictByTerm() finds the last entry that can match", () => {
-  const table: [number, number, number][] = [[9, 5, 9], [9, 4, 7], [9, 3, 7], [8, 2, 5], [9, 1, 3], [9, 0, 3], [
-    99,
-    9,
-    9,
-  ], [1, 9, 3]];
+  const table: [index: number, term: number, expected: number][] = [
+    [9, 5, 9],
+    [9, 4, 7],
+    [9, 3, 7],
+    [8, 2, 5],
+    [9, 1, 3],
+    [9, 0, 3],
+    [99, 9, 9],
+    [1, 9, 3],
+  ];
   for (const [index, term, expected] of table) {
     assertEquals(conflictByTerm(sample(), index, term), expected);
   }

@@ -10,7 +10,7 @@ import {
   recordRejection,
 } from "./progress.ts";
 
-/** A member that streams: 5 is known to be there, 6 to 8 and 9 to 10 are on their way. */
+/** A follower that matches up to 5, with entries 6 to 8 (300 bytes) and 9 to 10 (200 bytes) in flight. */
 function streaming(): Progress {
   const progress = createProgress(2, 6, 0);
   recordAck(progress, 5);
@@ -21,7 +21,7 @@ function streaming(): Progress {
   return progress;
 }
 
-Deno.test("recordAck() frees what is answered, and moves forward only", () => {
+Deno.test("recordAck() frees acknowledged batches, and never lowers the match index", () => {
   const table = [
     { ack: 4, news: false, match: 5, next: 11, inflightBytes: 500 },
     { ack: 5, news: false, match: 5, next: 11, inflightBytes: 500 },
@@ -30,9 +30,9 @@ Deno.test("recordAck() frees what is answered, and moves forward only", () => {
     { ack: 10, news: true, match: 10, next: 11, inflightBytes: 0 },
     { ack: 12, news: true, match: 12, next: 13, inflightBytes: 0 },
   ];
-  for (const { ack, news, ...expected } of table) {
+  for (const { ack, news: advanced, ...expected } of table) {
     const progress = streaming();
-    assertEquals(recordAck(progress, ack), news, `ack ${ack}`);
+    assertEquals(recordAck(progress, ack), advanced, `ack ${ack}`);
     const { match, next, inflightBytes } = progress;
     assertEquals({ match, next, inflightBytes }, expected, `ack ${ack}`);
   }
@@ -49,6 +49,7 @@ Deno.test("a rejection below the match index changes nothing", () => {
 Deno.test("a rejection while pipelining starts a probe after the match index", () => {
   const progress = streaming();
   assertEquals(recordRejection(progress, 8, 7), true);
+
   const { next, inflightBytes, inflight, state } = progress;
   assertEquals([next, inflightBytes, inflight.length, state.kind], [6, 0, 0, "probe"]);
 });
@@ -63,11 +64,13 @@ Deno.test("a rejected probe goes back to the hint, at least one, and never below
   ];
   for (const { match, next, rejected, hint, expected } of table) {
     const progress = createProgress(2, next, 0);
+
     progress.match = match;
     progress.state = { kind: "probe", sent: true };
-    const news = recordRejection(progress, rejected, hint);
-    assertEquals([news, progress.next], [rejected === next - 1, expected]);
-    assertEquals(progress.state, { kind: "probe", sent: !news });
+    const advanced = recordRejection(progress, rejected, hint);
+
+    assertEquals([advanced, progress.next], [rejected === next - 1, expected]);
+    assertEquals(progress.state, { kind: "probe", sent: !advanced });
   }
 });
 
@@ -75,24 +78,30 @@ Deno.test("a member that is sent a snapshot ignores rejections", () => {
   const progress = createProgress(2, 6, 0);
   const configuration = { members: [] };
   const snapshot = { index: 9, term: 1, configuration, configurationIndex: 1, sizeBytes: 1 };
+
   progress.state = { kind: "snapshot", snapshot, offset: 0, waiting: true, isUnreadable: false, sentAtMs: 0 };
+
   assertEquals(recordRejection(progress, 5, 0), false);
 });
 
-Deno.test("freeing in-flight slots by force or by a probe leaves no byte counted", () => {
+Deno.test("freeOneInflight() and becomeProbe() release the in-flight bytes", () => {
   const progress = streaming();
   freeOneInflight(progress);
   assertEquals([progress.inflight.length, progress.inflightBytes], [1, 200]);
+
   becomeProbe(progress);
   assertEquals([progress.inflight.length, progress.inflightBytes], [0, 0]);
+
   freeOneInflight(progress);
   assertEquals(progress.inflightBytes, 0);
 });
 
-Deno.test("a member whose disk was set back is sent what it had acknowledged", () => {
+Deno.test("a follower that lost acknowledged entries is sent them again", () => {
   const progress = createProgress(2, 1, 0);
+
   recordAck(progress, 40);
   becomeProbe(progress);
+
   assert(recordRejection(progress, 40, 10));
   assertEquals([progress.match, progress.next], [0, 11]);
 });

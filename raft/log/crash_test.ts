@@ -1,3 +1,6 @@
+// Crash safety of the file store. A fixed script of writes runs on an in-memory file system, which is copied before
+// every operation. Each copy is then crashed or corrupted, and must recover to a state that was acknowledged.
+
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import {
@@ -23,6 +26,7 @@ import { CorruptLogError, StorageFailedError } from "./errors.ts";
 function storeScript(): StoreStep[] {
   const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
   return [
+    // appendStep(entries, term, commit, votedFor), with storeEntries(first, last, term, bytes).
     appendStep([], 1, 0),
     appendStep(storeEntries(1, 1, 1), 1, 0),
     appendStep(storeEntries(2, 6, 1, 300), 1, 1),
@@ -60,13 +64,13 @@ function storeScript(): StoreStep[] {
 
 /** Returns the expected state after 0, 1, 2, … steps. */
 function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
-  const truths = [NEW_STORE_LOG];
-  let truth = NEW_STORE_LOG;
+  const states = [NEW_STORE_LOG];
+  let state = NEW_STORE_LOG;
   for (const step of steps) {
-    truth = step.after(truth);
-    truths.push(truth);
+    state = step.after(state);
+    states.push(state);
   }
-  return truths;
+  return states;
 }
 
 /** Appends to a recovered store. Returns the state that the store must have after another power loss. */
@@ -80,7 +84,7 @@ async function assertStillWritable(store: RaftLogStore, stored: StoredLog): Prom
 }
 
 /** The disk just before one of its operations. */
-interface Moment {
+interface CrashPoint {
   readonly files: MemoryFileSystem;
   /** How many steps were acknowledged. */
   readonly acknowledged: number;
@@ -88,19 +92,19 @@ interface Moment {
 }
 
 const STEPS = storeScript();
-const TRUTHS = acknowledgedLogsOf(STEPS);
+const EXPECTED_STATES = acknowledgedLogsOf(STEPS);
 
-/** Lives through the script and keeps the disk before each operation. */
-async function recordMoments(): Promise<Moment[]> {
-  const moments: Moment[] = [];
+/** Runs the script, and copies the disk before each operation. */
+async function recordCrashPoints(): Promise<CrashPoint[]> {
+  const points: CrashPoint[] = [];
   let acknowledged = 0;
   let opened = false;
-  const keep = (): void => {
-    moments.push({ files: files.fork(), acknowledged, opened });
+  const record = (): void => {
+    points.push({ files: files.fork(), acknowledged, opened });
   };
   const files: MemoryFileSystem = new MemoryFileSystem({
     before: ({ kind }) => {
-      if (kind !== "read") keep();
+      if (kind !== "read") record();
     },
   });
   const store = scriptStore(files);
@@ -109,81 +113,85 @@ async function recordMoments(): Promise<Moment[]> {
   for (const step of STEPS) {
     await step.run(store);
     acknowledged++;
-    keep();
+    record();
   }
   await store.close();
-  keep();
-  return moments;
+  record();
+  return points;
 }
 
-/** What a crash may show: what was acknowledged, or that and the step under way. */
-function allowed(moment: Moment): AcknowledgedLog[] {
-  const at = moment.acknowledged;
-  return TRUTHS.slice(at, at + 2);
+/** The states that recovery may find: the acknowledged one, or the one after the step in progress. */
+function allowedStates(point: CrashPoint): AcknowledgedLog[] {
+  const index = point.acknowledged;
+  return EXPECTED_STATES.slice(index, index + 2);
 }
 
+/** What a crash does to unsynced data and directory entries. The random outcomes are repeated. */
 const PLANS: readonly CrashPlan[] = (["lost", "kept", "prefix", "prefix", "sectors", "sectors", "sectors"] as const)
   .flatMap((writes) => (["lost", "kept", "some"] as const).map((names) => ({ writes, names })));
 
 const TORN: CrashPlan = { writes: "sectors", names: "some" };
 
+/** Asserts that the store recovers to one of `states`, and that it can be written to afterwards. */
 async function assertSurvives(
   files: MemoryFileSystem,
-  truths: readonly AcknowledgedLog[],
+  states: readonly AcknowledgedLog[],
   where: string,
 ): Promise<void> {
   const store = scriptStore(files);
   const stored = await store.open(TEST_IDENTITY);
-  assertHolds(stored, truths, where);
+  assertHolds(stored, states, where);
   await assertSnapshotReads(store, stored);
-  const wanted = await assertStillWritable(store, stored);
-  // Without closing: what is durable must do.
+  const expected = await assertStillWritable(store, stored);
+  // Crash without closing the store, so that only synced data survives.
   const random = seededRandom(1);
   const after = files.crash({ writes: "lost", names: "lost" }, random);
   const again = scriptStore(after);
-  assertSame(await again.open(TEST_IDENTITY), wanted);
+  assertSame(await again.open(TEST_IDENTITY), expected);
   await again.close();
   await store.close();
 }
 
 Deno.test("a crash before any operation loses nothing acknowledged, however writes tear", async () => {
-  const moments = await recordMoments();
-  assert(moments.length > 150, `${moments.length} moments`);
-  for (const [at, moment] of moments.entries()) {
+  const points = await recordCrashPoints();
+  assert(points.length > 150, `${points.length} moments`);
+  for (const [index, point] of points.entries()) {
     for (const [variant, plan] of PLANS.entries()) {
-      const random = seededRandom(at * 100 + variant);
-      const where = `moment ${at}, ${plan.writes}, ${plan.names} (${variant})`;
-      const files = moment.files.crash(plan, random);
-      await assertSurvives(files, allowed(moment), where);
+      const random = seededRandom(index * 100 + variant);
+      const where = `moment ${index}, ${plan.writes}, ${plan.names} (${variant})`;
+      const files = point.files.crash(plan, random);
+      await assertSurvives(files, allowedStates(point), where);
     }
   }
 });
 
 Deno.test("a second crash during recovery loses nothing", async () => {
-  const moments = await recordMoments();
-  for (let at = 0; at < moments.length; at += 3) {
-    const moment = present(moments[at], "moment");
-    const random = seededRandom(at);
-    const halfway: MemoryFileSystem[] = [];
-    const files: MemoryFileSystem = moment.files.crash(TORN, random, {
+  const points = await recordCrashPoints();
+  for (let index = 0; index < points.length; index += 3) {
+    const point = present(points[index], "moment");
+    const random = seededRandom(index);
+    const duringRecovery: MemoryFileSystem[] = [];
+    const files: MemoryFileSystem = point.files.crash(TORN, random, {
       before: ({ kind }) => {
         if (kind === "read") return;
         for (const writes of ["sectors", "prefix"] as const) {
-          halfway.push(files.crash({ writes, names: "some" }, random));
+          duringRecovery.push(files.crash({ writes, names: "some" }, random));
         }
       },
     });
     const store = scriptStore(files);
+
     await store.open(TEST_IDENTITY);
-    const repaired = halfway.splice(0);
-    for (const [step, each] of repaired.entries()) {
-      await assertSurvives(each, allowed(moment), `moment ${at}, mend ${step}`);
+    const repaired = duringRecovery.splice(0);
+
+    for (const [step, disk] of repaired.entries()) {
+      await assertSurvives(disk, allowedStates(point), `moment ${index}, mend ${step}`);
     }
     await store.close();
   }
 });
 
-/** Opens; an error must name a file and an offset. */
+/** Opens the store. Returns null if it reports corruption, which must name a file and an offset. */
 async function openOrRefuse(files: MemoryFileSystem): Promise<StoredLog | null> {
   const store = scriptStore(files);
   try {
@@ -197,53 +205,59 @@ async function openOrRefuse(files: MemoryFileSystem): Promise<StoredLog | null> 
   }
 }
 
-Deno.test("a flipped bit in acknowledged data is refused, never truncated", async () => {
-  const moments = await recordMoments();
+Deno.test("a flipped bit in acknowledged data is reported as corruption, never truncated away", async () => {
+  const points = await recordCrashPoints();
   let refused = 0;
   let tried = 0;
-  for (let at = 9; at < moments.length; at += 17) {
-    const moment = present(moments[at], "moment");
-    const power = seededRandom(at);
-    const disk = moment.files.crash({ writes: "lost", names: "kept" }, power);
+
+  // The strides sample crash points and offsets, to keep the test fast.
+  for (let index = 9; index < points.length; index += 17) {
+    const point = present(points[index], "moment");
+    const random = seededRandom(index);
+    const disk = point.files.crash({ writes: "lost", names: "kept" }, random);
     for (const name of await disk.list()) {
       const size = disk.content(name).length;
-      for (let offset = (at * 3) % 13; offset < size; offset += 13) {
+      for (let offset = (index * 3) % 13; offset < size; offset += 13) {
         const files = disk.fork();
-        files.flipBit(name, offset, (offset + at) % 8);
+        files.flipBit(name, offset, (offset + index) % 8);
         const stored = await openOrRefuse(files);
         tried++;
         if (stored === null) refused++;
-        else assertHolds(stored, allowed(moment), `${name} at ${offset}`);
+        else assertHolds(stored, allowedStates(point), `${name} at ${offset}`);
       }
     }
   }
+
   assert(refused > tried / 8, `${refused} of ${tried} were refused`);
 });
 
-Deno.test("after a clean stop, a lost sector is refused unless it held nothing", async () => {
-  const moments = await recordMoments();
-  const disk = present(moments.at(-1), "moment").files;
-  const truths = TRUTHS.slice(-1);
+Deno.test("after a clean stop, a zeroed sector is reported as corruption unless it held no data", async () => {
+  const points = await recordCrashPoints();
+  const disk = present(points.at(-1), "moment").files;
+  const states = EXPECTED_STATES.slice(-1);
   let refused = 0;
+
   for (const name of await disk.list()) {
     const bytes = disk.content(name);
-    for (let at = 0; at < bytes.length; at += 512) {
+    for (let index = 0; index < bytes.length; index += 512) {
       const files = disk.fork();
       const file = await files.open(name);
-      await file.write(at, new Uint8Array(Math.min(512, bytes.length - at)));
+      await file.write(index, new Uint8Array(Math.min(512, bytes.length - index)));
       file.close();
       const stored = await openOrRefuse(files);
       if (stored === null) refused++;
-      else assertHolds(stored, truths, `${name} without sector at ${at}`);
+      else assertHolds(stored, states, `${name} without sector at ${index}`);
     }
   }
+
   assert(refused > 5, `${refused} were refused`);
 });
 
-Deno.test("a refusal changes nothing", async () => {
-  const moments = await recordMoments();
-  const disk = present(moments.at(-1), "moment").files;
+Deno.test("open() writes nothing when it finds corruption", async () => {
+  const points = await recordCrashPoints();
+  const disk = present(points.at(-1), "moment").files;
   const name = present((await disk.list()).sort()[0], "first segment");
+
   disk.flipBit(name, 700, 3);
   const operations: FileOperation[] = [];
   const files = disk.fork({
@@ -252,12 +266,13 @@ Deno.test("a refusal changes nothing", async () => {
     },
   });
   const error = await assertRejects(() => scriptStore(files).open(TEST_IDENTITY), CorruptLogError);
+
   assertEquals(error.file, `dir/${name}`);
   assert(operations.every(({ kind }) => kind === "read"));
 });
 
-/** Lives through the script on a disk that fails at one operation. */
-async function liveUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged: number; failed: boolean }> {
+/** Runs the script on a disk that fails at one operation. */
+async function runUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged: number; failed: boolean }> {
   const store = scriptStore(files);
   let acknowledged = 0;
   try {
@@ -283,27 +298,31 @@ async function liveUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged
   }
 }
 
-Deno.test("a failed operation ends the store, and the next start has what was acknowledged", async () => {
-  const moments = await recordMoments();
+Deno.test("an I/O error stops the store, and a restart recovers everything acknowledged", async () => {
+  const points = await recordCrashPoints();
   let failures = 0;
-  for (let at = 0; at < moments.length; at++) {
+
+  for (let index = 0; index < points.length; index++) {
     let count = 0;
     const files = new MemoryFileSystem({
       before: ({ kind, name }) => {
-        if (kind !== "read" && count++ === at) {
+        if (kind !== "read" && count++ === index) {
           throw new Error(`Planted failure of ${kind} ${name}`);
         }
       },
     });
-    const { acknowledged, failed } = await liveUntilFailure(files);
+    const { acknowledged, failed } = await runUntilFailure(files);
+
     if (failed) failures++;
-    const truths = TRUTHS.slice(acknowledged, acknowledged + 2);
-    const where = `failure ${at} after step ${acknowledged}`;
-    await assertSurvives(files.fork(), truths, `${where}, restart`);
+    const states = EXPECTED_STATES.slice(acknowledged, acknowledged + 2);
+    const where = `failure ${index} after step ${acknowledged}`;
+    await assertSurvives(files.fork(), states, `${where}, restart`);
+
     const lost: CrashPlan = { writes: "lost", names: "lost" };
-    const after = files.crash(lost, seededRandom(at));
-    await assertSurvives(after, truths, `${where}, crash`);
+    const after = files.crash(lost, seededRandom(index));
+    await assertSurvives(after, states, `${where}, crash`);
   }
+
   assert(failures > 60, `${failures} failures reached a caller`);
 });
 
@@ -312,9 +331,10 @@ Deno.test("a full disk refuses a step, and the step succeeds once there is space
   for (let full = 1; full < STEPS.length; full++) {
     const files = new MemoryFileSystem();
     const store = scriptStore(files);
+
     await store.open(TEST_IDENTITY);
-    for (const [at, step] of STEPS.entries()) {
-      if (at === full) files.capacityBytes = 0;
+    for (const [index, step] of STEPS.entries()) {
+      if (index === full) files.capacityBytes = 0;
       try {
         await step.run(store);
       } catch (error) {
@@ -327,16 +347,19 @@ Deno.test("a full disk refuses a step, and the step succeeds once there is space
     files.capacityBytes = Infinity;
     await store.close();
     const again = scriptStore(files);
-    const truth = present(TRUTHS.at(-1), "truth");
-    assertHolds(await again.open(TEST_IDENTITY), [truth], `full at ${full}`);
+    const state = present(EXPECTED_STATES.at(-1), "truth");
+
+    assertHolds(await again.open(TEST_IDENTITY), [state], `full at ${full}`);
     await again.close();
   }
+
   assert(refusals > 20, `${refusals} refusals`);
 });
 
-Deno.test("on a full disk a vote and a compaction still find room, and the latter makes more", async () => {
+Deno.test("a full disk still accepts a vote and a compaction, which frees space", async () => {
   const files = new MemoryFileSystem({ capacityBytes: 5 * 8 * 1024 });
   const store = scriptStore(files);
+
   await store.open(TEST_IDENTITY);
   await writeSnapshot(store, 1_000, 1, 10);
   let hardState = { term: 1, votedFor: 1, commit: 0 };
@@ -348,6 +371,7 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
   const refused = async (): Promise<void> => {
     for (let count = 0; count < 1000; count++) await more();
   };
+
   await assertRejects(() => refused(), DiskFullError);
   await assertRejects(() => more(), DiskFullError);
   hardState = { term: 2, votedFor: 3, commit: last };
@@ -357,9 +381,10 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
   await store.close();
 });
 
-Deno.test("a new store holds nothing", async () => {
+Deno.test("a new store is empty", async () => {
   const store = scriptStore(new MemoryFileSystem());
   const stored = await store.open(TEST_IDENTITY);
+
   assertHolds(stored, [NEW_STORE_LOG], "new");
   assertEquals(stored.identity, TEST_IDENTITY);
   await store.close();

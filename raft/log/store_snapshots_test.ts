@@ -1,3 +1,6 @@
+// Snapshots in the file store. `writeSnapshot(store, index, term, bytes)` commits one, and `reopenedStore()` opens a
+// directory, closes it again and returns what it recovered.
+
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { listNames } from "../../base/mod.ts";
@@ -18,10 +21,11 @@ import { createFileLogStore } from "./store.ts";
 
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };
 
-Deno.test("a snapshot is read in pieces, without its frame", () =>
+Deno.test("readSnapshot() returns the written content in chunks of any size", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     const size = 200_001;
     const writer = await store.beginSnapshot(snapshotOf(3, 1));
     const data = content(3, 1, size);
@@ -31,18 +35,20 @@ Deno.test("a snapshot is read in pieces, without its frame", () =>
     await writer.write(data.subarray(190_000));
     const meta = await writer.commit();
     assertEquals(meta, { ...snapshotOf(3, 1), sizeBytes: size });
+
     for (const step of [7_777, 65_536, 131_072, 300_000]) {
       const read = new Uint8Array(size);
-      let at = 0;
-      while (at < size) {
-        const piece = await store.readSnapshot(3, at, step);
-        assertEquals(piece.length, Math.min(step, size - at));
-        read.set(piece, at);
-        at += piece.length;
+      let offset = 0;
+      while (offset < size) {
+        const chunk = await store.readSnapshot(3, offset, step);
+        assertEquals(chunk.length, Math.min(step, size - offset));
+        read.set(chunk, offset);
+        offset += chunk.length;
       }
       assertEquals(read, data);
     }
     assertEquals((await store.readSnapshot(3, size, 10)).length, 0);
+
     await store.close();
     assertEquals((await reopenedStore(path)).snapshot, meta);
   }));
@@ -51,11 +57,13 @@ Deno.test("the newest two snapshots are kept, and an aborted one is not", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     for (const index of [1, 2, 3]) await writeSnapshot(store, index, 1);
     const writer = await store.beginSnapshot(snapshotOf(4, 1));
     await writer.write(content(4, 1));
     await writer.abort();
     const kept = (await listNames(path)).filter((name) => !name.endsWith(".log"));
+
     assertEquals(kept, [snapshotName(2, 1), snapshotName(3, 1), "lock"]);
     await assertRejects(() => store.readSnapshot(1, 0, 1), SnapshotGoneError);
     assertEquals((await store.readSnapshot(2, 0, 9)).length, 9);
@@ -66,16 +74,19 @@ Deno.test("open() removes what an interrupted snapshot left", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     await store.close();
     await Deno.writeFile(`${path}/3.tmp`, content(1, 1));
+
     assertEquals((await reopenedStore(path)).snapshot, null);
     assert(!(await listNames(path)).includes("3.tmp"));
   }));
 
-Deno.test("open() passes over a damaged snapshot with a warning when the log has all since the older", () =>
+Deno.test("open() warns and falls back to the older snapshot if the newest is damaged and the log covers it", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 4, 2);
     await writeSnapshot(store, 7, 2);
@@ -85,16 +96,18 @@ Deno.test("open() passes over a damaged snapshot with a warning when the log has
     await flipBitAt(newest, (await Deno.stat(newest)).size >> 1);
     const warnings: string[] = [];
     const warn = (message: string): number => warnings.push(message);
-    const found = await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
-    assertEquals(found.snapshot?.index, 4);
-    assertEquals(found.entries.length, 6);
+    const reopened = await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
+
+    assertEquals(reopened.snapshot?.index, 4);
+    assertEquals(reopened.entries.length, 6);
     assert(warnings[0]?.includes(newest), warnings[0]);
   }));
 
-Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
+Deno.test("open() fails on a damaged snapshot if there is no fallback", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 7, 2);
     await store.compact(7, 2);
@@ -107,16 +120,19 @@ Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
       assertEquals(error.file, newest);
     }
     await Deno.writeFile(newest, bytes);
+
     assertEquals((await reopenedStore(path)).snapshot?.index, 7);
   }));
 
-Deno.test("readSnapshot() never hands out damaged content", () =>
+Deno.test("readSnapshot() rejects a damaged chunk, and still reads the others", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     await writeSnapshot(store, 3, 1, 200_000);
     await flipBitAt(`${path}/${snapshotName(3, 1)}`, 150_000);
     assertEquals((await store.readSnapshot(3, 0, 65_536)).length, 65_536);
+
     const damaged = store.readSnapshot(3, 131_072, 65_536);
     await assertRejects(() => damaged, CorruptLogError);
     await store.close();
@@ -126,46 +142,50 @@ Deno.test("snapshots are written and read while the log is appended to", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     const write = async (index: number): Promise<void> => {
       await writeSnapshot(store, index, 1, 100_000);
       await store.readSnapshot(index, 0, 100_000);
     };
     const list = storeEntries(1, 40, 1, 2000);
     const append = async (): Promise<void> => {
-      for (const each of list) {
-        await store.append({ hardState: null, entries: [each] });
+      for (const entry of list) {
+        await store.append({ hardState: null, entries: [entry] });
       }
     };
     await Promise.all([append(), write(6), write(7)]);
     await store.close();
-    const found = await reopenedStore(path);
-    assertEquals(found.snapshot?.index, 7);
-    assertEquals(found.entries.length, 40);
+    const reopened = await reopenedStore(path);
+
+    assertEquals(reopened.snapshot?.index, 7);
+    assertEquals(reopened.entries.length, 40);
   }));
 
-Deno.test("a snapshot that arrives while older ones are looked for is not removed", () =>
+Deno.test("a snapshot that is committed during the cleanup of older ones is kept", () =>
   withTempDirectory(async (path) => {
-    const looking = Promise.withResolvers<void>();
-    const goOn = Promise.withResolvers<void>();
+    const listingStarted = Promise.withResolvers<void>();
+    const resumeListing = Promise.withResolvers<void>();
     const files = denoFileSystem(path);
     let holdNext = false;
     const list = async (): Promise<string[]> => {
       if (holdNext) {
         holdNext = false;
-        looking.resolve();
-        await goOn.promise;
+        listingStarted.resolve();
+        await resumeListing.promise;
       }
       return await files.list();
     };
     const store = createFileLogStore(path, { ...SMALL_SEGMENTS, fileSystem: { ...files, list } });
     await store.open(TEST_IDENTITY);
+
     holdNext = true;
     const older = writeSnapshot(store, 6, 1);
-    await looking.promise;
+    await listingStarted.promise;
     await writeSnapshot(store, 7, 1);
-    goOn.resolve();
+    resumeListing.resolve();
     await older;
     await store.close();
+
     assertEquals((await reopenedStore(path)).snapshot?.index, 7);
   }));
 
@@ -173,15 +193,19 @@ Deno.test("open() refuses a snapshot of a newer version", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     await writeSnapshot(store, 3, 1);
     await store.close();
     const name = `${path}/${snapshotName(3, 1)}`;
     const bytes = await Deno.readFile(name);
     const view = new DataView(bytes.buffer);
+
+    // Raise the header's format version, and fix its checksum.
     view.setUint32(8, FORMAT_VERSION + 1, true);
     const json = bytes.subarray(20, 20 + view.getUint32(12, true));
     view.setUint32(16, crc32(json, crc32(bytes.subarray(0, 16))), true);
     await Deno.writeFile(name, bytes);
+
     await assertRejects(() => reopenedStore(path), NewerFormatError);
   }));
 
@@ -189,6 +213,7 @@ Deno.test("close() waits for a snapshot that is being written, and leaves nothin
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
+
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 10) });
     const writer = await store.beginSnapshot(snapshotOf(3, 3));
     const writing = writer.write(content(3, 3, 100_000));

@@ -44,7 +44,7 @@ async function withStoppedNode(run: (group: TestGroup, directory: string) => Pro
   });
 }
 
-/** The acknowledged keys are there once the node runs. */
+/** Restarts the node, and waits until it has all acknowledged keys. */
 async function assertNothingLost(group: TestGroup): Promise<void> {
   const node = await restartGroupNode(group, 1);
   await untilGroup(group, "every key", () => KEYS.every((key) => nodeHasKey(node, key)));
@@ -58,7 +58,7 @@ async function firstSegment(directory: string): Promise<string> {
   return `${directory}/${present(names.sort()[0], "a segment")}`;
 }
 
-/** Changes a file for as long as `run` takes, which must leave it as it finds it. */
+/** Modifies a file during `run`, and asserts that `run` does not write to it. */
 async function withChange(file: string, change: (bytes: Uint8Array) => void, run: () => Promise<void>): Promise<void> {
   const original = await Deno.readFile(file);
   const changed = original.slice();
@@ -90,6 +90,7 @@ Deno.test("a node with a corrupt log does not start, names file and byte, and ch
     await withChange(file, flip, async () => {
       const server = serverOn(createFileLogStore(directory));
       const error = await assertRejects(() => server.start(), CorruptLogError);
+
       assertEquals(error.file, file);
       assert(error.offset <= at);
       assertMatch(error.message, /corrupted at byte \d+: .* delete the directory raft\//);
@@ -116,15 +117,16 @@ Deno.test("a node does not start on a log of a newer format, and leaves it alone
   await withStoppedNode(async (group, directory) => {
     const file = await firstSegment(directory);
     const crcAt = SEGMENT_HEADER_BYTES - 8;
-    const renew = (bytes: Uint8Array): void => {
+    const raiseVersion = (bytes: Uint8Array): void => {
       const view = new DataView(bytes.buffer);
       view.setUint32(8, FORMAT_VERSION + 1, true);
       view.setUint32(crcAt, crc32(bytes.subarray(0, crcAt)), true);
     };
 
-    await withChange(file, renew, async () => {
+    await withChange(file, raiseVersion, async () => {
       const server = serverOn(createFileLogStore(directory));
       const error = await assertRejects(() => server.start(), NewerFormatError);
+
       assertStringIncludes(error.message, RAFT.newerFormat);
       await server.stop();
     });
@@ -138,6 +140,7 @@ Deno.test("a node does not start on a directory that another one uses", async ()
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       const leader = await groupLeader(group);
       const server = serverOn(createFileLogStore(`${path}/1`));
+
       await assertRejects(() => server.start(), StoreLockedError);
       await server.stop();
       await putAll(leader, ["after"]);
@@ -145,7 +148,7 @@ Deno.test("a node does not start on a directory that another one uses", async ()
   });
 });
 
-Deno.test("a store that fails ends the node, and every call with it", async () => {
+Deno.test("a storage failure stops the node and fails the pending proposal", async () => {
   const failing = { now: false };
   const storeOf = (path: string) => (id: number): RaftLogStore => {
     const store = createFileLogStore(`${path}/${id}`);

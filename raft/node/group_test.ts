@@ -1,3 +1,6 @@
+// RaftServer on an in-memory network. `withGroup()` starts a cluster of key-value state machines, `putAll()` commits
+// keys through a node, and `untilGroup()` polls for a condition.
+
 import { assert, assertEquals, assertGreater } from "@std/assert";
 import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import {
@@ -21,9 +24,12 @@ import {
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
 
-const three = (): { size: number; storeOf: ReturnType<typeof memoryStores> } => ({ size: 3, storeOf: memoryStores() });
+const threeNodes = (): { size: number; storeOf: ReturnType<typeof memoryStores> } => ({
+  size: 3,
+  storeOf: memoryStores(),
+});
 
-async function assertAlike(group: TestGroup): Promise<void> {
+async function assertSameState(group: TestGroup): Promise<void> {
   const running = [...group.nodes.values()].filter(isGroupNodeRunning);
   const digests: number[] = [];
   for (const { server, machine } of running) {
@@ -36,8 +42,8 @@ function others(group: TestGroup, node: TestServer): TestServer[] {
   return [...group.nodes.values()].filter((other) => other !== node);
 }
 
-Deno.test("RaftServer elects one leader, whom all members name", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("RaftServer elects exactly one leader", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
 
     const roles = [...group.nodes.values()].map(({ server }) => server.status().role).sort();
@@ -46,20 +52,20 @@ Deno.test("RaftServer elects one leader, whom all members name", async () => {
   });
 });
 
-Deno.test("proposeOperation() on a follower is handed to the leader, and answered once applied there", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("proposeOperation() on a follower is forwarded, and resolves once the follower has applied it", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const follower = await followerOf(group);
 
     const [applied] = await putAll(follower, ["forwarded"]);
 
     assert(nodeHasKey(follower, "forwarded"));
     assertGreater(applied?.index ?? 0, 1);
-    await assertAlike(group);
+    await assertSameState(group);
   });
 });
 
 Deno.test("read() on a follower sees what was acknowledged on the leader before", async () => {
-  await withGroup(three(), async (group) => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const follower = await followerOf(group);
     for (const key of keysOf("k", 50)) {
@@ -69,8 +75,8 @@ Deno.test("read() on a follower sees what was acknowledged on the leader before"
   });
 });
 
-Deno.test("read() passes on what the query throws, and the node goes on", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("read() rethrows the query's error, and the node keeps running", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const thrown = new TypeError("the query is wrong");
 
@@ -83,8 +89,8 @@ Deno.test("read() passes on what the query throws, and the node goes on", async 
   });
 });
 
-Deno.test("transferLeadership() ends when the target leads", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("transferLeadership() resolves when the target is the leader", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const follower = await followerOf(group);
 
@@ -97,7 +103,7 @@ Deno.test("transferLeadership() ends when the target leads", async () => {
 });
 
 Deno.test("forceElection() on a follower makes it the leader", async () => {
-  await withGroup(three(), async (group) => {
+  await withGroup(threeNodes(), async (group) => {
     const follower = await followerOf(group);
 
     follower.server.forceElection();
@@ -106,8 +112,8 @@ Deno.test("forceElection() on a follower makes it the leader", async () => {
   });
 });
 
-Deno.test("stop() of a leader hands leadership over, and the others go on", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("stop() on the leader transfers leadership, and the others keep committing", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, keysOf("before", 10));
 
@@ -122,7 +128,7 @@ Deno.test("stop() of a leader hands leadership over, and the others go on", asyn
 });
 
 Deno.test("a leader that dies is replaced, and comes back without losing anything", async () => {
-  await withGroup(three(), async (group) => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const rest = others(group, leader).map(({ id }) => id);
     await putAll(leader, keysOf("before", 20));
@@ -130,16 +136,16 @@ Deno.test("a leader that dies is replaced, and comes back without losing anythin
     await leader.server.stop({ transferLeadership: false });
     const next = await groupLeader(group, rest);
     await putAll(next, keysOf("without", 20));
-    const back = await restartGroupNode(group, leader.id);
+    const restarted = await restartGroupNode(group, leader.id);
 
     const keys = [...keysOf("before", 20), ...keysOf("without", 20)];
-    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(back, key)));
-    await assertAlike(group);
+    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(restarted, key)));
+    await assertSameState(group);
   });
 });
 
-Deno.test("an isolated leader refuses reads and names no leader, the others go on, and it catches up", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("an isolated leader rejects linearizable reads, is replaced, and catches up after the partition", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
@@ -156,12 +162,12 @@ Deno.test("an isolated leader refuses reads and names no leader, the others go o
 
     group.network.isolate(leader.id, false);
     await untilGroup(group, "it catches up", () => nodeHasKey(leader, "meanwhile"));
-    await assertAlike(group);
+    await assertSameState(group);
   });
 });
 
 Deno.test("members are added as learners, become voters, and are removed again", async () => {
-  await withGroup(three(), async (group) => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, keysOf("k", 100));
     const added = await restartGroupNode(group, 4);
@@ -190,8 +196,8 @@ Deno.test("members are added as learners, become voters, and are removed again",
   });
 });
 
-Deno.test("promoteMember() makes a voter of a learner that stayed one", async () => {
-  await withGroup(three(), async (group) => {
+Deno.test("promoteMember() promotes a member that was added as a permanent learner", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const added = await restartGroupNode(group, 4);
     const { incarnation } = added.server.status();
@@ -217,7 +223,7 @@ function roleOf({ server }: TestServer, id: number): string | undefined {
 }
 
 Deno.test("removeMember() of the leader itself hands leadership over", async () => {
-  await withGroup(three(), async (group) => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const rest = others(group, leader).map(({ id }) => id);
 
@@ -229,7 +235,7 @@ Deno.test("removeMember() of the leader itself hands leadership over", async () 
   });
 });
 
-Deno.test("all nodes restart over files with everything that was acknowledged", async () => {
+Deno.test("a full restart from the file store keeps every acknowledged write", async () => {
   await withTempDirectory(async (path) => {
     const settings = { size: 3, storeOf: fileStores(path), cluster: { snapshotDistance: 40 } };
     await withGroup(settings, async (group) => {
@@ -242,6 +248,7 @@ Deno.test("all nodes restart over files with everything that was acknowledged", 
         for (const id of [1, 2, 3]) await restartGroupNode(group, id);
         const leader = await groupLeader(group);
         assertGreater(leader.server.status().term, term);
+
         await putAll(leader, [`round${round}`]);
         keys.push(`round${round}`);
         for (const node of group.nodes.values()) {
@@ -251,14 +258,14 @@ Deno.test("all nodes restart over files with everything that was acknowledged", 
             }
           });
         }
-        await assertAlike(group);
+        await assertSameState(group);
       }
       assertGreater(groupNode(group, 1).server.status().snapshotIndex, 0);
     });
   });
 });
 
-Deno.test("a few large entries do not pile up in the log", async () => {
+Deno.test("a few large entries trigger compaction", async () => {
   await withGroup({ size: 1, storeOf: memoryStores() }, async (group) => {
     const { server } = await groupLeader(group);
     const large = put("key", "x".repeat(1_000_000));
@@ -284,7 +291,7 @@ Deno.test("a node that is stopped while it opens its store stays stopped, and re
 });
 
 for (const kind of ["memory", "files"] as const) {
-  Deno.test(`a member that lags installs a snapshot while writes go on, over ${kind}`, async () => {
+  Deno.test(`a lagging member installs a snapshot during writes (store: ${kind})`, async () => {
     await withTempDirectory(async (path) => {
       const storeOf = kind === "memory" ? memoryStores() : fileStores(path);
       const cluster = { snapshotDistance: 20 };
@@ -309,14 +316,14 @@ for (const kind of ["memory", "files"] as const) {
         );
         await writing;
         await untilGroup(group, "it catches up", () => nodeHasKey(lagging, "meanwhile199"));
-        await assertAlike(group);
+        await assertSameState(group);
       });
     });
   });
 }
 
-Deno.test("takeSnapshot() lets a node start from it", async () => {
-  await withGroup({ ...three(), size: 1 }, async (group) => {
+Deno.test("a node restarts from the snapshot that takeSnapshot() wrote", async () => {
+  await withGroup({ ...threeNodes(), size: 1 }, async (group) => {
     const node = await groupLeader(group);
     await putAll(node, keysOf("k", 30));
     node.server.takeSnapshot();
@@ -324,14 +331,18 @@ Deno.test("takeSnapshot() lets a node start from it", async () => {
     await putAll(node, ["after"]);
     await stopGroup(group);
 
-    const back = await restartGroupNode(group, 1);
-    assertEquals(back.server.status().snapshotIndex, index);
-    await untilGroup(group, "all of it", () => [...keysOf("k", 30), "after"].every((key) => nodeHasKey(back, key)));
+    const restarted = await restartGroupNode(group, 1);
+    assertEquals(restarted.server.status().snapshotIndex, index);
+    await untilGroup(
+      group,
+      "all of it",
+      () => [...keysOf("k", 30), "after"].every((key) => nodeHasKey(restarted, key)),
+    );
   });
 });
 
-Deno.test("readLog() shows committed entries, and only those that are still there", async () => {
-  await withGroup({ ...three(), size: 1 }, async (group) => {
+Deno.test("readLog() returns committed entries within the log's bounds", async () => {
+  await withGroup({ ...threeNodes(), size: 1 }, async (group) => {
     const { server } = await groupLeader(group);
     const { index } = await server.proposeOperation(put("k"));
 

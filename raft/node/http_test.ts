@@ -25,7 +25,7 @@ function nodeAt(id: NodeId, port: number): TestServer {
   return { id, server, machine };
 }
 
-Deno.test("three nodes over HTTP elect a leader, replicate, and lose their leader", async () => {
+Deno.test("three nodes over HTTP keep serving writes and reads after their leader stops", async () => {
   const ports = new Map([1, 2, 3].map((id) => [id, freePort()]));
   const nodes = [...ports].map(([id, port]) => nodeAt(id, port));
   const addresses = [...ports].map(([id, port]) => [id, `127.0.0.1:${port}`] as const);
@@ -40,14 +40,14 @@ Deno.test("three nodes over HTTP elect a leader, replicate, and lose their leade
     await leader.server.stop({ transferLeadership: false });
 
     for (const node of nodes.filter(({ id }) => id !== leaderId)) {
-      await assertGoesOn(node);
+      await assertServes(node);
     }
   } finally {
     for (const { server } of nodes) await server.stop({ transferLeadership: false });
   }
 });
 
-async function assertGoesOn(node: TestServer): Promise<void> {
+async function assertServes(node: TestServer): Promise<void> {
   const key = `after${node.id}`;
   const options = { timeoutMs: TIMEOUT_MS };
   await node.server.proposeOperation(put(key), options);

@@ -20,13 +20,12 @@ import type { RaftStateMachine } from "../ports.ts";
 const applyFailedMessage = (index: number): RegExp => new RegExp(`entry ${index} of term \\d+ \\(custom`);
 const snapshotFailedMessage = (index: number): RegExp => new RegExp(`to create a snapshot at index ${index}`);
 
-/** What is wrong with a machine. */
+/** Which nodes' state machines are currently broken. */
 interface Fault {
-  /** Which nodes' machines have it. */
   ids: NodeId[];
 }
 
-type Breaking = (machine: KvMachine, isBroken: () => boolean) => RaftStateMachine;
+type FaultInjector = (machine: KvMachine, isBroken: () => boolean) => RaftStateMachine;
 
 function methodsOf(machine: RaftStateMachine): RaftStateMachine {
   return {
@@ -38,7 +37,7 @@ function methodsOf(machine: RaftStateMachine): RaftStateMachine {
 }
 
 /** Throws when it applies anything. */
-const throwsInApply: Breaking = (machine, isBroken) => ({
+const throwsInApply: FaultInjector = (machine, isBroken) => ({
   ...methodsOf(machine),
   applyOperation: (operation, index) => {
     if (isBroken()) throw new RangeError("no such branch");
@@ -48,19 +47,19 @@ const throwsInApply: Breaking = (machine, isBroken) => ({
 
 async function withFault(
   size: number,
-  breaking: Breaking,
+  inject: FaultInjector,
   run: (group: TestGroup, fault: Fault) => Promise<void>,
 ): Promise<void> {
   const fault: Fault = { ids: [] };
   const settings = {
     size,
     storeOf: memoryStores(),
-    wrapMachine: (machine: KvMachine, id: NodeId) => breaking(machine, () => fault.ids.includes(id)),
+    wrapMachine: (machine: KvMachine, id: NodeId) => inject(machine, () => fault.ids.includes(id)),
   };
   await withGroup(settings, (group) => run(group, fault));
 }
 
-Deno.test("a machine that throws stops its node before the entry, which is named and never skipped", async () => {
+Deno.test("a state machine that throws stops its node at that entry, which is never skipped", async () => {
   await withFault(1, throwsInApply, async (group, fault) => {
     const leader = await groupLeader(group);
     const [last] = await putAll(leader, ["before"]);
@@ -109,22 +108,24 @@ Deno.test("a follower whose machine throws stops alone, and catches up once it i
   });
 });
 
-Deno.test("a machine that forgets to count what it applied stops its node", async () => {
-  const forgets: Breaking = (machine, isBroken) => ({
+Deno.test("a state machine that reports a wrong applied index stops its node", async () => {
+  const forgets: FaultInjector = (machine, isBroken) => ({
     ...methodsOf(machine),
     getLastAppliedIndex: () => isBroken() ? 0 : machine.getLastAppliedIndex(),
   });
   await withFault(1, forgets, async (group, fault) => {
     const leader = await groupLeader(group);
+
     fault.ids = [1];
     const error = await raftError(putAll(leader, ["k"]));
+
     assertEquals(error.code, "apply_failed");
     assertMatch(error.message, /getLastAppliedIndex\(\) returned 0 after/);
   });
 });
 
 Deno.test("a machine that throws in its snapshot stops its node, and nothing is lost", async () => {
-  const throwsInSnapshot: Breaking = (machine, isBroken) => ({
+  const throwsInSnapshot: FaultInjector = (machine, isBroken) => ({
     ...methodsOf(machine),
     createSnapshot: (index) => {
       if (isBroken()) throw new RangeError("no such branch");

@@ -22,7 +22,7 @@ function lazyMachine(state: number[]): RaftStateMachine {
   };
 }
 
-/** Starts a snapshot. The returned function lets the disk go on, and returns the last byte of each frame. */
+/** Starts a snapshot on a blocked disk. The returned function unblocks it, and returns each frame's last byte. */
 function beginSnapshot(machine: RaftStateMachine): () => unknown[] {
   const written: unknown[] = [];
   let open = (): void => {};
@@ -60,8 +60,10 @@ function beginSnapshot(machine: RaftStateMachine): () => unknown[] {
 Deno.test("Snapshots.take() captures the state at once, also from a generator", () => {
   const state = [1, 2];
   const finish = beginSnapshot(lazyMachine(state));
+
   state[0] = 9;
   state.push(9);
+
   assertEquals(finish(), [1, 2, "committed"]);
 });
 
@@ -69,7 +71,7 @@ Deno.test("Snapshots.take() writes an empty snapshot", () => {
   assertEquals(beginSnapshot(lazyMachine([]))(), ["committed"]);
 });
 
-Deno.test("callStateMachine() says that the machine failed, and where", async (t) => {
+Deno.test("callStateMachine() wraps an exception in an apply_failed error that names the entry", async (t) => {
   const error = assertThrows(() =>
     callStateMachine("on entry 7", () => {
       throw new Error("division by zero");

@@ -10,8 +10,8 @@ const RESULT = new Uint8Array(1);
 const OPERATION = { kind: "custom", data: RESULT } as const;
 const PORTS = { observer: {}, random: seededRandom(1), nowMs: () => 0, wake: () => {} } as DriverPorts;
 
-/** A node with an open session and one unsent proposal. The test plays the log. */
-class Bench {
+/** A node with an open session and one unsent proposal. The test takes the role of the Raft log. */
+class Fixture {
   readonly proposals = new Proposals(PORTS);
   readonly sessions = new Sessions();
   answered = 0;
@@ -47,38 +47,43 @@ class Bench {
 }
 
 Deno.test("Proposals.takeUnsent() holds back what is a whole window ahead of the oldest pending proposal", () => {
-  const bench = new Bench();
-  const [lost, ...others] = bench.take();
+  const node = new Fixture();
+  // The first proposal stays pending, while later ones are applied until the window is full.
+  const [lost, ...others] = node.take();
   assertEquals([lost?.sequence, others], [1, []]);
   const beyond = 10;
-  for (let each = 1; each < SESSION_WINDOW + beyond; each++) {
-    bench.propose();
-    for (const id of bench.take()) bench.apply(id);
+  for (let count = 1; count < SESSION_WINDOW + beyond; count++) {
+    node.propose();
+    for (const id of node.take()) node.apply(id);
   }
-  assertEquals(bench.answered, SESSION_WINDOW - 1);
-  const results = bench.sessions.resultsOf(bench.proposals.session);
+  assertEquals(node.answered, SESSION_WINDOW - 1);
+  const results = node.sessions.resultsOf(node.proposals.session);
   assertEquals(results?.size, SESSION_WINDOW - 1);
 
-  bench.apply(present(lost, "the first"));
-  const rest = bench.take();
+  // Applying it releases the proposals that were held back.
+  node.apply(present(lost, "the first"));
+  const rest = node.take();
   assertEquals(rest.length, beyond);
-  for (const id of rest) bench.apply(id);
-  assertEquals(bench.answered, SESSION_WINDOW + beyond);
+  for (const id of rest) node.apply(id);
+  assertEquals(node.answered, SESSION_WINDOW + beyond);
   assertEquals(results?.size, beyond);
 });
 
-Deno.test("a proposal that is no longer wanted is not sent, and fails as certainly not applied", () => {
-  const { proposals } = new Bench();
+Deno.test("a cancelled proposal that was not sent yet is dropped, and fails with no_quorum", () => {
+  const { proposals } = new Fixture();
   const codes: unknown[] = [];
   let isWanted = true;
   const add = (): void =>
     proposals.add(OPERATION, TIMEOUT_MS, (outcome) => codes.push("code" in outcome && outcome.code), () => isWanted);
+
   add();
-  // With the one of the bench.
+  // This one and the fixture's own.
   assertEquals(proposals.takeUnsent().length, 2);
+
   add();
   isWanted = false;
   assertEquals(proposals.takeUnsent().length, 0);
+
   proposals.sweep(PROPOSAL_SWEEP_MS, TIMEOUT_MS);
   // The first is in a log by now, so it is waited for.
   assertEquals(codes, ["no_quorum"]);

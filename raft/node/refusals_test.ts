@@ -30,15 +30,15 @@ const UNKNOWN_MEMBER = /no member has this ID; check/;
 
 const assertWording = wordingOf(import.meta.url);
 
-/** As the driver bounds it. */
+/** Mirrors the driver's limit. */
 const MAX_PENDING_PROPOSALS = 8192;
 
 const settings = (size = 3): GroupSettings => ({ size, storeOf: memoryStores() });
 
-async function assertRefused(work: Promise<unknown>, code: RaftErrorCode, says: RegExp): Promise<RaftError> {
-  const error = await raftError(work);
+async function assertRefused(request: Promise<unknown>, code: RaftErrorCode, message: RegExp): Promise<RaftError> {
+  const error = await raftError(request);
   assertEquals(error.code, code, error.message);
-  assertMatch(error.message, says);
+  assertMatch(error.message, message);
   return error;
 }
 
@@ -51,77 +51,77 @@ Deno.test("proposeOperation() without forwarding names the leader", async () => 
     const leader = await groupLeader(group);
     const { server } = await followerOf(group);
 
-    const work = server.proposeOperation(put("k"), { forward: false });
+    const request = server.proposeOperation(put("k"), { forward: false });
 
-    const error = await assertRefused(work, "not_leader", /send .* leader/);
+    const error = await assertRefused(request, "not_leader", /send .* leader/);
     assertEquals(error.leader, { id: leader.id, address: "" });
     assertEquals(nodeHasKey(leader, "k"), false);
   });
 });
 
-Deno.test("changes and transfers on a follower name the leader", async () => {
+Deno.test("a follower rejects membership changes and transfers, and names the leader", async () => {
   await withGroup(settings(), async (group) => {
     const { id } = await groupLeader(group);
     const { server } = await followerOf(group);
-    for (const work of [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()]) {
-      const error = await assertRefused(work, "not_leader", /send the request to the leader/);
+    for (const request of [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()]) {
+      const error = await assertRefused(request, "not_leader", /send the request to the leader/);
       assertEquals(error.leader?.id, id);
     }
   });
 });
 
-Deno.test("a proposal that no leader takes ends as no_quorum, and is applied nowhere", async () => {
+Deno.test("a proposal that reaches no leader fails with no_quorum, and is never applied", async () => {
   await withGroup(settings(), async (group) => {
     const { id } = await groupLeader(group);
-    const cutOff = await followerOf(group);
-    group.network.isolate(cutOff.id, true);
-    await untilGroup(group, "no leader", () => cutOff.server.status().leaderId === 0);
+    const isolated = await followerOf(group);
+    group.network.isolate(isolated.id, true);
+    await untilGroup(group, "no leader", () => isolated.server.status().leaderId === 0);
 
-    const work = cutOff.server.proposeOperation(put("k"), { timeoutMs: 100 });
-    await assertRefused(work, "no_quorum", /nothing was changed/);
+    const request = isolated.server.proposeOperation(put("k"), { timeoutMs: 100 });
+    await assertRefused(request, "no_quorum", /nothing was changed/);
 
-    group.network.isolate(cutOff.id, false);
+    group.network.isolate(isolated.id, false);
     const leader = await groupLeader(group);
     await putAll(leader, ["after"]);
-    await cutOff.server.read(() => null);
-    assertEquals(nodeHasKey(cutOff, "k"), false, `after ${id} led`);
+    await isolated.server.read(() => null);
+    assertEquals(nodeHasKey(isolated, "k"), false, `after ${id} led`);
   });
 });
 
-Deno.test("a proposal in the log of a leader that is cut off ends as outcome_unknown", async () => {
+Deno.test("a proposal on an isolated leader fails with outcome_unknown", async () => {
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
 
-    const work = leader.server.proposeOperation(put("k"), { timeoutMs: 100 });
+    const request = leader.server.proposeOperation(put("k"), { timeoutMs: 100 });
 
-    await assertRefused(work, "outcome_unknown", /may still be applied/);
+    await assertRefused(request, "outcome_unknown", /may still be applied/);
   });
 });
 
-Deno.test("a change in the log of a leader that is cut off ends as outcome_unknown", async () => {
+Deno.test("a membership change on an isolated leader fails with outcome_unknown", async () => {
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
 
-    const work = leader.server.addMember(member(4), { timeoutMs: 100 });
+    const request = leader.server.addMember(member(4), { timeoutMs: 100 });
 
-    await assertRefused(work, "outcome_unknown", /check the member list before/);
+    await assertRefused(request, "outcome_unknown", /check the member list before/);
   });
 });
 
-Deno.test("one proposal too many is refused as busy, and those before it are kept", async () => {
+Deno.test("a proposal beyond the pending limit is rejected as busy, and earlier ones succeed", async () => {
   await withGroup(settings(1), async (group) => {
     const { server } = await groupLeader(group);
     const keys = keysOf("k", MAX_PENDING_PROPOSALS);
 
-    const taken = keys.map((key) => server.proposeOperation(put(key)));
+    const accepted = keys.map((key) => server.proposeOperation(put(key)));
     const tooMany = server.proposeOperation(put("one too many"));
 
     await assertRefused(tooMany, "busy", /try again/);
-    await Promise.all(taken);
+    await Promise.all(accepted);
     await server.proposeOperation(put("now it fits"));
   });
 });
@@ -146,19 +146,21 @@ Deno.test("an operation over the limit is refused on any node, one at the limit 
   });
 });
 
-Deno.test("an operation of no known kind is refused, and the node goes on", async () => {
+Deno.test("an operation of an unknown kind is rejected, and the node keeps running", async () => {
   await withGroup(settings(1), async (group) => {
     const leader = await groupLeader(group);
     const kind: RaftOperationKind = JSON.parse('"no such kind"');
-    const work = leader.server.proposeOperation({ ...put("k"), kind });
-    await assertRefused(work, "bad_call", /Unknown operation kind "no such kind"; valid kinds/);
+    const request = leader.server.proposeOperation({ ...put("k"), kind });
+
+    await assertRefused(request, "bad_call", /Unknown operation kind "no such kind"; valid kinds/);
     await putAll(leader, ["after"]);
   });
 });
 
-Deno.test("changes of membership that make no sense are refused, and change nothing", async () => {
+Deno.test("invalid membership changes are rejected, and change nothing", async () => {
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
+    // A leader accepts membership changes only after a commit in its term.
     await putAll(leader, ["the term is open"]);
     const { server } = leader;
     const before = server.status();
@@ -175,8 +177,8 @@ Deno.test("changes of membership that make no sense are refused, and change noth
       [() => server.removeMember(2, { expectedIndex: 999 }), /a concurrent change was applied first/],
       [() => server.transferLeadership(9), /specify a reachable voter/],
     ];
-    for (const [call, says] of table) {
-      await assertRefused(call(), "membership", says);
+    for (const [call, message] of table) {
+      await assertRefused(call(), "membership", message);
     }
 
     assertEquals(server.status().configuration, before.configuration);
@@ -184,7 +186,7 @@ Deno.test("changes of membership that make no sense are refused, and change noth
   });
 });
 
-Deno.test("of two changes at once the second is refused", async () => {
+Deno.test("the second of two concurrent membership changes is rejected", async () => {
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
@@ -199,7 +201,7 @@ Deno.test("of two changes at once the second is refused", async () => {
   });
 });
 
-Deno.test("removeMember() does not leave the leader with a dead majority", async () => {
+Deno.test("removeMember() refuses a removal that would lose the quorum", async () => {
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
@@ -207,25 +209,27 @@ Deno.test("removeMember() does not leave the leader with a dead majority", async
     await second?.server.stop();
     await untilGroup(group, "the leader sees it", () => leader.server.status().members.some(({ gone }) => gone));
 
-    const work = leader.server.removeMember(first?.id ?? 0);
-    await assertRefused(work, "membership", /bring an unreachable voter online first/);
+    const request = leader.server.removeMember(first?.id ?? 0);
+    await assertRefused(request, "membership", /bring an unreachable voter online first/);
   });
 });
 
-Deno.test("a group takes as many members as it can, and refuses one more", async () => {
+Deno.test("addMember() accepts members up to MAX_MEMBERS", async () => {
   await withGroup(settings(1), async (group) => {
     const { server } = await groupLeader(group);
+
     await server.proposeOperation(put("the term is open"));
     const learner = (id: NodeId): NewMember => ({ ...member(id), role: "learner" });
     for (let id = 2; id <= MAX_MEMBERS; id++) {
       await server.addMember(learner(id));
     }
-    const work = server.addMember(learner(MAX_MEMBERS + 1));
-    await assertRefused(work, "membership", /31 members is reached; remove one first/);
+    const request = server.addMember(learner(MAX_MEMBERS + 1));
+
+    await assertRefused(request, "membership", /31 members is reached; remove one first/);
   });
 });
 
-Deno.test("stop() ends every call that waits, and refuses every later one", async () => {
+Deno.test("stop() fails all pending and later calls", async () => {
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
@@ -277,7 +281,7 @@ function loneServer(
   });
 }
 
-Deno.test("createRaftServer() refuses a configuration that does not fit together", async (t) => {
+Deno.test("createRaftServer() rejects invalid options", async (t) => {
   const table: readonly (readonly [string, () => unknown])[] = [
     ["ID too low", () => loneServer(0)],
     ["ID too high", () => loneServer(1001)],
@@ -289,15 +293,17 @@ Deno.test("createRaftServer() refuses a configuration that does not fit together
     ["negative snapshot distance", () => loneServer(1, { snapshotDistance: -1 })],
   ];
   const messages: Record<string, string> = {};
+
   for (const [name, call] of table) {
     const error = assertThrows(call, RaftError);
     assertEquals(error.code, "bad_call");
     messages[name] = error.message;
   }
+
   await assertWording(t, messages);
 });
 
-Deno.test("bootstrap() refuses initial members that would never make a group", async () => {
+Deno.test("bootstrap() rejects invalid initial members", async () => {
   const learner = { ...member(1), role: "learner" } as const;
   const table: readonly (readonly [readonly NewMember[], RegExp])[] = [
     [[], NOT_INITIAL_MEMBER],
@@ -306,23 +312,26 @@ Deno.test("bootstrap() refuses initial members that would never make a group", a
     [[member(1, 0)], INVALID_INCARNATION],
     [[learner], /must be a voter/],
   ];
-  for (const [members, says] of table) {
+  for (const [members, message] of table) {
     const server = loneServer();
     const { isEmpty } = await server.initialize();
+
     assertEquals(isEmpty, true);
-    await assertRefused(server.bootstrap(members), "bad_call", says);
+    await assertRefused(server.bootstrap(members), "bad_call", message);
     await server.stop();
   }
 });
 
-Deno.test("calls in the wrong order are refused, and say what comes first", async () => {
+Deno.test("lifecycle calls in the wrong order are rejected with a hint", async () => {
   const server = loneServer();
   await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
   await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
+
   const { identity } = await server.initialize();
   const initialMembers = [member(1, identity.incarnation)];
   await server.bootstrap(initialMembers);
   await assertRefused(server.bootstrap(initialMembers), "bad_call", /already bootstrapped/);
+
   await server.start();
   await assertRefused(server.start(), "bad_call", /already started/);
   await assertRefused(server.initialize(), "bad_call", /already initialized/);
@@ -346,8 +355,8 @@ Deno.test("a store in memory refuses another cluster and another node", async ()
   await loneServer(1, {}, { store }).initialize();
   const others = [loneServer(1, { clusterId: "other" }, { store }), loneServer(2, {}, { store })];
   for (const server of others) {
-    const work = server.initialize();
-    await assertRefused(work, "bad_call", /node 1 of "test"; give each node/);
+    const request = server.initialize();
+    await assertRefused(request, "bad_call", /node 1 of "test"; give each node/);
   }
 });
 

@@ -2,8 +2,9 @@ import { assertEquals } from "@std/assert";
 import { type Core, createCore, DEFAULT_CORE_OPTIONS, type Term } from "../core/mod.ts";
 import { AdminRequests } from "./requests.ts";
 
-function ask(requests: AdminRequests, ends: string[], name: string): void {
-  requests.addTransfer({ deadlineMs: 1000, done: (error) => ends.push(`${name} ${error?.code ?? "done"}`) });
+/** Requests a leadership transfer that records its name and its error code, or "done". */
+function requestTransfer(requests: AdminRequests, outcomes: string[], name: string): void {
+  requests.addTransfer({ deadlineMs: 1000, done: (error) => outcomes.push(`${name} ${error?.code ?? "done"}`) });
 }
 
 function coreInTerm(term: Term): Core {
@@ -21,44 +22,44 @@ function coreInTerm(term: Term): Core {
   });
 }
 
-Deno.test("AdminRequests.onTransfer() refuses the transfer that was asked for, not an earlier one", () => {
+Deno.test("AdminRequests.onTransfer() rejects the latest transfer, not one already in progress", () => {
   const requests = new AdminRequests(coreInTerm(1));
-  const ends: string[] = [];
-  ask(requests, ends, "first");
+  const outcomes: string[] = [];
+  requestTransfer(requests, outcomes, "first");
   requests.onTransfer("started");
-  ask(requests, ends, "second");
+  requestTransfer(requests, outcomes, "second");
 
   requests.onTransfer("no_target");
-  assertEquals(ends, ["second membership"]);
+  assertEquals(outcomes, ["second membership"]);
 
   requests.onTransfer("failed");
-  assertEquals(ends, ["second membership", "first busy"]);
+  assertEquals(outcomes, ["second membership", "first busy"]);
 });
 
 Deno.test("AdminRequests.settle() does not count a re-election as a transfer", () => {
   const core = coreInTerm(1);
   const requests = new AdminRequests(core);
-  const ends: string[] = [];
-  ask(requests, ends, "first");
-  ask(requests, ends, "second");
+  const outcomes: string[] = [];
+  requestTransfer(requests, outcomes, "first");
+  requestTransfer(requests, outcomes, "second");
 
   core.term = 2;
   core.leaderId = 1;
   requests.settle(10);
-  assertEquals(ends, []);
+  assertEquals(outcomes, []);
 
   core.leaderId = 2;
   requests.settle(10);
-  assertEquals(ends, ["first done", "second done"]);
+  assertEquals(outcomes, ["first done", "second done"]);
 });
 
-Deno.test("AdminRequests.settle() ends every transfer that takes too long", () => {
+Deno.test("AdminRequests.settle() fails every transfer at its deadline", () => {
   const core = coreInTerm(1);
   const requests = new AdminRequests(core);
-  const ends: string[] = [];
-  ask(requests, ends, "first");
-  ask(requests, ends, "second");
+  const outcomes: string[] = [];
+  requestTransfer(requests, outcomes, "first");
+  requestTransfer(requests, outcomes, "second");
 
   requests.settle(1000);
-  assertEquals(ends, ["first busy", "second busy"]);
+  assertEquals(outcomes, ["first busy", "second busy"]);
 });

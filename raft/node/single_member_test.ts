@@ -9,25 +9,25 @@ import { startSingleMemberCluster } from "./single_member.ts";
 import type { RaftServer } from "./types.ts";
 
 const CLUSTER = { clusterId: "c", electionTimeoutMs: 200, heartbeatIntervalMs: 50 };
-const ONE_MORE = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) } as const;
+const INCREMENT = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) } as const;
 
-/** Three members that have counted to `count`; what they leave. */
+/** Runs three members until they have counted to `count`, and returns their stores. */
 async function storesOf(count: number, snapshots: boolean): Promise<RaftLogStore[]> {
   const network = createMemoryNetwork();
   const stores = [1, 2, 3].map(() => createMemoryLogStore());
-  const servers = new Map(stores.map((store, at): [number, RaftServer] => [
-    at + 1,
+  const servers = new Map(stores.map((store, index): [number, RaftServer] => [
+    index + 1,
     createRaftServer({
-      id: at + 1,
+      id: index + 1,
       cluster: CLUSTER,
       stateMachine: createCounterMachine(),
       store,
-      transport: network.transport(at + 1),
+      transport: network.transport(index + 1),
     }),
   ]));
   await bootstrapServers(servers);
   for (let i = 0; i < count; i++) {
-    await servers.get(1)?.proposeOperation(ONE_MORE);
+    await servers.get(1)?.proposeOperation(INCREMENT);
     // What follows a snapshot is in the log only.
     if (snapshots && i === 0) servers.get(1)?.takeSnapshot();
   }
@@ -37,21 +37,23 @@ async function storesOf(count: number, snapshots: boolean): Promise<RaftLogStore
 
 for (const snapshots of [false, true]) {
   const what = snapshots ? "a snapshot and a log" : "a log";
-  Deno.test(`one member of three goes on alone from ${what}, and keeps that only when told`, async () => {
+  Deno.test(`startSingleMemberCluster() recovers one of three members from ${what}, and persists only on keep()`, async () => {
     const [store] = await storesOf(3, snapshots);
     if (!store) throw new Error("There are three stores");
-    const attempt = async (keep: boolean): Promise<number> => {
+    const recoverAndIncrement = async (keep: boolean): Promise<number> => {
       const stateMachine = createCounterMachine();
       const group = await startSingleMemberCluster({ id: 1, cluster: CLUSTER, stateMachine, store });
+
       assertEquals(group.former.members.map(({ id }) => id), [1, 2, 3]);
-      await group.raft.proposeOperation(ONE_MORE);
+      await group.raft.proposeOperation(INCREMENT);
       const value = await group.raft.read(() => stateMachine.value());
       if (keep) await group.keep();
       await group.close();
       return Number(value);
     };
-    assertEquals(await attempt(false), 4);
-    assertEquals(await attempt(true), 4);
+    // The first increment is discarded, so the second starts from 3 again.
+    assertEquals(await recoverAndIncrement(false), 4);
+    assertEquals(await recoverAndIncrement(true), 4);
 
     const stateMachine = createCounterMachine();
     const server = createRaftServer({
@@ -68,7 +70,7 @@ for (const snapshots of [false, true]) {
   });
 }
 
-Deno.test("an empty store is no member that could go on", async () => {
+Deno.test("startSingleMemberCluster() rejects an empty store", async () => {
   await assertRejects(
     () =>
       startSingleMemberCluster({

@@ -42,7 +42,7 @@ function pause(ms: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, ms));
 }
 
-async function assertAlike(group: TestGroup): Promise<void> {
+async function assertSameState(group: TestGroup): Promise<void> {
   const digests = new Set<number>();
   for (const { server, machine } of group.nodes.values()) {
     digests.add(await server.read(() => machine.digest()));
@@ -50,43 +50,47 @@ async function assertAlike(group: TestGroup): Promise<void> {
   assertEquals(digests.size, 1);
 }
 
-Deno.test("a member with a slow disk holds nobody up and has everything in the end", async () => {
+Deno.test("a follower with a slow disk does not block commits, and catches up", async () => {
   const disks = createDisks();
   await withGroup({ size: 3, storeOf: disks.storeOf }, async (group) => {
     const leader = await groupLeader(group);
     const slow = await followerOf(group);
+
     disks.setWait(slow.id, () => pause(30));
     const applied = await putAll(leader, KEYS);
+
     assertEquals(applied.length, KEYS.length);
-    await assertAlike(group);
+    await assertSameState(group);
   });
 });
 
 Deno.test("a leader whose disk hangs is replaced, and follows when the disk is back", async () => {
   const disks = createDisks();
   await withGroup({ size: 3, storeOf: disks.storeOf }, async (group) => {
-    const old = await groupLeader(group);
-    await putAll(old, ["before"]);
+    const oldLeader = await groupLeader(group);
+
+    await putAll(oldLeader, ["before"]);
     const hung = Promise.withResolvers<void>();
-    disks.setWait(old.id, () => hung.promise);
+    disks.setWait(oldLeader.id, () => hung.promise);
     try {
-      const [first] = [...group.nodes.keys()].filter((id) => id !== old.id);
-      const asked = groupNode(group, first ?? 0);
+      const [first] = [...group.nodes.keys()].filter((id) => id !== oldLeader.id);
+      const follower = groupNode(group, first ?? 0);
       // The followers are a majority, so writes go on even before it steps down.
-      await putAll(asked, KEYS.slice(0, 20));
+      await putAll(follower, KEYS.slice(0, 20));
       await untilGroup(group, "another leader", () => {
-        const { leaderId } = asked.server.status();
-        return leaderId !== 0 && leaderId !== old.id;
+        const { leaderId } = follower.server.status();
+        return leaderId !== 0 && leaderId !== oldLeader.id;
       });
-      await putAll(asked, KEYS.slice(20));
+      await putAll(follower, KEYS.slice(20));
     } finally {
       hung.resolve();
-      disks.setWait(old.id, null);
+      disks.setWait(oldLeader.id, null);
     }
     await untilGroup(group, "the old leader follows", () => {
-      const { role, leaderId } = old.server.status();
+      const { role, leaderId } = oldLeader.server.status();
       return role === "follower" && leaderId !== 0;
     });
-    await assertAlike(group);
+
+    await assertSameState(group);
   });
 });

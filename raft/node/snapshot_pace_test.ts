@@ -3,14 +3,14 @@ import { groupLeader, putAll, untilGroup, withGroup } from "../../tests/kits/raf
 import { createMemoryLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 
-/** Counts the pieces of snapshots, and those that came in the same turn of the event loop as another. */
+/** Counts a snapshot's chunks. `crowded` counts those written in the same event loop turn as another. */
 interface Pace {
   pieces: number;
   crowded: number;
   taken: boolean;
 }
 
-/** More than what follows upon a piece takes. */
+/** More microtasks than the handling of one chunk takes. */
 const HOPS = 1000;
 
 /** Resolves late in this turn of the event loop, before anything else gets one. */
@@ -21,7 +21,7 @@ async function endOfTurn(): Promise<void> {
 /** A store that takes a piece at once, as one does that writes into the kernel's cache. */
 function watchedStore(pace: Pace): RaftLogStore {
   const store = createMemoryLogStore();
-  const note = (): void => {
+  const recordWrite = (): void => {
     pace.pieces += 1;
     if (pace.taken) pace.crowded += 1;
     pace.taken = true;
@@ -34,7 +34,7 @@ function watchedStore(pace: Pace): RaftLogStore {
       return {
         ...writer,
         write: (data) => {
-          note();
+          recordWrite();
           return writer.write(data);
         },
       };
@@ -48,10 +48,12 @@ Deno.test("taking a snapshot yields to the event loop between its pieces", async
   await withGroup({ size: 1, storeOf }, async (group) => {
     const node = await groupLeader(group);
     const value = "v".repeat(1000);
+
     await putAll(node, Array.from({ length: 300 }, (_, n) => `${n}${value}`));
     const { snapshotIndex } = node.server.status();
     node.server.takeSnapshot();
     await untilGroup(group, "a snapshot", () => node.server.status().snapshotIndex > snapshotIndex);
+
     assertGreater(pace.pieces, 2);
     assertEquals(pace.crowded, 0);
   });

@@ -13,6 +13,7 @@ Deno.test("tune() accepts consistent timeouts, and refuses others without a chan
     store: createMemoryLogStore(),
     transport: createMemoryNetwork().transport(1),
   });
+  // The server has not started yet.
   assertThrows(() => server.tune({ heartbeatIntervalMs: 10 }), RaftError);
   const { identity } = await server.initialize();
   await server.bootstrap([{ id: 1, incarnation: identity.incarnation, address: "" }]);
@@ -20,12 +21,15 @@ Deno.test("tune() accepts consistent timeouts, and refuses others without a chan
   try {
     await server.read(() => {});
     server.tune({ heartbeatIntervalMs: 20, electionTimeoutMs: 300 });
-    for (
-      const wrong of [{ heartbeatIntervalMs: 200 }, { heartbeatIntervalMs: 0 }, { snapshotDistance: -1 }, {
-        maxAppendEntries: 0,
-      }]
-    ) assertThrows(() => server.tune(wrong), RaftError);
-    // What was refused has left everything as it was: this fits the times of before only.
+    const invalid = [
+      { heartbeatIntervalMs: 200 },
+      { heartbeatIntervalMs: 0 },
+      { snapshotDistance: -1 },
+      { maxAppendEntries: 0 },
+    ];
+    for (const options of invalid) assertThrows(() => server.tune(options), RaftError);
+
+    // This is valid only if the election timeout is still 300 ms.
     server.tune({ heartbeatIntervalMs: 100, maxAppendEntries: 1 });
     await server.read(() => {});
     assertEquals(server.status().role, "leader");

@@ -16,14 +16,14 @@ import {
 import { encodeFrame } from "./codec.ts";
 import { CHALLENGE_PATH, VERSION_HEADER } from "./protocol.ts";
 
-/** Stands for node 9: answers every opening with these bytes. */
+/** A fake server in the role of node 9. `openings()` counts the attempts to open a stream. */
 interface FakePeer {
   readonly address: string;
   openings(): number;
   close(): Promise<void>;
 }
 
-function fakePeer(answer: (request: Request) => Response | Promise<Response>, version = "1-1"): FakePeer {
+function fakePeer(respond: (request: Request) => Response | Promise<Response>, version = "1-1"): FakePeer {
   const port = freePort();
   const abort = new AbortController();
   let openings = 0;
@@ -33,7 +33,7 @@ function fakePeer(answer: (request: Request) => Response | Promise<Response>, ve
       return new Response(null, { status: 204, headers });
     }
     openings += 1;
-    return answer(request);
+    return respond(request);
   });
   return {
     address: `127.0.0.1:${port}`,
@@ -51,8 +51,8 @@ function streamOf(headers: Record<string, string>, bytes?: Uint8Array): Response
   return new Response(body, { headers });
 }
 
-/** Two nodes that talk, one of which also has the fake for a peer. */
-async function besideFake(fake: FakePeer, run: (victim: TransportTestNode) => Promise<void>): Promise<void> {
+/** Gives one of two connected nodes the fake as a peer, and asserts that the two still communicate after `run`. */
+async function withFakePeer(fake: FakePeer, run: (victim: TransportTestNode) => Promise<void>): Promise<void> {
   try {
     await withNodes([{}, {}], async (a, b) => {
       introduce([a, b]);
@@ -86,11 +86,11 @@ const BAD_STREAMS: readonly [string, Uint8Array][] = [
   ["a message to another node", encodeFrame(message("vote", 9, 5))],
 ];
 
-Deno.test("createHttpTransport() drops a stream that carries what it must not, and tries again", async (t) => {
+Deno.test("the transport drops a stream with invalid frames, and reconnects", async (t) => {
   for (const [what, bytes] of BAD_STREAMS) {
     await t.step(what, async () => {
       const fake = fakePeer((request) => streamOf(proveStream(request, "b"), bytes));
-      await besideFake(fake, async (victim) => {
+      await withFakePeer(fake, async (victim) => {
         await waitFor("it was opened again", () => fake.openings() >= 3);
         assertEquals(victim.messages, []);
       });
@@ -98,15 +98,15 @@ Deno.test("createHttpTransport() drops a stream that carries what it must not, a
   }
 });
 
-Deno.test("createHttpTransport() drops a stream that falls silent, and tries again", async () => {
+Deno.test("the transport drops an idle stream and reconnects, without reporting the peer as down", async () => {
   const fake = fakePeer((request) => streamOf(proveStream(request, "b")));
-  await besideFake(fake, async (victim) => {
+  await withFakePeer(fake, async (victim) => {
     await waitFor("it was opened again", () => fake.openings() >= 2);
     assert(!victim.evidence.includes("gone 9"));
   });
 });
 
-Deno.test("createHttpTransport() gives up a handshake that is never answered", async () => {
+Deno.test("the transport retries a handshake that times out", async () => {
   const fake = fakePeer(({ signal }) => once(signal, "abort").then(() => new Response()));
   const node = await startTransportNode(1, { limits: { openTimeoutMs: 200 } });
   try {
@@ -119,7 +119,7 @@ Deno.test("createHttpTransport() gives up a handshake that is never answered", a
   }
 });
 
-Deno.test("createHttpTransport() survives connections that say nothing or nonsense", async () => {
+Deno.test("the transport keeps working despite idle connections and garbage", async () => {
   await withNodes([{}, {}], async (a, b) => {
     const { host: hostname, port } = present(a.transport.address(), "address");
     const raw: Deno.TcpConn[] = [];
@@ -145,17 +145,19 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
     for (const line of ["GET /raft/v1/stream", "POST /raft/v1/message"]) {
       using connection = await Deno.connect({ hostname, port });
       const text = `${line} HTTP/1.1\r\nHost: (a: b\r\n\r\n`;
+
       await connection.write(new TextEncoder().encode(text));
       const buffer = new Uint8Array(1024);
       const count = await connection.read(buffer) ?? 0;
-      const answer = new TextDecoder().decode(buffer.subarray(0, count));
-      assertEquals(answer.split("\r\n")[0], "HTTP/1.1 421 Misdirected Request");
+      const response = new TextDecoder().decode(buffer.subarray(0, count));
+
+      assertEquals(response.split("\r\n")[0], "HTTP/1.1 421 Misdirected Request");
     }
   });
 });
 
 for (const version of ["8", "2-3"]) {
-  Deno.test(`createHttpTransport() asks nothing of a peer of protocol ${version}`, async () => {
+  Deno.test(`the transport opens no stream to a peer of protocol version ${version}`, async () => {
     const fake = fakePeer((request) => streamOf(proveStream(request, "b")), version);
     const node = await startTransportNode(1);
     try {
@@ -190,9 +192,9 @@ Deno.test("createHttpTransport() reports that another process answers at a peer'
   const node = await startTransportNode(1, { limits: { ...SHORT_TIMEOUTS, silenceMs: 60 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await waitFor("it stood twice", () => node.evidence.length >= 3);
-    const told = node.evidence.slice(0, 3);
-    assertEquals(told, ["present 9", "gone 9", "present 9"]);
+    await waitFor("the second connection", () => node.evidence.length >= 3);
+    const evidence = node.evidence.slice(0, 3);
+    assertEquals(evidence, ["present 9", "gone 9", "present 9"]);
   } finally {
     await node.transport.stop();
     await fake.close();

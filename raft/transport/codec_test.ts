@@ -45,7 +45,7 @@ function thrownBy(run: () => void): unknown {
   return undefined;
 }
 
-Deno.test("FrameDecoder gives back every frame, however the bytes are cut", () => {
+Deno.test("FrameDecoder decodes every frame, however the bytes are split", () => {
   for (let seed = 1; seed <= 60; seed++) {
     const random = seededRandom(seed);
     const frames = sampleFrames(random);
@@ -57,23 +57,26 @@ Deno.test("FrameDecoder gives back every frame, however the bytes are cut", () =
   }
 });
 
-Deno.test("FrameDecoder gives back a frame that is larger than its first buffer", () => {
+Deno.test("FrameDecoder decodes a frame that is larger than its initial buffer", () => {
   const random = seededRandom(1);
   const frames = sampleFrames(random, 60_000);
   const decoder = new FrameDecoder(1 << 20);
   const bytes = encodeFrames(frames);
   const decoded: Frame[] = [];
+
   for (let at = 0; at < bytes.length; at += 16_384) {
     decoded.push(...decoder.decode(bytes.slice(at, at + 16_384)));
   }
+
   assertEquals(decoded, frames);
 });
 
-Deno.test("FrameDecoder keeps no more than a frame's bytes behind an entry", () => {
+Deno.test("a decoded entry retains no more memory than its own frame", () => {
   const data = new Uint8Array(1000).fill(7);
-  const one = append(0, [{ index: 1, term: 1, kind: "command", data }]);
-  const bytes = encodeFrames(Array.from({ length: 50 }, () => one));
+  const appendFrame = append(0, [{ index: 1, term: 1, kind: "command", data }]);
+  const bytes = encodeFrames(Array.from({ length: 50 }, () => appendFrame));
   const decoder = new FrameDecoder(MAX_FRAME_BYTES);
+
   for (const frame of decoder.decode(bytes)) {
     assert(frame.kind === "append");
     const entry = present(frame.entries[0], "the entry");
@@ -88,14 +91,17 @@ Deno.test("FrameDecoder throws nothing but FormatError for damaged bytes", () =>
     const random = seededRandom(seed);
     const bytes = encodeFrames(sampleFrames(random, 40));
     const hits = 1 + randomBelow(random, 4);
+
     for (let hit = 0; hit < hits; hit++) {
       bytes[randomBelow(random, bytes.length)] = randomBelow(random, 256);
     }
     const error = thrownBy(() => decodeInPieces(random, bytes, 4000));
     if (error === undefined) continue;
+
     assert(error instanceof FormatError, `seed ${seed}: ${String(error)}`);
     refused += 1;
   }
+
   assert(refused > 500, `only ${refused} of the damaged streams were refused`);
 });
 
@@ -103,18 +109,22 @@ Deno.test("FrameDecoder throws nothing but FormatError for noise", () => {
   for (let seed = 1; seed <= 1000; seed++) {
     const random = seededRandom(seed);
     const content = Uint8Array.from({ length: 1 + randomBelow(random, 200) }, () => randomBelow(random, 256));
+
     content[0] = randomBelow(random, FRAME_KINDS.length + 1);
     const frame = new Uint8Array(FRAME_HEADER_BYTES + content.length);
     new DataView(frame.buffer).setUint32(0, content.length);
     frame.set(content, FRAME_HEADER_BYTES);
     const error = thrownBy(() => decodeInPieces(random, frame, 300));
+
     assert(error === undefined || error instanceof FormatError, `seed ${seed}: ${String(error)}`);
   }
 });
 
 Deno.test("FrameDecoder refuses a frame over the limit at its header", () => {
   const decoder = new FrameDecoder(1000);
+  // The header announces 3 * 256 + 233 = 1001 bytes.
   const error = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 3, 233)));
+
   assert(error instanceof FormatError);
   assert(error.message.includes("1001"));
 });
@@ -122,13 +132,15 @@ Deno.test("FrameDecoder refuses a frame over the limit at its header", () => {
 Deno.test("FrameDecoder takes a frame of exactly the limit", () => {
   const frame: Frame = { kind: "ping", sentAtUs: 1 };
   const decoder = new FrameDecoder(2);
+
   assertEquals(decoder.decode(encodeFrames([frame])), [frame]);
 });
 
-Deno.test("FrameDecoder takes nothing more after a refusal", () => {
+Deno.test("FrameDecoder keeps throwing after an invalid frame", () => {
   const decoder = new FrameDecoder(1000);
   const first = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 0, 1, 99)));
   const ping = encodeFrames([{ kind: "ping", sentAtUs: 1 }]);
+
   assert(first instanceof FormatError);
   assertThrows(() => decoder.decode(ping), FormatError, first.message);
 });
@@ -136,10 +148,10 @@ Deno.test("FrameDecoder takes nothing more after a refusal", () => {
 const codeOf = (kind: Frame["kind"]): number => FRAME_KINDS.indexOf(kind);
 const TIMEOUT_NOW = codeOf("timeout_now");
 /** An envelope from node 1 to node 2. */
-const HEAD = [1, 2, 0, 0, 0];
+const ENVELOPE_BYTES = [1, 2, 0, 0, 0];
 /** A snapshot chunk of a configuration with two voters. */
 const chunkOf = (...ids: [number, number]): number[] => [
-  ...[codeOf("snapshot_chunk"), ...HEAD, 1, 1, 2],
+  ...[codeOf("snapshot_chunk"), ...ENVELOPE_BYTES, 1, 1, 2],
   ...ids.flatMap((id) => [id, 0, 0, 0, 0, 0]),
   ...[1, 0, 0, 0],
 ];
@@ -150,40 +162,44 @@ const REFUSED_CONTENTS: readonly [string, readonly number[]][] = [
   ["a kind without its body", [codeOf("append")]],
   ["bytes after the end", [codeOf("ping"), 0, 0]],
   ["a note that is cut short", [codeOf("note"), 2, 0]],
-  ["a flag that is 2", [codeOf("vote_response"), ...HEAD, 2, 0]],
+  ["a flag that is 2", [codeOf("vote_response"), ...ENVELOPE_BYTES, 2, 0]],
   ["a node with id 0", [TIMEOUT_NOW, 0, 2, 0, 0, 0]],
   ["a node with id 1001", [TIMEOUT_NOW, 0xe9, 7, 2, 0, 0, 0]],
   ["a number above 2^53 - 1", [codeOf("ping"), ...new Array(7).fill(0xff), 0x10]],
-  ["an entry after a gap", [codeOf("append"), ...HEAD, 4, 0, 0, 1, 6, 1, 0, 0]],
+  // After the envelope: prevIndex 4, prevTerm, commit, one entry, and that entry, whose index is 6.
+  ["an entry after a gap", [codeOf("append"), ...ENVELOPE_BYTES, 4, 0, 0, 1, 6, 1, 0, 0]],
   ["members out of order", chunkOf(2, 1)],
 ];
 
-Deno.test("decodeFrame() accepts the valid neighbours of the refused contents", () => {
-  const gapless = [codeOf("append"), ...HEAD, 4, 0, 0, 1, 5, 1, 0, 0];
-  for (const content of [[TIMEOUT_NOW, ...HEAD], gapless, chunkOf(1, 2)]) {
+Deno.test("decodeFrame() accepts the corrected versions of the invalid frames", () => {
+  const gapless = [codeOf("append"), ...ENVELOPE_BYTES, 4, 0, 0, 1, 5, 1, 0, 0];
+  for (const content of [[TIMEOUT_NOW, ...ENVELOPE_BYTES], gapless, chunkOf(1, 2)]) {
     assertEquals(codeOf(decodeFrame(Uint8Array.from(content)).kind), content[0]);
   }
 });
 
-Deno.test("FrameDecoder refuses contents that are no frame", async (t) => {
+Deno.test("FrameDecoder rejects invalid frames", async (t) => {
   for (const [what, content] of REFUSED_CONTENTS) {
     await t.step(what, () => {
       const bytes = Uint8Array.of(0, 0, 0, content.length, ...content);
       const decoder = new FrameDecoder(1000);
+
       assert(thrownBy(() => decoder.decode(bytes)) instanceof FormatError);
     });
   }
 });
 
-Deno.test("decodeFrame() does not believe a count of entries that cannot fit", () => {
+Deno.test("decodeFrame() rejects an entry count that cannot fit in the frame", () => {
   const count = [0xff, 0xff, 0xff, 0xff, 0x0f];
-  const content = Uint8Array.of(codeOf("append"), ...HEAD, 0, 0, 0, ...count);
+  const content = Uint8Array.of(codeOf("append"), ...ENVELOPE_BYTES, 0, 0, 0, ...count);
   const error = thrownBy(() => decodeFrame(content));
+
   assert(error instanceof FormatError && error.message.includes("4294967295"));
 });
 
 Deno.test("encodeFrame() refuses appended entries with a gap", () => {
   const data = new Uint8Array(0);
   const error = thrownBy(() => encodeFrame(append(4, [{ index: 6, term: 1, kind: "noop", data }])));
+
   assert(error instanceof Error && error.name === "InvariantError");
 });

@@ -7,7 +7,7 @@ const PROGRAM = `
   console.log(await response.text(), Deno.env.get("NO_PROXY"));
   Deno.exit();`;
 
-Deno.test("peers are reached directly, whatever proxy the environment names", async () => {
+Deno.test("createDirectClient() bypasses HTTP_PROXY, and leaves NO_PROXY unchanged", async () => {
   const { stdout } = await new Deno.Command(Deno.execPath(), {
     args: ["eval", PROGRAM, import.meta.resolve("./dialer.ts")],
     env: { HTTP_PROXY: "http://127.0.0.1:9", NO_PROXY: "other", no_proxy: "other" },

@@ -5,17 +5,17 @@ import { type TransportTestNode, withNodes } from "../../tests/kits/raft/http/tr
 import { HandshakeRefusedError } from "./protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
-const PIECE = new Uint8Array(64 * 1024).fill(7);
+const CHUNK = new Uint8Array(64 * 1024).fill(7);
 const TIMEOUTS = { idleTimeoutMs: 10_000 };
 
 interface Source {
   readonly options: Partial<HttpTransportOptions>;
-  /** How often it was asked for a piece. */
+  /** How many chunks were pulled. */
   asked(): number;
   isCancelled(): boolean;
 }
 
-/** Sends pieces as long as they are read; silent after `count` of them, or at its end. */
+/** A download named "data" that sends `count` chunks, and then ends or stalls. */
 function source(count: number, end: "ends" | "is silent"): Source {
   let asked = 0;
   let isCancelled = false;
@@ -23,7 +23,7 @@ function source(count: number, end: "ends" | "is silent"): Source {
     new ReadableStream({
       pull: (controller) => {
         asked += 1;
-        if (asked <= count) return controller.enqueue(PIECE);
+        if (asked <= count) return controller.enqueue(CHUNK);
         if (end === "ends") return controller.close();
         return new Promise(() => {});
       },
@@ -38,7 +38,8 @@ function source(count: number, end: "ends" | "is silent"): Source {
   };
 }
 
-async function read(
+/** Downloads from `b` to `a`, and returns the number of bytes. */
+async function downloadBytes(
   a: TransportTestNode | undefined,
   b: TransportTestNode | undefined,
   name = "data",
@@ -47,16 +48,16 @@ async function read(
   const peer = { id: 2, address: present(b, "node 2").address };
   const { transport } = present(a, "node 1");
   let bytes = 0;
-  for await (const piece of transport.download(peer, name, timeouts)) {
-    bytes += piece.length;
+  for await (const chunk of transport.download(peer, name, timeouts)) {
+    bytes += chunk.length;
   }
   return bytes;
 }
 
-Deno.test("download() brings all that a peer sends, to its end", async () => {
+Deno.test("download() receives everything that the peer sends", async () => {
   const { options } = source(50, "ends");
   await withNodes([{}, options], async (a, b) => {
-    assertEquals(await read(a, b), 50 * PIECE.length);
+    assertEquals(await downloadBytes(a, b), 50 * CHUNK.length);
   });
 });
 
@@ -64,7 +65,7 @@ Deno.test("download() gives nothing to a node that does not know the secret", as
   const { options, asked } = source(1, "ends");
   const guess = { secret: new TextEncoder().encode("a guess") };
   await withNodes([guess, options], async (a, b) => {
-    const error = await read(a, b).catch((cause) => cause);
+    const error = await downloadBytes(a, b).catch((cause) => cause);
     assert(error instanceof HandshakeRefusedError);
     assertEquals([error.reason, asked()], ["wrong_secret", 0]);
   });
@@ -73,14 +74,14 @@ Deno.test("download() gives nothing to a node that does not know the secret", as
 Deno.test("download() refuses unknown names", async () => {
   const { options } = source(1, "ends");
   await withNodes([{}, options], async (a, b) => {
-    await assertRejects(() => read(a, b, "other"), HandshakeRefusedError);
+    await assertRejects(() => downloadBytes(a, b, "other"), HandshakeRefusedError);
   });
 });
 
-Deno.test("download() gives up on a sender that is silent for too long", async () => {
+Deno.test("download() fails when the sender stalls for idleTimeoutMs", async () => {
   const { options } = source(3, "is silent");
   await withNodes([{}, options], async (a, b) => {
-    await assertRejects(() => read(a, b, "data", { idleTimeoutMs: 150 }), Error, "sent no data for 150 ms");
+    await assertRejects(() => downloadBytes(a, b, "data", { idleTimeoutMs: 150 }), Error, "sent no data for 150 ms");
   });
 });
 
@@ -89,33 +90,37 @@ Deno.test("download() applies backpressure to the sender, and ends it with the r
   await withNodes([{}, endless.options], async (a, b) => {
     const peer = { id: 2, address: present(b, "node 2").address };
     const { transport } = present(a, "node 1");
-    let sinceLast = 0;
+    let idlePolls = 0;
     let last = 0;
+
     for await (const _piece of transport.download(peer, "data", TIMEOUTS)) {
-      // A slow reader: what is under way is bounded, so the sender comes to a stand.
+      // The reader pauses here, so the sender must stop once the buffers are full.
       await waitFor("the sender waits", () => {
-        sinceLast = endless.asked() === last ? sinceLast + 1 : 0;
+        idlePolls = endless.asked() === last ? idlePolls + 1 : 0;
         last = endless.asked();
-        return sinceLast > 20;
+        return idlePolls > 20;
       });
       break;
     }
+
     assert(endless.asked() > 0);
-    await waitFor("the sender is told", endless.isCancelled);
+    await waitFor("the sender is cancelled", endless.isCancelled);
   });
 });
 
 Deno.test("download() ends when it is aborted", async () => {
   const endless = source(Infinity, "ends");
   await withNodes([{}, endless.options], async (a, b) => {
-    const ending = new AbortController();
+    const abort = new AbortController();
     const peer = { id: 2, address: present(b, "node 2").address };
-    const pieces = present(a, "node 1").transport.download(peer, "data", { ...TIMEOUTS, signal: ending.signal });
-    await pieces.next();
-    ending.abort(new Error("enough"));
+    const chunks = present(a, "node 1").transport.download(peer, "data", { ...TIMEOUTS, signal: abort.signal });
+
+    await chunks.next();
+    abort.abort(new Error("enough"));
+
     await assertRejects(async () => {
-      while (!(await pieces.next()).done);
+      while (!(await chunks.next()).done);
     });
-    await waitFor("the sender is told", endless.isCancelled);
+    await waitFor("the sender is cancelled", endless.isCancelled);
   });
 });

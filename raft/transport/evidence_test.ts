@@ -1,3 +1,6 @@
+// The transport's evidence about peers, which lets Raft elect without a timeout: "gone 2" means that node 2's process
+// has exited, and "present 2" that it may be running.
+
 import { assert, assertEquals } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { waitFor } from "../../tests/kits/base/wait.ts";
@@ -17,9 +20,9 @@ interface Child {
 }
 
 function spawnNode(port: number, peerAddress: string): Child {
-  const door = import.meta.resolve("./mod.ts");
+  const transportModule = import.meta.resolve("./mod.ts");
   const program = `
-    import { createHttpTransport } from ${JSON.stringify(door)};
+    import { createHttpTransport } from ${JSON.stringify(transportModule)};
     const node = createHttpTransport({
       nodeId: ${CHILD},
       incarnation: 1,
@@ -72,14 +75,16 @@ Deno.test("gone is emitted once when a peer's process is killed, and present whe
     await waitFor("it is gone", () => node.evidence.includes("gone 2"));
     await child.over;
     assertEquals(node.evidence, ["present 2", "gone 2"]);
+
     node.transport.probe(CHILD);
     await waitFor("the probe's answer", () => node.evidence.length === 3);
-    assertEquals(node.evidence[2], "gone 2");
+    assertEquals(node.evidence.at(-1), "gone 2");
+
     respawn();
     await waitFor("it is back", () => node.evidence.at(-1) === "present 2");
     node.transport.probe(CHILD);
-    const told = node.evidence.length;
-    await waitFor("the probe's answer", () => node.evidence.length > told);
+    const countBefore = node.evidence.length;
+    await waitFor("the probe's answer", () => node.evidence.length > countBefore);
     assertEquals(node.evidence.at(-1), "present 2");
   });
 });
@@ -93,9 +98,10 @@ Deno.test("gone is not emitted for a process that is only frozen", async () => {
     node.transport.probe(CHILD);
     await waitFor("the probe's answer", () => node.evidence.length > 1);
     child.kill("SIGCONT");
-    await waitFor("its stream stands again", () => {
+    await waitFor("the stream reconnects", () => {
       return node.transport.stats().get(CHILD)?.receivingSinceMs !== null;
     });
+
     assert(!node.evidence.includes("gone 2"), node.evidence.join());
   });
 });
@@ -106,8 +112,11 @@ Deno.test("gone is emitted for a peer that never connected only after a probe", 
     node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${freePort()}`]]));
     await new Promise((resolve) => setTimeout(resolve, 200));
     assertEquals(node.evidence, []);
+
     node.transport.probe(CHILD);
     await waitFor("the probe's answer", () => node.evidence.length > 0);
+
+    // Nothing is known about node 7, so it must not be reported as gone.
     node.transport.probe(7);
     assertEquals(node.evidence, ["gone 2", "present 7"]);
   } finally {
@@ -129,18 +138,18 @@ Deno.test("a node that comes back is reconnected at once, however long the backo
   const limits = { retryMinMs: LONG_MS, retryRefusedMs: LONG_MS };
   const listen = { host: "127.0.0.1", port: freePort() };
   await withNodes([{ limits }], async (node) => {
-    const came = (): number => node.evidence.filter((each) => each === "present 2").length;
+    const connections = (): number => node.evidence.filter((event) => event === "present 2").length;
     const first = await startTransportNode(2, { listen });
     node.transport.setPeers(new Map([[2, first.address]]));
-    await waitFor("it is there", () => came() === 1);
+    await waitFor("it is there", () => connections() === 1);
     await first.transport.stop();
     await waitFor("it is gone", () => node.evidence.includes("gone 2"));
-    const back = await startTransportNode(2, { listen });
+    const restarted = await startTransportNode(2, { listen });
     try {
-      back.transport.setPeers(new Map([[1, node.address]]));
-      await waitFor("it is there again", () => came() === 2);
+      restarted.transport.setPeers(new Map([[1, node.address]]));
+      await waitFor("it is there again", () => connections() === 2);
     } finally {
-      await back.transport.stop();
+      await restarted.transport.stop();
     }
   });
 });

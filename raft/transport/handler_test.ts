@@ -23,8 +23,8 @@ import {
 import { limitsFrom } from "./limits.ts";
 
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
-const HERE = { host: "127.0.0.1" };
-const NOTHING: AuthProof = { mac: "", signature: "" };
+const LOCAL_CLIENT = { host: "127.0.0.1" };
+const EMPTY_TAG: AuthProof = { mac: "", signature: "" };
 
 interface Fixture {
   readonly handler: ServePeer;
@@ -37,6 +37,7 @@ function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
   return ReadableStream.from(pieces.map((text) => new TextEncoder().encode(text)));
 }
 
+/** The handler of node 2. It accepts every peer except 999, and serves one download, named "much". */
 function fixture(
   authenticator = authenticatorOf(TEST_SECRET),
   { keys = null, ...more }: Partial<PeerHandlerOptions & Pick<PeerContext, "keys">> = {},
@@ -69,9 +70,10 @@ function fixture(
   return { handler, authenticator, messages, opened };
 }
 
-async function claimBy({ handler }: Fixture, changes: Partial<SignedRequest> = {}): Promise<SignedRequest> {
+/** Fetches a challenge, and returns node 1's request for a stream, with some fields changed. */
+async function requestTo({ handler }: Fixture, changes: Partial<SignedRequest> = {}): Promise<SignedRequest> {
   const url = `http://node2${CHALLENGE_PATH}`;
-  const response = await handler(new Request(url), HERE);
+  const response = await handler(new Request(url), LOCAL_CLIENT);
   return {
     method: "GET",
     path: STREAM_PATH,
@@ -89,17 +91,18 @@ async function claimBy({ handler }: Fixture, changes: Partial<SignedRequest> = {
   };
 }
 
-async function ask(
+/** Sends a request, and returns the status and the reason for a refusal. */
+async function send(
   { handler }: Fixture,
   signedRequest: SignedRequest,
-  proof: AuthProof,
+  tag: AuthProof,
 ): Promise<[number, string | null]> {
   const request = new Request(`http://node2${signedRequest.path}`, {
     method: signedRequest.method,
-    headers: signedRequestHeaders(signedRequest, proof),
+    headers: signedRequestHeaders(signedRequest, tag),
     ...(signedRequest.method === "GET" ? {} : { body: signedRequest.body.slice() }),
   });
-  const response = await handler(request, HERE);
+  const response = await handler(request, LOCAL_CLIENT);
   const answer = response.headers.get(REFUSAL_HEADER);
   await response.body?.cancel();
   return [response.status, answer];
@@ -111,17 +114,18 @@ function vote(from: number, to: number): Uint8Array {
   return encodeFrame(message).slice(FRAME_HEADER_BYTES);
 }
 
-Deno.test("PeerHandler opens a stream for a peer that proves itself, once for each proof", async () => {
+Deno.test("PeerHandler opens a stream for an authenticated peer, and rejects a replay", async () => {
   const node = fixture();
-  const signedRequest = await claimBy(node);
-  const proof = node.authenticator.signRequest(signedRequest);
-  assertEquals(await ask(node, signedRequest, proof), [200, null]);
-  assertEquals(await ask(node, signedRequest, proof), [401, "stale_challenge"]);
+  const signedRequest = await requestTo(node);
+  const tag = node.authenticator.signRequest(signedRequest);
+
+  assertEquals(await send(node, signedRequest, tag), [200, null]);
+  assertEquals(await send(node, signedRequest, tag), [401, "stale_challenge"]);
   assertEquals(node.opened, [1]);
 });
 
-Deno.test("PeerHandler refuses streams, and says why", async (t) => {
-  const cases: [string, Partial<SignedRequest>, number, string][] = [
+Deno.test("PeerHandler rejects invalid stream requests with a reason", async (t) => {
+  const cases: [what: string, changes: Partial<SignedRequest>, status: number, reason: string][] = [
     ["another cluster", { clusterId: "d" }, 403, "foreign_cluster"],
     ["another node", { to: 3 }, 421, "wrong_node"],
     ["its own id", { from: 2 }, 421, "wrong_node"],
@@ -140,9 +144,10 @@ Deno.test("PeerHandler refuses streams, and says why", async (t) => {
   for (const [what, changes, status, reason] of cases) {
     await t.step(what, async () => {
       const node = fixture();
-      const signedRequest = await claimBy(node, changes);
-      const proof = node.authenticator.signRequest(signedRequest);
-      assertEquals(await ask(node, signedRequest, proof), [status, reason]);
+      const signedRequest = await requestTo(node, changes);
+      const tag = node.authenticator.signRequest(signedRequest);
+
+      assertEquals(await send(node, signedRequest, tag), [status, reason]);
       assertEquals(node.messages, []);
     });
   }
@@ -150,16 +155,17 @@ Deno.test("PeerHandler refuses streams, and says why", async (t) => {
 
 Deno.test("PeerHandler refuses a caller that does not know the secret", async () => {
   const node = fixture();
-  const signedRequest = await claimBy(node);
+  const signedRequest = await requestTo(node);
   const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(signedRequest);
-  for (const proof of [forged, NOTHING]) {
-    assertEquals(await ask(node, signedRequest, proof), [401, "wrong_secret"]);
+
+  for (const tag of [forged, EMPTY_TAG]) {
+    assertEquals(await send(node, signedRequest, tag), [401, "wrong_secret"]);
   }
   assertEquals(node.opened, []);
 });
 
-Deno.test("PeerHandler answers no web page, even with DNS rebinding", async (t) => {
-  const cases: [string, string, Record<string, string>, number][] = [
+Deno.test("PeerHandler rejects browser requests, even with DNS rebinding", async (t) => {
+  const cases: [what: string, host: string, headers: Record<string, string>, status: number][] = [
     ["its name", "node2", {}, 204],
     ["its name in capitals", "NODE2:7400", {}, 204],
     ["an IPv4 address", "10.0.0.2:7400", {}, 204],
@@ -172,8 +178,10 @@ Deno.test("PeerHandler answers no web page, even with DNS rebinding", async (t) 
   for (const [what, host, headers, status] of cases) {
     await t.step(what, async () => {
       const request = new Request(`http://${host}${CHALLENGE_PATH}`, { headers });
-      const response = await fixture().handler(request, HERE);
+      const response = await fixture().handler(request, LOCAL_CLIENT);
+
       await response.body?.cancel();
+
       assertEquals(response.status, status);
       assertEquals(response.headers.has(CHALLENGE_HEADER), status === 204);
     });
@@ -193,41 +201,43 @@ Deno.test("PeerHandler accepts a message only from the sender that it names, and
   for (const [what, body, status] of cases) {
     await t.step(what, async () => {
       const node = fixture();
-      const asked = { method: "POST", path: MESSAGE_PATH, body };
-      const signedRequest = await claimBy(node, asked);
-      const proof = node.authenticator.signRequest(signedRequest);
-      const [answered] = await ask(node, signedRequest, proof);
-      assertEquals(answered, status);
+      const fields = { method: "POST", path: MESSAGE_PATH, body };
+      const signedRequest = await requestTo(node, fields);
+      const tag = node.authenticator.signRequest(signedRequest);
+      const [actualStatus] = await send(node, signedRequest, tag);
+
+      assertEquals(actualStatus, status);
       assertEquals(node.messages.length, status === 200 ? 1 : 0);
     });
   }
 });
 
-Deno.test("PeerHandler does not wait for a body for ever, and serves no more than its bound at once", async () => {
+Deno.test("PeerHandler times out a hanging body, and limits concurrent requests", async () => {
   const node = fixture();
-  const signedRequest = await claimBy(node, { method: "POST", path: MESSAGE_PATH });
+  const signedRequest = await requestTo(node, { method: "POST", path: MESSAGE_PATH });
   const hanging = (): Promise<Response> => {
     const request = new Request(`http://node2${MESSAGE_PATH}`, {
       method: "POST",
-      headers: signedRequestHeaders(signedRequest, NOTHING),
+      headers: signedRequestHeaders(signedRequest, EMPTY_TAG),
       body: new ReadableStream(),
     });
-    return Promise.resolve(node.handler(request, HERE));
+    return Promise.resolve(node.handler(request, LOCAL_CLIENT));
   };
-  const answers = await Promise.all([hanging(), hanging(), hanging()]);
-  const statuses = answers.map((answer) => answer.status);
+  const responses = await Promise.all([hanging(), hanging(), hanging()]);
+  const statuses = responses.map((answer) => answer.status);
   assertEquals(statuses, [400, 400, 503]);
-  for (const answer of answers) await answer.body?.cancel();
+
+  for (const answer of responses) await answer.body?.cancel();
   assert((await hanging().then((answer) => answer.status)) === 400);
 });
 
 Deno.test("PeerHandler serves a download to an authenticated peer, and authenticates itself", async () => {
   const node = fixture();
-  const ask = async (path: string, proof?: AuthProof): Promise<Response> => {
-    const signedRequest = await claimBy(node, { method: "POST", path });
-    const headers = signedRequestHeaders(signedRequest, proof ?? node.authenticator.signRequest(signedRequest));
+  const send = async (path: string, tag?: AuthProof): Promise<Response> => {
+    const signedRequest = await requestTo(node, { method: "POST", path });
+    const headers = signedRequestHeaders(signedRequest, tag ?? node.authenticator.signRequest(signedRequest));
     const request = new Request(`http://node2${path}`, { method: "POST", headers });
-    const response = await node.handler(request, HERE);
+    const response = await node.handler(request, LOCAL_CLIENT);
     const responder = { nodeId: 2, incarnation: 9, bootId: "b", content: null };
     const answer = readProof(response.headers);
     if (response.ok) {
@@ -235,21 +245,20 @@ Deno.test("PeerHandler serves a download to an authenticated peer, and authentic
     }
     return response;
   };
-  assertEquals(await (await ask(`${DOWNLOAD_PATH}much`)).text(), "abc");
-  for (
-    const [path, proof, status] of [[`${DOWNLOAD_PATH}other`, undefined, 503], [
-      `${DOWNLOAD_PATH}much`,
-      NOTHING,
-      401,
-    ]] as const
-  ) {
-    const response = await ask(path, proof);
+
+  assertEquals(await (await send(`${DOWNLOAD_PATH}much`)).text(), "abc");
+  const rejected = [
+    { path: `${DOWNLOAD_PATH}other`, tag: undefined, status: 503 },
+    { path: `${DOWNLOAD_PATH}much`, tag: EMPTY_TAG, status: 401 },
+  ];
+  for (const { path, tag, status } of rejected) {
+    const response = await send(path, tag);
     await response.body?.cancel();
     assertEquals(response.status, status);
   }
 });
 
-Deno.test("a caller that only claims to be a former member learns nothing of the secret, and gets no usable proof", async () => {
+Deno.test("a 'removed' response carries no MAC of the secret, and its signature fits only that request", async () => {
   const pair = createKeyPair();
   const keys: MemberKeys = {
     memberOf: () => null,
@@ -261,34 +270,36 @@ Deno.test("a caller that only claims to be a former member learns nothing of the
   };
   const rest = { ...LIMITS, secret: () => TEST_SECRET, clock: systemClock() };
   const node = fixture(new Authenticator({ ...rest, keys }));
-  const signedRequest = await claimBy(node, { configurationIndex: 5 });
+  const signedRequest = await requestTo(node, { configurationIndex: 5 });
   const { status, headers } = await node.handler(
-    new Request(`http://node2${signedRequest.path}`, { headers: signedRequestHeaders(signedRequest, NOTHING) }),
-    HERE,
+    new Request(`http://node2${signedRequest.path}`, { headers: signedRequestHeaders(signedRequest, EMPTY_TAG) }),
+    LOCAL_CLIENT,
   );
   assertEquals([status, headers.get(REFUSAL_HEADER)], [410, "removed"]);
-  const proof = readProof(headers);
-  assertEquals(proof.mac, "");
+  const tag = readProof(headers);
+  assertEquals(tag.mac, "");
 
-  // A member that has just come, of which node 2 has not heard: somebody between them has changed its index to 5.
+  // An attacker could lower a new member's configuration index from 50 to 5, and relay the response to it.
   const listed = { incarnation: 9, key: pair.publicKey };
   const member = new Authenticator({ ...rest, keys: { ...keys, memberOf: () => listed } });
-  const isBelieved = (asked: SignedRequest): boolean =>
-    member.verifyResponse(asked, { nodeId: 2, incarnation: 9, bootId: "b", content: removedContent(asked) }, proof);
-  assertEquals(isBelieved(signedRequest), true);
-  assertEquals(isBelieved({ ...signedRequest, configurationIndex: 50 }), false);
+  const isVerified = (fields: SignedRequest): boolean =>
+    member.verifyResponse(fields, { nodeId: 2, incarnation: 9, bootId: "b", content: removedContent(fields) }, tag);
+  assertEquals(isVerified(signedRequest), true);
+  assertEquals(isVerified({ ...signedRequest, configurationIndex: 50 }), false);
 });
 
-Deno.test("PeerHandler serves a member while another address holds all the requests it may", async () => {
+Deno.test("PeerHandler serves a member while another address has exhausted its request limit", async () => {
   const node = fixture();
   const remote = { host: "10.9.9.9" };
   const held = Array.from({ length: LIMITS.maxServedRequests }, () => {
     const init = { method: "POST", body: new ReadableStream() };
     return node.handler(new Request("http://node2/", init), remote);
   });
-  const signedRequest = await claimBy(node);
-  const answer = await ask(node, signedRequest, node.authenticator.signRequest(signedRequest));
+  const signedRequest = await requestTo(node);
+  const answer = await send(node, signedRequest, node.authenticator.signRequest(signedRequest));
+
   await Promise.all(held);
+
   assertEquals(answer, [200, null]);
 });
 
@@ -305,13 +316,15 @@ for (const [what, later] of [["removed", null], ["replaced", { incarnation: 6, k
       onDownload: () => Promise.resolve(feed),
     });
     const [method, path] = ["POST", `${DOWNLOAD_PATH}backup`];
-    const signedRequest = await claimBy(node, { method, path });
+    const signedRequest = await requestTo(node, { method, path });
     const headers = signedRequestHeaders(signedRequest, node.authenticator.signRequest(signedRequest));
     const request = new Request(`http://node2${path}`, { method, headers });
-    const reader = (await node.handler(request, HERE)).body?.getReader();
+    const reader = (await node.handler(request, LOCAL_CLIENT)).body?.getReader();
     assert(reader);
     assertEquals((await reader.read()).done, false);
+
     listed = later;
+
     // The source also ends while nobody reads.
     if (what === "replaced") await cancelled.promise;
     await assertRejects(() => reader.read(), Error, "was removed");

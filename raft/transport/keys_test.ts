@@ -1,3 +1,5 @@
+// Authentication with member keys. Node 1 (incarnation 11, key ONE) calls node 2 (incarnation 22, key TWO).
+
 import { assert, assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
 import { Authenticator, type SignedRequest } from "./auth.ts";
@@ -6,7 +8,7 @@ import { createKeyPair, type KeyPair, type ListedMember, type MemberKeys, signWi
 const [ONE, TWO, OTHER] = [createKeyPair(), createKeyPair(), createKeyPair()];
 const listed = (incarnation: number, pair: KeyPair): ListedMember => ({ incarnation, key: pair.publicKey });
 
-interface End {
+interface Endpoint {
   readonly members: Readonly<Record<number, ListedMember>>;
   readonly pairs?: readonly KeyPair[];
   readonly index?: number;
@@ -14,9 +16,9 @@ interface End {
   readonly secret?: string;
 }
 
-/** One end of a conversation, and how often it met an unknown peer. */
-function endOf(
-  { members, pairs = [], index = 10, isCommitted = true, secret = "s" }: End,
+/** One node's authenticator, and how often it met an unknown peer. */
+function createEndpoint(
+  { members, pairs = [], index = 10, isCommitted = true, secret = "s" }: Endpoint,
 ): { readonly auth: Authenticator; readonly unknownPeers: () => number } {
   let unknownPeers = 0;
   const keys: MemberKeys = {
@@ -39,11 +41,11 @@ function endOf(
 
 const BOTH = { 1: listed(11, ONE), 2: listed(22, TWO) };
 
-/** Node 1 asks node 2, which knows it as a member with a key unless something else stands here. */
+/** Node 1 calls node 2, which lists it as a member unless `server` overrides that. */
 const CASES: readonly [
   what: string,
-  caller: Omit<End, "members">,
-  server: Partial<End>,
+  caller: Omit<Endpoint, "members">,
+  server: Partial<Endpoint>,
   claim: Partial<SignedRequest>,
   want: string,
 ][] = [
@@ -62,7 +64,7 @@ const CASES: readonly [
   ["a removed node", { pairs: [ONE] }, { members: {} }, {}, "removed"],
   ["a removed node's former directory", { pairs: [ONE] }, { members: { 1: listed(12, OTHER) } }, {}, "removed"],
   [
-    "a node whose removal may not last",
+    "a node whose removal is not committed",
     { pairs: [ONE] },
     { members: {}, isCommitted: false },
     {},
@@ -82,16 +84,17 @@ const CASES: readonly [
 ];
 
 for (const [what, caller, server, changes, want] of CASES) {
-  Deno.test(`verifyRequest() takes ${what} for ${want}`, () => {
-    const one = endOf({ members: BOTH, ...caller });
-    const two = endOf({ members: BOTH, pairs: [TWO], ...server });
-    const signedRequest = claimFor(two.auth, changes);
-    assertEquals(two.auth.verifyRequest(signedRequest, one.auth.signRequest(signedRequest)), want);
-    assertEquals(two.unknownPeers(), want === "unknown_member" ? 1 : 0);
+  Deno.test(`verifyRequest() classifies ${what} as ${want}`, () => {
+    const node1 = createEndpoint({ members: BOTH, ...caller });
+    const node2 = createEndpoint({ members: BOTH, pairs: [TWO], ...server });
+    const signedRequest = requestFor(node2.auth, changes);
+
+    assertEquals(node2.auth.verifyRequest(signedRequest, node1.auth.signRequest(signedRequest)), want);
+    assertEquals(node2.unknownPeers(), want === "unknown_member" ? 1 : 0);
   });
 }
 
-function claimFor(server: Authenticator, changes: Partial<SignedRequest> = {}): SignedRequest {
+function requestFor(server: Authenticator, changes: Partial<SignedRequest> = {}): SignedRequest {
   return {
     method: "GET",
     path: "/raft/v1/stream",
@@ -109,39 +112,45 @@ function claimFor(server: Authenticator, changes: Partial<SignedRequest> = {}): 
   };
 }
 
-Deno.test("verifyRequest() refuses a signed claim that says another version or configuration", () => {
-  const one = endOf({ members: BOTH, pairs: [ONE] });
-  const two = endOf({ members: BOTH, pairs: [TWO] });
-  const signedRequest = claimFor(two.auth);
-  const proof = one.auth.signRequest(signedRequest);
+Deno.test("verifyRequest() rejects a signed request whose version or configuration index was altered", () => {
+  const node1 = createEndpoint({ members: BOTH, pairs: [ONE] });
+  const node2 = createEndpoint({ members: BOTH, pairs: [TWO] });
+  const signedRequest = requestFor(node2.auth);
+  const tag = node1.auth.signRequest(signedRequest);
+
   for (const change of [{ version: 1 }, { configurationIndex: 9 }]) {
-    assertEquals(two.auth.verifyRequest({ ...signedRequest, ...change }, proof), "wrong_key");
+    assertEquals(node2.auth.verifyRequest({ ...signedRequest, ...change }, tag), "wrong_key");
   }
 });
 
 Deno.test("verifyResponse() accepts a member's key, even if it has a newer one, and never the secret alone", () => {
-  const one = endOf({ members: BOTH, pairs: [ONE] });
-  const answers: [End, number, boolean][] = [
+  const node1 = createEndpoint({ members: BOTH, pairs: [ONE] });
+  const responders: [responder: Endpoint, incarnation: number, isAccepted: boolean][] = [
     [{ members: BOTH, pairs: [TWO] }, 22, true],
     [{ members: BOTH, pairs: [OTHER, TWO] }, 22, true],
     [{ members: BOTH, pairs: [OTHER] }, 22, false],
     [{ members: BOTH, pairs: [TWO] }, 23, false],
     [{ members: BOTH }, 22, false],
   ];
-  for (const [end, incarnation, want] of answers) {
-    const { auth } = endOf(end);
-    const signedRequest = claimFor(auth);
-    const responder = { nodeId: 2, incarnation, bootId: "b2", content: null };
-    const proof = auth.signResponse(signedRequest, responder);
-    assertEquals(one.auth.verifyResponse(signedRequest, responder, proof), want);
-  }
-  assertEquals(one.unknownPeers(), 3);
 
-  // Who knows nobody yet has the secret only.
-  const newcomer = endOf({ members: {}, pairs: [ONE] });
-  const { auth } = endOf({ members: BOTH, pairs: [TWO] });
-  const signedRequest = claimFor(auth);
+  for (const [endpoint, incarnation, want] of responders) {
+    const { auth } = createEndpoint(endpoint);
+    const signedRequest = requestFor(auth);
+    const responder = { nodeId: 2, incarnation, bootId: "b2", content: null };
+    const tag = auth.signResponse(signedRequest, responder);
+
+    assertEquals(node1.auth.verifyResponse(signedRequest, responder, tag), want);
+  }
+
+  assertEquals(node1.unknownPeers(), 3);
+});
+
+Deno.test("verifyResponse() falls back to the secret on a node that knows no members yet", () => {
+  const newcomer = createEndpoint({ members: {}, pairs: [ONE] });
+  const { auth } = createEndpoint({ members: BOTH, pairs: [TWO] });
+  const signedRequest = requestFor(auth);
   const responder = { nodeId: 2, incarnation: 22, bootId: "b2", content: null };
-  const proof = auth.signResponse(signedRequest, responder);
-  assert(newcomer.auth.verifyResponse(signedRequest, responder, proof));
+  const tag = auth.signResponse(signedRequest, responder);
+
+  assert(newcomer.auth.verifyResponse(signedRequest, responder, tag));
 });

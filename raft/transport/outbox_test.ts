@@ -36,18 +36,22 @@ Deno.test("Outbox writes the frames of one turn at once, votes and heartbeats be
   const ordered = [message("append"), message("append_response")];
   const urgent = [message("heartbeat"), message("vote")];
   const next = read();
+
   await Promise.resolve();
   for (const frame of [...ordered, ...urgent]) outbox.send(frame);
   assertEquals(await next, [...urgent, ...ordered]);
   assertEquals([outbox.length, outbox.orderedBytes], [0, 0]);
+
   outbox.close();
   assertEquals(await read(), null);
 });
 
 Deno.test("Outbox takes nothing from its queue before the reader asks", async () => {
   const { outbox } = open();
+
   outbox.send(message("append"));
   await setImmediate();
+
   assertEquals(outbox.length, 1);
 });
 
@@ -64,27 +68,33 @@ Deno.test("Outbox drops the new frame when the ordered queue is full", async () 
 Deno.test("Outbox drops the oldest frame when the urgent queue is full", async () => {
   const { outbox, read } = open({ maxUrgentMessages: 2 });
   const frames = several(5, "heartbeat");
+
   for (const frame of frames) outbox.send(frame);
+
   assertEquals([await read(), outbox.dropped], [frames.slice(3), 3]);
 });
 
 Deno.test("Outbox ends a write at its size limit, after at least one frame", async () => {
   const { outbox, read } = open({ maxChunkBytes: 1 });
   const frames = several(3, "append");
+
   for (const frame of frames) outbox.send(frame);
+
   assertEquals(await read(), frames.slice(0, 1));
   assertEquals(await read(), frames.slice(1, 2));
   assertEquals(outbox.orderedBytes, encodeFrames(frames.slice(2)).length);
 });
 
-Deno.test("Outbox drops what waits, whichever end closes, and counts only messages", async () => {
+Deno.test("Outbox drops queued frames when either end closes, and does not count pings as dropped", async () => {
   for (const end of ["reader", "writer"]) {
     const { outbox, cancel } = open();
+
     outbox.send(message("append"));
     outbox.send(message("vote"));
     outbox.send({ kind: "ping", sentAtUs: 1 });
     if (end === "reader") await cancel();
     else outbox.close();
+
     assertEquals([outbox.isOpen, outbox.length, outbox.orderedBytes, outbox.dropped], [false, 0, 0, 2]);
     outbox.close();
   }
@@ -93,9 +103,11 @@ Deno.test("Outbox drops what waits, whichever end closes, and counts only messag
 Deno.test("Outbox tolerates a reader that cancels between a send and its write", async () => {
   const { outbox, read, cancel } = open();
   const next = read();
+
   await Promise.resolve();
   outbox.send(message("append"));
   await cancel();
+
   assertEquals([await next, outbox.dropped], [null, 1]);
 });
 
@@ -103,6 +115,7 @@ Deno.test("Outbox ends a stream that is replaced, and keeps the new one", async 
   const { outbox, read, cancel } = open();
   outbox.open();
   assertEquals(await read(), null);
+
   await cancel();
   assertEquals(outbox.isOpen, true);
 });
@@ -111,16 +124,25 @@ Deno.test("Outbox pings an idle stream, and closes it when nothing is read", asy
   const { outbox, read } = open({ pingIntervalMs: 10, silenceMs: 20, stallMs: 20 });
   outbox.tick(1.5);
   assertEquals(await read(), [{ kind: "ping", sentAtUs: 1500 }]);
-  const states = [2, 3, 4, 5].map((nowMs) => (outbox.tick(nowMs), outbox.isOpen));
+
+  const states = [2, 3, 4, 5].map((nowMs) => {
+    outbox.tick(nowMs);
+    return outbox.isOpen;
+  });
   assertEquals(states, [true, true, true, false]);
 });
 
 Deno.test("Outbox sends a keep-alive only after half of the peer's timeout without a frame", async () => {
   const { outbox, read } = open();
+
   outbox.tick(0);
   await read();
   outbox.send(message("heartbeat"));
   await read();
-  const queued = [250, 500, 750].map((nowMs) => (outbox.tick(nowMs), outbox.length));
+  const queued = [250, 500, 750].map((nowMs) => {
+    outbox.tick(nowMs);
+    return outbox.length;
+  });
+
   assertEquals(queued, [0, 0, 1]);
 });

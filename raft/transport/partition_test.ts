@@ -11,7 +11,7 @@ function receives(node: TransportTestNode, from: TransportTestNode): boolean {
 }
 
 /** Sends until a message arrives. */
-function untilHeard(from: TransportTestNode, to: TransportTestNode): Promise<void> {
+function untilDelivered(from: TransportTestNode, to: TransportTestNode): Promise<void> {
   const options = { from: from.id, to: to.id, maxDataBytes: 10 };
   return waitFor(`node ${from.id} is heard`, () => {
     from.transport.send(sampleMessage(seededRandom(1), "heartbeat", options));
@@ -19,9 +19,10 @@ function untilHeard(from: TransportTestNode, to: TransportTestNode): Promise<voi
   });
 }
 
-Deno.test("a partition is no evidence that a peer is gone, and the streams come back after it", async () => {
+Deno.test("a partition does not report a peer as gone, and the streams reconnect after it", async () => {
   const limits = { openTimeoutMs: 500 };
   await withNodes([{ limits }, { limits }], async (a, b) => {
+    // A CutProxy is a TCP proxy with a valve for each direction, which can block or delay the traffic.
     await using toA = new CutProxy(a.address);
     await using toB = new CutProxy(b.address);
     a.transport.setPeers(new Map([[b.id, toB.address]]));
@@ -32,11 +33,11 @@ Deno.test("a partition is no evidence that a peer is gone, and the streams come 
     for (const valve of valves) valve.cut();
     await waitFor("silence", () => !receives(a, b) && !receives(b, a));
     for (const valve of valves) valve.heal();
-    await untilHeard(a, b);
-    await untilHeard(b, a);
+    await untilDelivered(a, b);
+    await untilDelivered(b, a);
 
-    const told = [...a.evidence, ...b.evidence];
-    assert(!told.some((one) => one.startsWith("gone")), told.join());
+    const evidence = [...a.evidence, ...b.evidence];
+    assert(!evidence.some((event) => event.startsWith("gone")), evidence.join());
     assertEquals([a.refusals, b.refusals], [[], []]);
   });
 });
@@ -46,17 +47,17 @@ Deno.test("a peer that is too slow for the handshake's timeout gets a longer one
     await using toB = new CutProxy(b.address);
     toB.fromNode.delayMs = 101;
     a.transport.setPeers(new Map([[b.id, toB.address]]));
-    await waitFor("the stream stands", () => receives(a, b));
+    await waitFor("the stream is open", () => receives(a, b));
   });
 });
 
-Deno.test("a silent stream is given up when its peer calls anew, as a replaced container does", async () => {
+Deno.test("an idle stream is dropped when its peer connects again, as a replaced container does", async () => {
   // Its port still answers, so the stream would be kept for longer than this test waits.
   const silenceMs = 1600;
   await withNodes([{ limits: { silenceMs } }, {}], async (a, b) => {
     await using toB = new CutProxy(b.address);
     a.transport.setPeers(new Map([[b.id, toB.address]]));
-    await waitFor("the stream stands", () => receives(a, b));
+    await waitFor("the stream is open", () => receives(a, b));
     toB.fromNode.cut();
     await waitFor("silence", () => (a.transport.stats().get(b.id)?.silentMs ?? 0) > silenceMs);
     b.transport.setPeers(new Map([[a.id, a.address]]));

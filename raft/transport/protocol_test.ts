@@ -1,9 +1,9 @@
-import { assertEquals } from "@std/assert";
-import { formatHostPort } from "../../base/mod.ts";
+import { assertEquals, assertThrows } from "@std/assert";
+import { formatHostPort, InvariantError } from "../../base/mod.ts";
 import { limitsFrom } from "./limits.ts";
 import { parseAddress } from "./protocol.ts";
 
-Deno.test("parseAddress() reads names, IPv4 and IPv6, and formatAddress() writes them back", () => {
+Deno.test("parseAddress() parses names, IPv4 and IPv6, and formatHostPort() reverses it", () => {
   for (const text of ["node1:7400", "10.0.0.1:1", "[fe80::1%2]:1", "[fe80::1]:65535"]) {
     assertEquals(formatHostPort(parseAddress(text)), text);
   }
@@ -14,13 +14,7 @@ Deno.test("parseAddress() refuses what is not host:port", async (t) => {
   const wrong = ["", "node1", "node1:", ":7400", "::1:7400", "a:0", "a:65536"];
   for (const text of [...wrong, "a b:1", "http://a:1", "[node]:1", "a:1/x"]) {
     await t.step(JSON.stringify(text), () => {
-      let error: unknown;
-      try {
-        parseAddress(text);
-      } catch (thrown) {
-        error = thrown;
-      }
-      assertEquals(error instanceof TypeError, true);
+      assertThrows(() => parseAddress(text), TypeError);
     });
   }
 });
@@ -29,13 +23,7 @@ Deno.test("limitsFrom() refuses limits that cannot work together", async (t) => 
   const wrong = [{ maxQueueBytes: 1000 }, { silenceMs: 100 }, { pingIntervalMs: 0 }, { openTimeoutMs: 1.5 }];
   for (const limits of wrong) {
     await t.step(JSON.stringify(limits), () => {
-      let name = "";
-      try {
-        limitsFrom(limits);
-      } catch (error) {
-        if (error instanceof Error) name = error.name;
-      }
-      assertEquals(name, "InvariantError");
+      assertThrows(() => limitsFrom(limits), InvariantError);
     });
   }
 });

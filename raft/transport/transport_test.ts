@@ -1,3 +1,6 @@
+// The HTTP transport between real nodes on localhost. `withNodes()` starts one node per set of options, with IDs from
+// 1, and `introduce()` gives them each other's addresses.
+
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
@@ -47,10 +50,11 @@ Deno.test("send() carries every kind of message, both ways", async () => {
     for (const pair of [nodes, nodes.toReversed()]) {
       const [a, b] = pair.map((node) => present(node, "node"));
       assert(a !== undefined && b !== undefined);
+
       const options = { from: a.id, to: b.id, maxDataBytes: 5000 };
       const sent = sampleMessages(seededRandom(5), options);
       for (const message of sent) a.transport.send(message);
-      await waitFor("all have come", () => b.messages.length === sent.length);
+      await waitFor("all messages arrive", () => b.messages.length === sent.length);
       const byKind = (kind: string): unknown => b.messages.find((message) => message.kind === kind);
       for (const message of sent) assertEquals(byKind(message.kind), message);
     }
@@ -58,20 +62,22 @@ Deno.test("send() carries every kind of message, both ways", async () => {
 });
 
 Deno.test("note() reaches the peer's application in order, and is lost without a stream", async () => {
-  const heard: string[] = [];
+  const notes: string[] = [];
   const onNote = (peer: number, data: Uint8Array): void => {
-    heard.push(`${peer} ${new TextDecoder().decode(data)}`);
+    notes.push(`${peer} ${new TextDecoder().decode(data)}`);
   };
   await withNodes([{}, { onNote }], async (a, b) => {
-    const tell = (text: string): void => a.transport.note(2, new TextEncoder().encode(text));
+    const sendNote = (text: string): void => a.transport.note(2, new TextEncoder().encode(text));
+
     a.transport.setPeers(new Map([[2, b.address]]));
-    tell("lost");
+    sendNote("lost");
     introduce([a, b]);
     await untilConnected([a, b]);
-    for (const text of ["one", "two", "three"]) tell(text);
+    for (const text of ["one", "two", "three"]) sendNote(text);
     a.transport.note(7, new Uint8Array(1));
-    await waitFor("all have come", () => heard.length >= 3);
-    assertEquals(heard, ["1 one", "1 two", "1 three"]);
+    await waitFor("all notes arrive", () => notes.length >= 3);
+
+    assertEquals(notes, ["1 one", "1 two", "1 three"]);
   });
 });
 
@@ -82,8 +88,9 @@ Deno.test("send() keeps the order of appends, large and small", async () => {
     const sizes = [1, 100, 1_000_000, 7, 70_000, 1_000_000, 0, 9];
     const sent = sizes.map((sizeBytes) => append(1, 2, sizeBytes));
     for (const message of sent) a.transport.send(message);
-    await waitFor("all have come", () => b.messages.length === sent.length);
+    await waitFor("all appends arrive", () => b.messages.length === sent.length);
     const received = b.messages.map((message) => message.kind === "append" ? message.entries[0]?.data.length : null);
+
     assertEquals(received, sizes);
     assertEquals(b.messages[2], sent[2]);
   });
@@ -97,11 +104,12 @@ Deno.test("send() carries large snapshot pieces in order", async () => {
     await untilConnected([a, b]);
     const template = sample("snapshot_chunk", 1, 2);
     assert(template.kind === "snapshot_chunk");
+
     const data = new Uint8Array(1 << 20).fill(9);
     for (let offset = 0; offset < 12; offset++) {
       a.transport.send({ ...template, data, offset });
     }
-    await waitFor("all have come", () => b.messages.length === 12);
+    await waitFor("all chunks arrive", () => b.messages.length === 12);
     const offsets = b.messages.map((message) => message.kind === "snapshot_chunk" ? message.offset : null);
     assertEquals(offsets, [...offsets.keys()]);
   });
@@ -119,16 +127,16 @@ Deno.test("send() delivers votes by request while the peer has no stream, and dr
     await waitFor("the vote has come", () => b.messages.length > 0);
     assertEquals(b.messages, [sample("pre_vote", 1, 2)]);
     assertEquals(statsOf(a.transport, 2).droppedMessages, 2);
-    // The caller is no member for the other: it is answered on the stream that it opened.
-    // Until then a caller may be forgotten between two of its requests.
-    await waitFor("its stream stands", () => b.transport.stats().get(1)?.sending === true);
+
+    // Node 2 does not list node 1 as a peer, so it can only respond on the stream that node 1 opens.
+    await waitFor("the stream is open", () => b.transport.stats().get(1)?.sending === true);
     b.transport.send(sample("pre_vote_response", 2, 1));
     await waitFor("the answer has come", () => a.messages.length > 0);
     assertEquals(a.messages, [sample("pre_vote_response", 2, 1)]);
   });
 });
 
-Deno.test("send() drops what does not fit while the reader does not read, and ends the stream", async () => {
+Deno.test("send() drops messages beyond the queue limit for a stalled reader, and closes the stream", async () => {
   const limits = { maxFrameBytes: 100_000, maxQueueBytes: 300_000, maxQueueMessages: 50 };
   const node = await startTransportNode(1, { limits });
   try {
@@ -136,12 +144,14 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
     const response = await sendRawRequest(node.transport, stream);
     const body = present(response.body, "body");
     const reader = body.getReader();
+
     for (let count = 0; count < 40; count++) {
       node.transport.send(append(1, 2, 50_000));
     }
     const stats = statsOf(node.transport, 2);
     assert(stats.queuedBytes <= 300_000);
     assert(stats.droppedMessages >= 34, `${stats.droppedMessages} dropped`);
+
     await waitFor("the stream is over", () => {
       return node.transport.stats().get(2)?.sending !== true;
     });
@@ -152,17 +162,18 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
 });
 
 Deno.test("send() drops a message over the frame limit", async () => {
-  const troubles: string[] = [];
+  const problems: string[] = [];
   const limits = { maxFrameBytes: 10_000 };
-  const onProblem = (_: number, what: string): unknown => troubles.push(what);
+  const onProblem = (_: number, what: string): unknown => problems.push(what);
   await withNodes([{ limits, onProblem }, { limits }], async (a, b) => {
     introduce([a, b]);
     await untilConnected([a, b]);
     a.transport.send(append(1, 2, 10_000));
     a.transport.send(append(1, 2, 9_000));
     await waitFor("the smaller has come", () => b.messages.length === 1);
+
     assertEquals(b.messages, [append(1, 2, 9_000)]);
-    assert(troubles.includes("Dropped a message of type append that exceeds 10000 bytes"), troubles.join());
+    assert(problems.includes("Dropped a message of type append that exceeds 10000 bytes"), problems.join());
   });
 });
 
@@ -174,11 +185,12 @@ Deno.test("createHttpTransport() measures the round trip and keeps an idle strea
     const sinceMs = statsOf(a.transport, 2).receivingSinceMs;
     await new Promise((resolve) => setTimeout(resolve, 400));
     await waitFor("a round trip", () => statsOf(a.transport, 2).rttMs !== null);
+
     assertEquals(statsOf(a.transport, 2).receivingSinceMs, sinceMs);
   });
 });
 
-Deno.test("createHttpTransport() reports once why it was refused, and connects when that is fixed", async () => {
+Deno.test("createHttpTransport() reports a refused handshake once, with its reason", async () => {
   const other = { secret: new TextEncoder().encode("another secret") };
   const cases = [["wrong_secret", {}, other], ["foreign_cluster", {}, { clusterId: "cluster-b" }]] as const;
   for (const [reason, mine, theirs] of cases) {
@@ -189,6 +201,7 @@ Deno.test("createHttpTransport() reports once why it was refused, and connects w
       assertEquals(a.refusals, [`2 ${reason}`]);
       assertEquals(a.evidence, []);
       assertEquals(a.messages, []);
+
       const stats = statsOf(a.transport, 2);
       assertEquals(stats.receivingSinceMs, null);
     });
@@ -199,11 +212,12 @@ Deno.test("createHttpTransport() reports when another node answers at a peer's a
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[3, b.address]]));
     await waitFor("a refusal", () => a.refusals.length > 0);
+
     assertEquals(a.refusals, ["3 wrong_node"]);
   });
 });
 
-Deno.test("createHttpTransport() refuses to do without a secret", async (t) => {
+Deno.test("createHttpTransport() rejects an empty secret", async (t) => {
   await assertWording(
     t,
     assertThrows(
@@ -216,6 +230,7 @@ Deno.test("createHttpTransport() refuses to do without a secret", async (t) => {
 Deno.test("setPeers() follows a peer to another address and drops one that left", async () => {
   await withNodes([{}, {}], async (a, b) => {
     const wrong = `127.0.0.1:${freePort()}`;
+
     b.transport.setPeers(new Map([[1, a.address]]));
     a.transport.setPeers(new Map([[2, wrong]]));
     a.transport.setPeers(new Map([[2, b.address]]));
@@ -224,19 +239,20 @@ Deno.test("setPeers() follows a peer to another address and drops one that left"
     await waitFor("b sends to a no more", () => {
       return !statsOf(b.transport, 1).sending;
     });
+
     assertEquals(statsOf(a.transport, 2).address, null);
   });
 });
 
 Deno.test("stop() leaves nothing behind, even while it is connecting to peers", async () => {
-  const silent = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
+  const unresponsive = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
   const node = await startTransportNode(1);
-  node.transport.setPeers(new Map([[2, `127.0.0.1:${freePort()}`], [3, `127.0.0.1:${silent.addr.port}`]]));
+  node.transport.setPeers(new Map([[2, `127.0.0.1:${freePort()}`], [3, `127.0.0.1:${unresponsive.addr.port}`]]));
   node.transport.send(sample("vote", 1, 3));
   node.transport.probe(3);
   await node.transport.stop();
   await node.transport.stop();
-  silent.close();
+  unresponsive.close();
 });
 
 async function drain(reader: ReadableStreamDefaultReader<Uint8Array<ArrayBuffer>>): Promise<number> {
@@ -252,6 +268,7 @@ Deno.test("nodes connect if their versions overlap, and else refuse each other",
   const ranges = [{ min: 1, max: 1 }, { min: 1, max: 2 }, { min: 2, max: 3 }];
   const nodes = await Promise.all(ranges.map((versions, at) => startTransportNode(at + 1, { versions })));
   const [oldest, middle, newest] = nodes;
+
   assert(oldest && middle && newest);
   try {
     introduce(nodes);
@@ -261,6 +278,7 @@ Deno.test("nodes connect if their versions overlap, and else refuse each other",
       () => [...middle.transport.stats().values()].filter(isOpen).length === 2,
     );
     await waitFor("both have refused", () => oldest.refusals.length > 0 && newest.refusals.length > 0);
+
     assertEquals([oldest.refusals[0], newest.refusals[0]], ["3 other_protocol", "1 other_protocol"]);
   } finally {
     await Promise.all(nodes.map(({ transport }) => transport.stop()));

@@ -1,3 +1,6 @@
+// Runs random writes against the file store, cuts the power at a random operation, and checks the recovery. Each seed
+// goes through several crashes on the same disk.
+
 import { assert } from "@std/assert";
 import { present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import {
@@ -17,7 +20,7 @@ import { storeEntry, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.
 import type { Entry } from "../core/mod.ts";
 import type { StoredLog } from "../ports.ts";
 
-const LIVES = 200;
+const SEEDS = 200;
 const CRASHES = 8;
 const STEPS = 14;
 
@@ -28,44 +31,44 @@ function between(random: Random, low: number, high: number): number {
   return low + randomBelow(random, high - low + 1);
 }
 
-function randomAppend(random: Random, truth: AcknowledgedLog): StoreStep {
-  const { hardState, log, base } = truth;
+function randomAppend(random: Random, state: AcknowledgedLog): StoreStep {
+  const { hardState, log, base } = state;
   const newTerm = random.next() < 0.2;
   const term = Math.max(1, hardState.term + (newTerm ? 1 : 0));
   const votedFor = term > hardState.term ? 0 : hardState.votedFor;
   const floor = Math.max(hardState.commit, base) + 1;
   const first = random.next() < 0.7 ? log.length + 1 : between(random, floor, log.length + 1);
   const count = between(random, 1, 4);
-  const list: Entry[] = [];
+  const entries: Entry[] = [];
   for (let index = first; index < first + count; index++) {
     const size = randomBelow(random, random.next() < 0.05 ? 12_000 : 900);
-    const made = storeEntry(index, term, size);
-    if (random.next() < 0.2) made.data.fill(0);
-    list.push(made);
+    const entry = storeEntry(index, term, size);
+    if (random.next() < 0.2) entry.data.fill(0);
+    entries.push(entry);
   }
   const commit = between(random, hardState.commit, first + count - 1);
-  return appendStep(list, term, commit, votedFor);
+  return appendStep(entries, term, commit, votedFor);
 }
 
-function randomHardState(random: Random, truth: AcknowledgedLog): StoreStep {
-  const { term, votedFor, commit } = truth.hardState;
+function randomHardState(random: Random, state: AcknowledgedLog): StoreStep {
+  const { term, votedFor, commit } = state.hardState;
   if (random.next() < 0.4) {
     return appendStep([], term + 1, commit, randomBelow(random, 4));
   }
-  const later = between(random, commit, truth.log.length);
+  const later = between(random, commit, state.log.length);
   return appendStep([], term, later, votedFor);
 }
 
-function randomSnapshot(random: Random, truth: AcknowledgedLog): StoreStep | null {
-  const { snapshot, hardState, log } = truth;
+function randomSnapshot(random: Random, state: AcknowledgedLog): StoreStep | null {
+  const { snapshot, hardState, log } = state;
   if (hardState.commit <= snapshot) return null;
   const index = between(random, snapshot + 1, hardState.commit);
   const term = log[index - 1]?.term;
   return term === undefined ? null : snapshotStep(index, term);
 }
 
-function randomCompact(random: Random, truth: AcknowledgedLog): StoreStep | null {
-  const { snapshot, base, log } = truth;
+function randomCompact(random: Random, state: AcknowledgedLog): StoreStep | null {
+  const { snapshot, base, log } = state;
   const highest = Math.min(snapshot, log.length);
   if (highest <= base) return null;
   const index = between(random, base + 1, highest);
@@ -73,10 +76,10 @@ function randomCompact(random: Random, truth: AcknowledgedLog): StoreStep | null
   return term === undefined ? null : compactStep(index, term);
 }
 
-function randomInstall(random: Random, truth: AcknowledgedLog): StoreStep {
-  const index = truth.log.length + between(random, 1, 5);
-  const write = snapshotStep(index, truth.hardState.term);
-  const finish = resetStep(index, truth.hardState.term);
+function randomInstall(random: Random, state: AcknowledgedLog): StoreStep {
+  const index = state.log.length + between(random, 1, 5);
+  const write = snapshotStep(index, state.hardState.term);
+  const finish = resetStep(index, state.hardState.term);
   return {
     run: async (store) => {
       await write.run(store);
@@ -86,23 +89,23 @@ function randomInstall(random: Random, truth: AcknowledgedLog): StoreStep {
   };
 }
 
-function randomStep(random: Random, truth: AcknowledgedLog): StoreStep {
-  const dice = random.next();
-  if (dice < 0.2) return randomHardState(random, truth);
-  const step = dice < 0.3
-    ? randomSnapshot(random, truth)
-    : dice < 0.4
-    ? randomCompact(random, truth)
-    : dice < 0.43
-    ? randomInstall(random, truth)
+function randomStep(random: Random, state: AcknowledgedLog): StoreStep {
+  const roll = random.next();
+  if (roll < 0.2) return randomHardState(random, state);
+  const step = roll < 0.3
+    ? randomSnapshot(random, state)
+    : roll < 0.4
+    ? randomCompact(random, state)
+    : roll < 0.43
+    ? randomInstall(random, state)
     : null;
-  return step ?? randomAppend(random, truth);
+  return step ?? randomAppend(random, state);
 }
 
-/** The truth as a start found it: what it recovered is durable now. */
-function settled(stored: StoredLog, truth: AcknowledgedLog): AcknowledgedLog {
+/** The expected state after a recovery, which makes everything that it found durable. */
+function recoveredState(stored: StoredLog, state: AcknowledgedLog): AcknowledgedLog {
   return {
-    ...truth,
+    ...state,
     hardState: stored.hardState,
     syncedCommit: stored.hardState.commit,
     base: stored.baseIndex,
@@ -110,36 +113,36 @@ function settled(stored: StoredLog, truth: AcknowledgedLog): AcknowledgedLog {
   };
 }
 
-/** Runs until the power goes; returns what the next start may find. */
-async function live(
+/** Runs random steps until the power fails. Returns the states that the next recovery may find. */
+async function runUntilPowerLoss(
   files: MemoryFileSystem,
   allowed: readonly AcknowledgedLog[],
   random: Random,
   where: string,
 ): Promise<readonly AcknowledgedLog[]> {
   const store = scriptStore(files);
-  let truths = allowed;
+  let candidates = allowed;
   try {
     const stored = await store.open(TEST_IDENTITY);
-    let truth = settled(stored, assertHolds(stored, allowed, where));
-    truths = [truth];
+    let state = recoveredState(stored, assertHolds(stored, allowed, where));
+    candidates = [state];
     await assertSnapshotReads(store, stored);
     for (let count = 0; count < STEPS; count++) {
-      const step = randomStep(random, truth);
-      truths = [truth, step.after(truth)];
+      const step = randomStep(random, state);
+      candidates = [state, step.after(state)];
       await step.run(store);
-      truth = present(truths[1], "truth");
-      truths = [truth];
+      state = present(candidates[1], "truth");
+      candidates = [state];
     }
     await store.close();
   } catch (error) {
     const lost = error instanceof PowerLost || (error instanceof Error && error.cause instanceof PowerLost);
     if (!lost) throw new Error(`${where} failed`, { cause: error });
   }
-  return truths;
+  return candidates;
 }
 
-function powerFor(operations: number): (operation: FileOperation) => void {
+function losePowerAfter(operations: number): (operation: FileOperation) => void {
   let left = operations;
   return ({ kind }) => {
     if (kind !== "read" && left-- <= 0) throw new PowerLost();
@@ -154,17 +157,18 @@ function randomPlan(random: Random): CrashPlan {
 
 Deno.test("random runs with many crashes lose nothing acknowledged", async () => {
   let longest = 0;
-  for (let seed = 1; seed <= LIVES; seed++) {
+  for (let seed = 1; seed <= SEEDS; seed++) {
     const random = seededRandom(seed);
-    let files = new MemoryFileSystem({ before: powerFor(60) });
+    let files = new MemoryFileSystem({ before: losePowerAfter(60) });
     let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
     for (let crash = 0; crash < CRASHES; crash++) {
       const where = `seed ${seed}, life ${crash}`;
-      allowed = await live(files, allowed, random, where);
-      const before = powerFor(between(random, 1, 70));
+      allowed = await runUntilPowerLoss(files, allowed, random, where);
+      const before = losePowerAfter(between(random, 1, 70));
       files = files.crash(randomPlan(random), random, { before });
     }
     longest = Math.max(longest, allowed[0]?.log.length ?? 0);
   }
+
   assert(longest > 40, `the longest log had ${longest} entries`);
 });
