@@ -16,7 +16,7 @@ function graphOf(imports: Record<string, string>): unknown {
   };
 }
 
-Deno.test("the notices and the bill of materials name each imported package of JSR once, and none of the tests", async () => {
+Deno.test("the notices and the bill of materials list each imported JSR package once, and no test dependency", async () => {
   const graph = graphOf({
     "jsr:/@std/cli@^1.0.0/parse-args": "@std/cli/1.0.32/parse_args.ts",
     "jsr:@std/cli@^1.0.32": "@std/cli/1.0.32/mod.ts",
@@ -35,16 +35,18 @@ Deno.test("the notices and the bill of materials name each imported package of J
   }]);
 });
 
-Deno.test("a package of JSR whose license or hash is not known fails the build", async () => {
+Deno.test("a JSR package with an unknown license or hash fails the build", async () => {
   const foreign = graphOf({ "jsr:@other/cli@1": "@other/cli/1.0.0/mod.ts" });
   await assertRejects(() => parseDependencies(foreign, LOCK), Error, "license of jsr:@other/cli@1 is not known");
+
   const newer = graphOf({ "jsr:@std/cli@1": "@std/cli/1.0.33/mod.ts" });
   await assertRejects(() => parseDependencies(newer, LOCK), Error, "@std/cli@1.0.33 is not locked");
 });
 
-Deno.test("this program has either the stand-ins or the packages of JSR, as deno.json says", async () => {
+Deno.test("the dependencies include either the @std stand-ins or the JSR packages, as deno.json selects", async () => {
   const { hasStandIns, packages } = await readDependencies();
   const fromJsr = packages.map(({ name }) => name).filter((name) => name === "@std/cli" || name === "@std/http");
+
   assertEquals([hasStandIns, fromJsr.sort()], "links" in manifest ? [true, []] : [false, ["@std/cli", "@std/http"]]);
 });
 

@@ -15,11 +15,12 @@ Deno.test("the notes of a release are its own section of the changelog", () => {
   assertEquals(releaseNotes(READY), "### Added\n\n- b");
 });
 
-Deno.test("a release needs its notes, the gate, the soak unless it is a patch, a clean tree, its tag and the published @std packages", () => {
+Deno.test("releaseBlockers() lists each unmet requirement of a release", () => {
   const cases: [Partial<ReleaseSource>, string[]][] = [
     [{}, []],
     [{ hasPassedGate: false }, ["Pass every job of the gate: deno task gate"]],
     [{ hasPassedSoak: false }, ["Pass every job of the soak: deno task soak"]],
+    // A patch release needs no soak test.
     [{ hasPassedSoak: false, version: "1.2.1", tags: ["v1.2.1"], changelog: "## [1.2.1]\n\n- a\n" }, []],
     [{ changelog: "## [1.2.0-rc.1]\n\n- a\n" }, ["Add the section [1.2.0] to CHANGELOG.md"]],
     [{ isClean: false }, ["Commit all changes"]],

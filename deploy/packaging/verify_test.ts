@@ -6,6 +6,7 @@ import { requireVersion } from "./verify.ts";
 
 Deno.test("a built program must succeed and print pgraft's version", async () => {
   await using folder = await stagingFolder();
+
   async function verify(script: string): Promise<void> {
     const program = join(folder.path, "pgraft");
     await stageText(program, `#!/bin/sh\n${script}\n`, 0o755);
@@ -13,6 +14,7 @@ Deno.test("a built program must succeed and print pgraft's version", async () =>
   }
   const printVersion = `echo 'pgraft ${VERSION} (test)'`;
   await verify(printVersion);
+
   for (const script of [`${printVersion}; exit 1`, "echo deno 2.9.6", "true"]) {
     await assertRejects(() => verify(script));
   }

@@ -14,7 +14,7 @@ function apply(machine: CounterMachine, operation: CounterOperation): CounterRes
   return decodeCounterResult(machine.applyOperation({ kind: "custom", data }, index));
 }
 
-Deno.test("createCounterMachine() counts, both ways, and refuses what it cannot hold", () => {
+Deno.test("the counter increments and decrements, and rejects a value beyond the safe integers", () => {
   const max = Number.MAX_SAFE_INTEGER;
   const cases: [CounterOperation, number | "out_of_range"][] = [
     [{ type: "get" }, 0],
@@ -25,30 +25,34 @@ Deno.test("createCounterMachine() counts, both ways, and refuses what it cannot 
     [{ type: "get" }, max - 2],
   ];
   const machine = createCounterMachine();
+
   for (const [operation, expected] of cases) {
     const result = apply(machine, operation);
-    const answer = result.type === "value" ? result.value : result.reason;
-    assertEquals(answer, expected);
+    const outcome = result.type === "value" ? result.value : result.reason;
+    assertEquals(outcome, expected);
   }
+
   assertEquals(machine.value(), max - 2);
   assertEquals(machine.getLastAppliedIndex(), cases.length);
 });
 
-Deno.test("a counter refuses bytes that are no operation of it", () => {
-  const half = encodeCounterOperation({ type: "increment", by: 0.5 });
-  const cut = encodeCounterOperation({ type: "increment", by: 1 }).slice(0, 5);
-  const cases = [new Uint8Array(), new Uint8Array([0, 0]), half, cut];
+Deno.test("the counter rejects a malformed operation", () => {
+  const fractional = encodeCounterOperation({ type: "increment", by: 0.5 });
+  const truncated = encodeCounterOperation({ type: "increment", by: 1 }).slice(0, 5);
+  const cases = [new Uint8Array(), new Uint8Array([0, 0]), fractional, truncated];
   for (const data of cases) {
     const machine = createCounterMachine();
     const result = machine.applyOperation({ kind: "custom", data }, 1);
-    const answer = decodeCounterResult(result);
-    assert(answer.type === "refused" && answer.reason === "malformed");
+    const outcome = decodeCounterResult(result);
+
+    assert(outcome.type === "refused" && outcome.reason === "malformed");
     assertEquals(machine.value(), 0);
   }
 });
 
-Deno.test("a counter's snapshot holds the value at its call", () => {
+Deno.test("a snapshot captures the counter's value when it is created, and applies only when the restore is done", () => {
   const machine = createCounterMachine();
+
   apply(machine, { type: "increment", by: 41 });
   const digest = machine.digest();
   const pieces = machine.createSnapshot(1);
@@ -57,6 +61,7 @@ Deno.test("a counter's snapshot holds the value at its call", () => {
   const restored = copy.restoreFromSnapshot(1);
   for (const piece of pieces) restored.piece(piece);
   assertEquals(copy.value(), 0);
+
   restored.done();
   assertEquals(copy.value(), 41);
   assertEquals(copy.digest(), digest);

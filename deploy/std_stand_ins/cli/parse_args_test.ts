@@ -9,14 +9,19 @@ interface Case {
 }
 
 const cases: Case[] = [
-  { name: "leaves what is no flag in order", args: ["a", "-", "b"], want: { _: ["a", "-", "b"] } },
+  { name: "keeps positional arguments in order", args: ["a", "-", "b"], want: { _: ["a", "-", "b"] } },
   {
-    name: "makes numbers of what looks like one",
+    name: "converts numeric arguments to numbers",
     args: ["7", "0x10", "1.5e3", "1a"],
     want: { _: [7, 16, 1500, "1a"] },
   },
   { name: "cuts a letter's attached value at a line break", args: ["-c=a\nb"], want: { c: "a", _: [] } },
-  { name: "keeps positional strings when told", args: ["7"], options: { string: "_" }, want: { _: ["7"] } },
+  {
+    name: "keeps positional arguments as strings if _ is a string option",
+    args: ["7"],
+    options: { string: "_" },
+    want: { _: ["7"] },
+  },
   { name: "takes the next argument as a value", args: ["--port", "7400", "x"], want: { port: 7400, _: ["x"] } },
   {
     name: "does not take a flag as a value",
@@ -51,25 +56,25 @@ const cases: Case[] = [
     want: { yes: true, _: ["x"] },
   },
   {
-    name: "lets a boolean be said",
+    name: "accepts an explicit true or false for a boolean",
     args: ["--a=false", "--b", "false", "--c=true"],
     options: { boolean: ["a", "b", "c"] },
     want: { a: false, b: false, c: true, _: [] },
   },
   {
-    name: "makes all long flags boolean when told",
+    name: "treats all long flags as boolean with boolean: true",
     args: ["--a", "x", "-b", "y"],
     options: { boolean: true },
     want: { a: true, b: "y", _: ["x"] },
   },
   {
-    name: "negates what can be negated",
+    name: "negates only negatable flags",
     args: ["--no-color", "--no-wait"],
     options: { boolean: "color", negatable: "color" },
     want: { color: false, "no-wait": true, _: [] },
   },
   {
-    name: "collects",
+    name: "collects repeated values",
     args: ["--peer", "a", "--peer=b"],
     options: { string: "peer", collect: "peer" },
     want: { peer: ["a", "b"], _: [] },
@@ -80,7 +85,7 @@ const cases: Case[] = [
     options: { string: "peer", collect: "peer" },
     want: { peer: [], _: [] },
   },
-  { name: "keeps the last of what is not collected", args: ["--a=1", "--a=2"], want: { a: 2, _: [] } },
+  { name: "keeps the last value of a repeated flag", args: ["--a=1", "--a=2"], want: { a: 2, _: [] } },
   {
     name: "fills defaults in",
     args: ["--a=1"],
@@ -88,47 +93,47 @@ const cases: Case[] = [
     want: { a: 1, b: 6, _: [] },
   },
   {
-    name: "sets every name of a flag",
+    name: "sets every alias of a flag",
     args: ["-h"],
     options: { boolean: "help", alias: { help: ["h", "?"] } },
     want: { help: true, h: true, "?": true, _: [] },
   },
   {
-    name: "makes a default known under every name",
+    name: "applies a default to every alias",
     args: [],
     options: { string: "config", alias: { config: "c" }, default: { config: "f" } },
     want: { config: "f", c: "f", _: [] },
   },
   {
-    name: "collects under every name",
+    name: "collects values under every alias",
     args: ["-p", "a", "--peer", "b"],
     options: { string: "peer", collect: "peer", alias: { peer: "p" } },
     want: { peer: ["a", "b"], p: ["a", "b"], _: [] },
   },
-  { name: "reads clusters of letters", args: ["-vqn5", "-o=x"], want: { v: true, q: true, n: 5, o: "x", _: [] } },
+  { name: "reads combined short flags", args: ["-vqn5", "-o=x"], want: { v: true, q: true, n: 5, o: "x", _: [] } },
   {
-    name: "gives a cluster's last letter the next argument",
+    name: "gives the next argument to the last of combined short flags",
     args: ["-vc", "file"],
     options: { boolean: "v", string: "c" },
     want: { v: true, c: "file", _: [] },
   },
-  { name: "takes a path glued to a letter", args: ["-c/etc/x"], want: { c: "/etc/x", _: [] } },
+  { name: "reads a path attached to a short flag", args: ["-c/etc/x"], want: { c: "/etc/x", _: [] } },
   { name: "gives a letter a lone hyphen", args: ["-f", "-"], options: { string: "f" }, want: { f: "-", _: [] } },
   { name: "reads no flag after the dashes", args: ["a", "--", "--b", "7"], want: { _: ["a", "--b", "7"] } },
   {
-    name: "keeps apart what follows the dashes when told",
+    name: "returns the arguments after -- separately with the -- option",
     args: ["a", "--", "--b"],
     options: { "--": true },
     want: { _: ["a"], "--": ["--b"] },
   },
   {
-    name: "stops at the first argument that is no flag when told",
+    name: "stops at the first positional argument with stopEarly",
     args: ["-v", "--", "x"],
     options: { boolean: "v", stopEarly: true },
     want: { v: true, _: ["x"] },
   },
   {
-    name: "leaves flags after a command to the command when told",
+    name: "leaves the flags after a command unparsed with stopEarly",
     args: ["-v", "ctl", "--json"],
     options: { boolean: "v", stopEarly: true },
     want: { v: true, _: ["ctl", "--json"] },
@@ -155,13 +160,13 @@ Deno.test("parseArgs() hands undeclared arguments to unknown() and drops what it
   assertEquals(seen, [["--oops=1", "oops", "1"], ["stray"], ["-x", "x", true]]);
 });
 
-Deno.test("parseArgs() takes a collected flag for declared", () => {
+Deno.test("parseArgs() treats a collected flag as declared", () => {
   const args = parseArgs(["--tag=a"], { collect: "tag", unknown: () => false });
 
   assertEquals(args, { tag: ["a"], _: [] });
 });
 
-Deno.test("parseArgs() takes __proto__ as a mere name", () => {
+Deno.test("parseArgs() treats __proto__ as an ordinary flag name", () => {
   const args = parseArgs(["--__proto__=x"]);
 
   assertEquals(Object.getPrototypeOf(args), Object.prototype);

@@ -8,7 +8,7 @@ async function textOf(...messages: ServerSentEventMessage[]): Promise<string> {
   return (await Array.fromAsync(stream)).join("");
 }
 
-Deno.test("a ServerSentEventStream writes each field on a line, each event before an empty one", async () => {
+Deno.test("ServerSentEventStream writes one line per field, and a blank line after each event", async () => {
   const table: readonly (readonly [ServerSentEventMessage, string])[] = [
     [{}, "\n"],
     [{ data: "x" }, "data:x\n\n"],
