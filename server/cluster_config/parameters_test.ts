@@ -6,11 +6,12 @@ import { whyUnsafeValue } from "./parameters.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a parameter that is named like a property of Object is left to PostgreSQL", () => {
+Deno.test("whyUnsafeValue() does not mistake a parameter for a property of Object", () => {
   assertEquals(whyUnsafeValue("constructor", "1"), null);
 });
 
-Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, with the right one", async (t) => {
+Deno.test("whyInvalidParameterName() rejects a misspelled or misplaced pgraft setting, and suggests the right one", async (t) => {
+  // PostgreSQL accepts any name with a dot as a custom parameter, so it would ignore these mistakes.
   const cases: [name: string, isRefused: boolean][] = [
     ["app.tenant", false],
     ["app.listen", false],
@@ -27,6 +28,7 @@ Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, w
     ["cluster.failover_timeout", true],
     ["postgresql.parameters.work_mem", true],
   ];
+
   const messages: Record<string, string> = {};
   for (const [name, isRefused] of cases) {
     const why = whyInvalidParameterName(name);
@@ -34,11 +36,14 @@ Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, w
     if (why !== null) messages[name] = why;
   }
   await assertWording(t, messages);
+});
+
+Deno.test("findNearestSetting() suggests the closest pgraft setting or PostgreSQL parameter", () => {
   assertEquals(findNearestSetting("election_timeout", ["lock_timeout"]), "raft.election_timeout");
   assertEquals(findNearestSetting("work_men", ["work_mem"]), "work_mem");
 });
 
-Deno.test("a value that would lock clients out, or would not count, is refused", async (t) => {
+Deno.test("whyUnsafeValue() rejects a value that would lock clients out or have no effect", async (t) => {
   const cases: [name: string, value: string, isRefused: boolean][] = [
     ["statement_timeout", "30", true],
     ["statement_timeout", "30s", false],
@@ -59,6 +64,7 @@ Deno.test("a value that would lock clients out, or would not count, is refused",
     ["max_wal_senders", "2", true],
     ["max_wal_senders", "20", false],
   ];
+
   const messages: Record<string, string> = {};
   for (const [name, value, isRefused] of cases) {
     const why = whyUnsafeValue(name, value);
@@ -68,26 +74,31 @@ Deno.test("a value that would lock clients out, or would not count, is refused",
   await assertWording(t, messages);
 });
 
-Deno.test("pg_hba rules that admit nobody are recognized", () => {
-  const open = "host all all all scram-sha-256";
-  const cases: [string[], boolean, boolean][] = [
+Deno.test("admitsAnyClient() detects pg_hba.conf rules that no client can pass through a router", () => {
+  const allowAll = "host all all all scram-sha-256";
+  const cases: [rules: string[], hasTls: boolean, admitsClient: boolean][] = [
     [[], true, false],
-    [[open], false, true],
+    [[allowAll], false, true],
     [["host al all all md5"], true, false],
     [["host shop +staff all md5"], true, true],
     [["host all all 10.9.9.9/32 md5"], true, false],
     [["local all all peer"], true, false],
     [["host replication all all scram-sha-256"], true, false],
-    [["host all all all reject", open], true, false],
-    [["host all intern all reject", open], true, true],
-    [["hostnossl all all all reject", open], true, true],
-    [["hostnossl all all all reject", open], false, false],
+    [["host all all all reject", allowAll], true, false],
+    [["host all intern all reject", allowAll], true, true],
+    [["hostnossl all all all reject", allowAll], true, true],
+    [["hostnossl all all all reject", allowAll], false, false],
     [["hostssl all all all scram-sha-256"], false, false],
     [["host all all 0.0.0.0/0 reject", "host all all 10.0.0.0/8 md5"], true, false],
     [["host all all 10.0.0.0/8 md5", "host all all all reject"], true, true],
   ];
-  for (const [lines, hasTls, want] of cases) {
-    const around = { hasTls, catalog: { databases: ["shop"], users: ["app", "intern"] }, routers: ["10.0.0.1"] };
-    assertEquals(admitsAnyClient(lines.map((rule) => ({ name: "", rule })), around), want, lines.join("; "));
+
+  for (const [lines, hasTls, admitsClient] of cases) {
+    const environment = { hasTls, catalog: { databases: ["shop"], users: ["app", "intern"] }, routers: ["10.0.0.1"] };
+    assertEquals(
+      admitsAnyClient(lines.map((rule) => ({ name: "", rule })), environment),
+      admitsClient,
+      lines.join("; "),
+    );
   }
 });

@@ -6,24 +6,28 @@ import type { Permission } from "../platform/http/contract.ts";
 import type { CallerIdentity } from "../platform/http/permissions.ts";
 import { configRoutes, formatConfigAuthor } from "./routes.ts";
 
-const KEY = "AKIA-of-the-archive";
+/** A credential inside a parameter's value. */
+const SECRET = "AKIA-of-the-archive";
 const CONFIG = {
   version: 1,
-  parameters: { archive_command: `s3 --key=${KEY}` },
+  parameters: { archive_command: `s3 --key=${SECRET}` },
   hba: [],
   cluster: { synchronousMode: "quorum", maximumLagBytes: 0 },
   author: "",
   comment: "",
   atMs: 0,
 };
+// The routes read a cluster state that has only this configuration.
 const { ha: HA } = runOn(await idleNode(), {});
 HA.state = () => ({ configs: [CONFIG], members: new Map() }) as unknown as ClusterState;
 
-async function textFor(path: string, permission: Permission): Promise<string> {
-  const route = configRoutes(HA, () => Promise.reject(new Error("Nothing is changed"))).find((one) =>
-    one.method === "GET" && one.path === path
+/** Calls the handler of `GET path` with a token that has `permission`, and returns the response's body. */
+async function getAs(path: string, permission: Permission): Promise<string> {
+  const route = configRoutes(HA, () => Promise.reject(new Error("Nothing is changed"))).find((candidate) =>
+    candidate.method === "GET" && candidate.path === path
   );
-  const answer = await route?.handle({
+
+  const response = await route?.handle({
     request: new Request("http://node/"),
     params: {},
     query: new URLSearchParams(),
@@ -33,21 +37,22 @@ async function textFor(path: string, permission: Permission): Promise<string> {
     deadline: NO_CALL_DEADLINE,
     identity: { caller: "token one", permission },
   });
-  return answer?.text ?? "";
+  return response?.text ?? "";
 }
 
 for (const path of ["/v1/config", "/v1/config/history"]) {
-  Deno.test(`${path} shows names to all readers, and values only to administrators`, async () => {
+  Deno.test(`GET ${path} shows parameter names to every reader, and values only to administrators`, async () => {
     for (const permission of ["read", "operate", "administer"] as const) {
-      const text = await textFor(path, permission);
+      const text = await getAs(path, permission);
+
       assertEquals(text.includes("archive_command"), true, permission);
-      assertEquals(text.includes(KEY), permission === "administer", permission);
+      assertEquals(text.includes(SECRET), permission === "administer", permission);
     }
   });
 }
 
 Deno.test("formatConfigAuthor() always includes the authenticated caller", () => {
-  const by: CallerIdentity = { caller: "token deploy", permission: "administer" };
-  assertEquals(formatConfigAuthor(by, ""), "token deploy");
-  assertEquals(formatConfigAuthor(by, "alice"), "alice (token deploy)");
+  const identity: CallerIdentity = { caller: "token deploy", permission: "administer" };
+  assertEquals(formatConfigAuthor(identity, ""), "token deploy");
+  assertEquals(formatConfigAuthor(identity, "alice"), "alice (token deploy)");
 });

@@ -6,8 +6,8 @@ const OPEN: ClusterPhase = { kind: "open", epoch: 1, switchover: null };
 const SWITCHOVER: ClusterPhase = { kind: "open", epoch: 1, switchover: { number: 1, target: null } };
 const SEALING: ClusterPhase = { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp: null };
 
-/** Node 1 was just heard; node 2 for as long ago as is said, or never. */
-function paceMs(phase: ClusterPhase, silentMs: number | null, away = false): number {
+/** The poll interval if node 1 has just reported, and node 2 last did `silentMs` ago (null for never). */
+function pollIntervalMs(phase: ClusterPhase, silentMs: number | null, { away } = { away: false }): number {
   const members = new Map([[1, { away: false }], [2, { away }]]);
   const observations = new Map([[1, { silentMs: 10 }]]);
   if (silentMs !== null) observations.set(2, { silentMs });
@@ -15,14 +15,18 @@ function paceMs(phase: ClusterPhase, silentMs: number | null, away = false): num
 }
 
 for (
-  const [title, expected, pace] of [
-    ["rarely while all nodes report", POLICY_IDLE_POLL_MS, paceMs(OPEN, 500)],
-    ["often once a report is overdue", POLICY_FAST_POLL_MS, paceMs(OPEN, 600)],
-    ["often if a node has never reported", POLICY_FAST_POLL_MS, paceMs(OPEN, null)],
-    ["rarely if an absent node has announced its shutdown", POLICY_IDLE_POLL_MS, paceMs(OPEN, 900, true)],
-    ["often during a failover", POLICY_FAST_POLL_MS, paceMs(SEALING, 10)],
-    ["often while a switchover is pending", POLICY_FAST_POLL_MS, paceMs(SWITCHOVER, 10)],
+  const [title, expected, actual] of [
+    ["rarely while all nodes report", POLICY_IDLE_POLL_MS, pollIntervalMs(OPEN, 500)],
+    ["often once a report is overdue", POLICY_FAST_POLL_MS, pollIntervalMs(OPEN, 600)],
+    ["often if a node has never reported", POLICY_FAST_POLL_MS, pollIntervalMs(OPEN, null)],
+    [
+      "rarely if an absent node has announced its shutdown",
+      POLICY_IDLE_POLL_MS,
+      pollIntervalMs(OPEN, 900, { away: true }),
+    ],
+    ["often during a failover", POLICY_FAST_POLL_MS, pollIntervalMs(SEALING, 10)],
+    ["often while a switchover is pending", POLICY_FAST_POLL_MS, pollIntervalMs(SWITCHOVER, 10)],
   ] as const
 ) {
-  Deno.test(`the leader evaluates the policy ${title}`, () => assertEquals(pace, expected));
+  Deno.test(`the leader evaluates the policy ${title}`, () => assertEquals(actual, expected));
 }

@@ -1,3 +1,10 @@
+/**
+ * Tests how the initial members agree to bootstrap Raft. An incarnation identifies one data directory, so it changes
+ * when a node is wiped. The bootstrap ID is a digest of all initial members, or "" until a node has heard from them
+ * all.
+ *
+ * @module
+ */
 import { assertEquals, assertNotEquals } from "@std/assert";
 import {
   type BootstrapDecision,
@@ -14,15 +21,16 @@ const initialMember = (id: number, incarnation = id * 11): InitialMember => ({
   address: `n${id}:7400`,
   key: `key${id}`,
 });
-const [ONE, TWO, THREE] = [initialMember(1), initialMember(2), initialMember(3)];
-const ALL = [ONE, TWO, THREE];
-const ID = bootstrapIdOf(CLUSTER, ALL);
+const [NODE_1, NODE_2, NODE_3] = [initialMember(1), initialMember(2), initialMember(3)];
+const ALL = [NODE_1, NODE_2, NODE_3];
+const BOOTSTRAP_ID = bootstrapIdOf(CLUSTER, ALL);
 
-/** A member whose directory is empty, and what it has agreed to. */
-function empty(of: InitialMember, bootstrapId = ID): BootstrapResponse {
+/** The response of a member whose data directory is empty. */
+function empty(of: InitialMember, bootstrapId = BOOTSTRAP_ID): BootstrapResponse {
   return { incarnation: of.incarnation, key: of.key, bootstrapId, bootstrapped: null };
 }
 
+/** The response of a member that has already bootstrapped with `initialMembers`. */
 function bootstrapped(of: InitialMember, initialMembers: readonly InitialMember[]): BootstrapResponse {
   const bootstrapId = bootstrapIdOf(CLUSTER, initialMembers);
   return { incarnation: of.incarnation, key: of.key, bootstrapId, bootstrapped: initialMembers };
@@ -36,78 +44,104 @@ const waitFor = (unreachable: number[], disagreeing: number[] = []): unknown => 
 const BOOTSTRAP: BootstrapDecision = { kind: "bootstrap", initialMembers: ALL };
 const WIPED = { kind: "wiped" };
 
-/** Node 1 decides. */
-const CASES: [run: string, two: BootstrapResponse | null, three: BootstrapResponse | null, want: unknown][] = [
-  ["nobody answers", null, null, waitFor([2, 3])],
-  ["one is not up yet", empty(TWO), null, waitFor([3])],
-  ["all are empty and agree", empty(TWO), empty(THREE), BOOTSTRAP],
-  ["one has not heard from all yet", empty(TWO), empty(THREE, ""), waitFor([], [3])],
-  ["both have not heard from all yet", empty(TWO, ""), empty(THREE, ""), waitFor([], [2, 3])],
-  ["one was wiped since another heard of it", empty(initialMember(2, 99)), empty(THREE), waitFor([], [2, 3])],
+/** Node 1 decides from the responses of nodes 2 and 3. Null means no response. */
+const CASES: [
+  situation: string,
+  node2: BootstrapResponse | null,
+  node3: BootstrapResponse | null,
+  expected: unknown,
+][] = [
+  ["waits if no node responds", null, null, waitFor([2, 3])],
+  ["waits if one node is not up yet", empty(NODE_2), null, waitFor([3])],
+  ["bootstraps if all nodes are empty and agree", empty(NODE_2), empty(NODE_3), BOOTSTRAP],
+  ["waits if one node has not heard from all others yet", empty(NODE_2), empty(NODE_3, ""), waitFor([], [3])],
+  ["waits if two nodes have not heard from all others yet", empty(NODE_2, ""), empty(NODE_3, ""), waitFor([], [2, 3])],
   [
-    "one names another member, or another address",
-    empty(TWO, bootstrapIdOf(CLUSTER, [ONE, TWO])),
-    empty(THREE),
+    "waits if a node was wiped after another had heard from it",
+    empty(initialMember(2, 99)),
+    empty(NODE_3),
+    waitFor([], [2, 3]),
+  ],
+  [
+    "waits if a node has a different member list",
+    empty(NODE_2, bootstrapIdOf(CLUSTER, [NODE_1, NODE_2])),
+    empty(NODE_3),
     waitFor([], [2]),
   ],
-  ["one has bootstrapped with this very directory", bootstrapped(TWO, ALL), empty(THREE), BOOTSTRAP],
-  ["one has bootstrapped with this very directory, and the third is gone", bootstrapped(TWO, ALL), null, BOOTSTRAP],
   [
-    "one has bootstrapped with this very directory, and the third was wiped",
-    bootstrapped(TWO, ALL),
+    "bootstraps if another node has done so with this data directory",
+    bootstrapped(NODE_2, ALL),
+    empty(NODE_3),
+    BOOTSTRAP,
+  ],
+  ["bootstraps if another node has done so, although the third is down", bootstrapped(NODE_2, ALL), null, BOOTSTRAP],
+  [
+    "bootstraps if another node has done so, although the third was wiped",
+    bootstrapped(NODE_2, ALL),
     empty(initialMember(3, 99), ""),
     BOOTSTRAP,
   ],
   [
-    "the cluster was bootstrapped with a former directory of this node",
-    bootstrapped(TWO, [initialMember(1, 98), TWO, THREE]),
-    bootstrapped(THREE, [initialMember(1, 98), TWO, THREE]),
+    "detects a wipe if the cluster was bootstrapped with an earlier data directory of this node",
+    bootstrapped(NODE_2, [initialMember(1, 98), NODE_2, NODE_3]),
+    bootstrapped(NODE_3, [initialMember(1, 98), NODE_2, NODE_3]),
     WIPED,
   ],
   [
-    "one knows the cluster, and the others would agree",
-    bootstrapped(TWO, [initialMember(1, 98), TWO, THREE]),
-    empty(THREE),
+    "detects a wipe if only one node remembers the earlier data directory",
+    bootstrapped(NODE_2, [initialMember(1, 98), NODE_2, NODE_3]),
+    empty(NODE_3),
     WIPED,
   ],
-  ["one came to the cluster later and does not know who bootstrapped it", bootstrapped(TWO, []), null, WIPED],
   [
-    "another cluster of the same name and members was bootstrapped without this node",
-    empty(TWO),
-    bootstrapped(THREE, [TWO, THREE]),
+    "detects a wipe if a node joined later and does not know the initial members",
+    bootstrapped(NODE_2, []),
+    null,
+    WIPED,
+  ],
+  [
+    "detects a wipe if a cluster of the same name was bootstrapped without this node",
+    empty(NODE_2),
+    bootstrapped(NODE_3, [NODE_2, NODE_3]),
     WIPED,
   ],
 ];
 
-for (const [run, two, three, want] of CASES) {
-  Deno.test(`decideRaftBootstrap() when ${run}`, () => {
-    const answers = new Map([[2, two], [3, three]]);
-    assertEquals(decideRaftBootstrap(CLUSTER, ONE, ALL, answers), want);
+for (const [situation, node2, node3, expected] of CASES) {
+  Deno.test(`decideRaftBootstrap() ${situation}`, () => {
+    const responses = new Map([[2, node2], [3, node3]]);
+    assertEquals(decideRaftBootstrap(CLUSTER, NODE_1, ALL, responses), expected);
   });
 }
 
 Deno.test("decideRaftBootstrap() lets a single node bootstrap at once", () => {
-  assertEquals(decideRaftBootstrap(CLUSTER, ONE, [ONE], new Map()), { kind: "bootstrap", initialMembers: [ONE] });
+  assertEquals(decideRaftBootstrap(CLUSTER, NODE_1, [NODE_1], new Map()), {
+    kind: "bootstrap",
+    initialMembers: [NODE_1],
+  });
 });
 
-Deno.test("all members that see the same answers bootstrap the same cluster", () => {
+Deno.test("decideRaftBootstrap() gives every member the same decision, whatever the order of the responses", () => {
   const decisions = ALL.map((own) => {
     const others = ALL.filter((other) => other !== own).toReversed();
-    const answers = new Map(others.map((one) => [one.id, empty(one)]));
-    return decideRaftBootstrap(CLUSTER, own, ALL.toReversed(), answers);
+    const responses = new Map(others.map((member) => [member.id, empty(member)]));
+    return decideRaftBootstrap(CLUSTER, own, ALL.toReversed(), responses);
   });
+
   for (const decision of decisions) assertEquals(decision, BOOTSTRAP);
 });
 
 Deno.test("bootstrapIdOf() distinguishes clusters, members, directories and addresses, but not their order", () => {
-  assertEquals(bootstrapIdOf(CLUSTER, ALL.toReversed()), ID);
+  assertEquals(bootstrapIdOf(CLUSTER, ALL.toReversed()), BOOTSTRAP_ID);
+
   const others = [
     bootstrapIdOf("d", ALL),
-    bootstrapIdOf(CLUSTER, [ONE, TWO, { ...THREE, key: "other" }]),
-    bootstrapIdOf(CLUSTER, [ONE, TWO]),
-    bootstrapIdOf(CLUSTER, [ONE, TWO, initialMember(3, 99)]),
-    bootstrapIdOf(CLUSTER, [ONE, TWO, { ...THREE, address: "localhost:7400" }]),
+    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, { ...NODE_3, key: "other" }]),
+    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2]),
+    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, initialMember(3, 99)]),
+    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, { ...NODE_3, address: "localhost:7400" }]),
   ];
-  for (const other of others) assertNotEquals(other, ID);
+
+  for (const other of others) assertNotEquals(other, BOOTSTRAP_ID);
   assertEquals(new Set(others).size, others.length);
 });

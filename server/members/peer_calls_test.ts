@@ -9,35 +9,41 @@ import { executeMembershipRequest, type MembershipRequest } from "./leader_reque
 
 const SYNC_MS = 20;
 
-/** A leader is known as soon as its first entry arrives, and commits it only after a sync. */
+/** A log store with slow syncs. They widen the time in which a new leader is known but has committed nothing. */
 function slowStore(): RaftLogStore {
   const store = createMemoryLogStore();
   return { ...store, append: (batch) => pause(systemClock(), SYNC_MS).then(() => store.append(batch)) };
 }
 
-Deno.test("the leader is removed, although the successor is slow to commit its first entry", () =>
+Deno.test("the leader can be removed although its successor is slow to commit its first entry", () =>
   withGroup({ size: 3, storeOf: slowStore, cluster: { electionTimeoutMs: 2000 } }, async (group) => {
     const { id, server } = await groupLeader(group);
+    // A linearizable read waits until the leader has committed an entry.
     await server.read(() => {});
 
     const { node, members: changes } = runOn(
       await idleNode([`--node-id=${id}`, `--cluster-members=${id}@127.0.0.1:7400`]),
       server,
     );
+    // Deliver the forwarded request directly to the new leader.
     callPeersBy(node, async (peer, _name, body) => {
       const { request } = decodeJson<{ request: MembershipRequest }>(body);
       await executeMembershipRequest(groupNode(group, present(peer.id, "an ID")).server, request, NO_CALL_DEADLINE);
       return encodeJson({ ok: true });
     });
+
     await changes.executeOnLeader({ kind: "remove", id, force: false }, NO_CALL_DEADLINE);
+
     const { members } = (await groupLeader(group)).server.status();
-    assertEquals(members.map((one) => one.id), [1, 2, 3].filter((one) => one !== id));
+    const remainingIds = [1, 2, 3].filter((memberId) => memberId !== id);
+    assertEquals(members.map((member) => member.id), remainingIds);
   }));
 
-Deno.test("a node without a key cannot join", () =>
+Deno.test("a join request without a valid public key is rejected", () =>
   withGroup({ size: 1, storeOf: () => createMemoryLogStore() }, async (group) => {
     const { server } = await groupLeader(group);
     const join = { kind: "join", id: 2, incarnation: 3, address: "a:7400" };
+
     for (const key of [undefined, "", 7]) {
       const request = { ...join, key } as MembershipRequest;
       await assertRejects(
@@ -46,5 +52,6 @@ Deno.test("a node without a key cannot join", () =>
         "invalid public key",
       );
     }
+
     assertEquals(server.status().members.length, 1);
   }));

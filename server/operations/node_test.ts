@@ -7,11 +7,11 @@ import { setTags } from "./node.ts";
 
 const GIVEN_UP = "No leader took the proposal in time; nothing happened";
 
-Deno.test("tags are not changed once their caller has given up, though a leader is found then", async () => {
+Deno.test("setTags() proposes nothing after its caller has given up, even if a leader is elected then", async () => {
   const caller = new AbortController();
   const proposed: unknown[] = [];
   const raft: Partial<RaftServer> = {
-    // The majority comes back when the caller has gone.
+    // The quorum returns just as the caller disconnects.
     read: (query) => {
       caller.abort();
       return Promise.resolve(query());

@@ -6,7 +6,8 @@ import { refuseSamePrimary } from "./switchover.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a switchover after which the old primary serves again has failed, and says why", async (t) => {
+Deno.test("refuseSamePrimary() throws with the cause if a switchover ends with the old primary", async (t) => {
+  // A switchover from node 1 chooses node 2, which then fails to start accepting connections.
   const switching = attemptCommand({ attempt: { kind: "planned", target: null }, reason: "switchover" });
   const failing = attemptCommand({
     epoch: 3,
@@ -17,5 +18,7 @@ Deno.test("a switchover after which the old primary serves again has failed, and
   const state = applyAccepted(openState(), switching, grantCommand(), failing);
 
   await assertWording(t, assertThrows(() => refuseSamePrimary(state, 1, { primary: 1 }), Error).message);
+
+  // Any other primary counts as success.
   refuseSamePrimary(state, 1, { primary: 3 });
 });

@@ -1,3 +1,9 @@
+/**
+ * Tests the on_role_change command with real shell scripts. Each script runs in a temporary directory, and appends to
+ * the file `out` there.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { describeLogEvent } from "../../base/mod.ts";
@@ -10,7 +16,8 @@ const assertWording = wordingOf(import.meta.url);
 
 const LIMIT_MS = 10_000;
 
-function report(role: AgentReport["role"], open: boolean | null = null): AgentReport {
+/** An agent's report. For a primary, `open` says whether it accepts connections. */
+function report(role: AgentReport["role"], { open }: { open: boolean | null } = { open: null }): AgentReport {
   const primary = open === null ? null : {
     epoch: 3,
     flushLsn: 1,
@@ -45,15 +52,16 @@ function report(role: AgentReport["role"], open: boolean | null = null): AgentRe
   };
 }
 
-interface Kit {
+interface Fixture {
   readonly directory: string;
   readonly log: string[];
+  /** Creates a hook on node 7 that runs this script. */
   hook(script: string, timeoutMs?: number): Promise<RoleHook>;
   /** What the script wrote to its file. */
   written(): Promise<string[]>;
 }
 
-async function withScript(run: (kit: Kit) => Promise<void>): Promise<void> {
+async function withScript(run: (fixture: Fixture) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-hook-" });
   const log: string[] = [];
   try {
@@ -79,108 +87,124 @@ async function withScript(run: (kit: Kit) => Promise<void>): Promise<void> {
   }
 }
 
-async function until<T>(look: () => Promise<T | null> | T | null): Promise<T> {
+/** Polls until the result is not null. */
+async function until<T>(poll: () => Promise<T | null> | T | null): Promise<T> {
   const deadlineMs = performance.now() + LIMIT_MS;
   for (;;) {
-    const seen = await look();
-    if (seen !== null) return seen;
-    if (performance.now() > deadlineMs) throw new Error("It did not come true");
+    const current = await poll();
+    if (current !== null) return current;
+    if (performance.now() > deadlineMs) throw new Error("Timed out while polling");
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
 }
 
-function ended(hook: RoleHook, role: string): Promise<RoleChange> {
+/** Waits until the command for `role` has finished, and returns its outcome. */
+function waitForHook(hook: RoleHook, role: string): Promise<RoleChange> {
   return until(() => {
     const last = hook.last;
     return last?.role === role && last.state !== "running" ? last : null;
   });
 }
 
-Deno.test("the command runs once for each role that clients see", () =>
-  withScript(async (kit) => {
-    const hook = await kit.hook('echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out');
+Deno.test("the hook runs once for each role change that clients can see", () =>
+  withScript(async (fixture) => {
+    const hook = await fixture.hook(
+      'echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out',
+    );
     const steps: readonly (readonly [AgentReport, string])[] = [
       [report("standby"), "standby"],
       [report("standby"), "standby"],
-      // A winner that has not opened is what it was.
-      [report("primary", false), "standby"],
-      [report("primary", true), "primary"],
-      [report("primary", false), "none"],
+      // A promoted node counts as a standby until it accepts connections.
+      [report("primary", { open: false }), "standby"],
+      [report("primary", { open: true }), "primary"],
+      [report("primary", { open: false }), "none"],
       [report("none"), "none"],
     ];
-    for (const [seen, role] of steps) {
-      hook.observe(seen);
-      const { state, exitCode } = await ended(hook, role);
+
+    for (const [current, role] of steps) {
+      hook.observe(current);
+      const { state, exitCode } = await waitForHook(hook, role);
       assertEquals([state, exitCode], ["done", 0]);
     }
     await hook.serverStopped();
-    assertEquals(await kit.written(), ["standby  7 0 4", "primary standby 7 3 4", "none primary 7 3 4"]);
+
+    // Each line has the new role, the former role, the node ID, the epoch and the timeline.
+    assertEquals(await fixture.written(), ["standby  7 0 4", "primary standby 7 3 4", "none primary 7 3 4"]);
   }));
 
-Deno.test("of the roles that change while the command runs, only the last is passed on", () =>
-  withScript(async (kit) => {
-    const hook = await kit.hook('echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done');
+Deno.test("the hook skips to the latest role if the role changes while it runs", () =>
+  withScript(async (fixture) => {
+    // The script blocks until the file `go` exists.
+    const hook = await fixture.hook('echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done');
     hook.observe(report("standby"));
-    await until(async () => (await kit.written()).length || null);
-    for (const seen of [report("none"), report("primary", true)]) {
-      hook.observe(seen);
+    await until(async () => (await fixture.written()).length || null);
+
+    for (const current of [report("none"), report("primary", { open: true })]) {
+      hook.observe(current);
     }
     hook.observe(report("none"));
-    hook.observe(report("primary", true));
-    await Deno.writeTextFile(join(kit.directory, "go"), "");
-    await ended(hook, "primary");
+    hook.observe(report("primary", { open: true }));
+
+    await Deno.writeTextFile(join(fixture.directory, "go"), "");
+    await waitForHook(hook, "primary");
     await hook[Symbol.asyncDispose]();
-    assertEquals(await kit.written(), ["standby", "primary"]);
+
+    assertEquals(await fixture.written(), ["standby", "primary"]);
   }));
 
-Deno.test("the command's outcome is recorded: an exit, a kill with its children at the deadline, or no start", (t) =>
-  withScript(async (kit) => {
-    const failing = await kit.hook("echo no such address >&2; exit 3");
+Deno.test("the hook records an exit code, a timeout and a failure to start", (t) =>
+  withScript(async (fixture) => {
+    // A script that fails.
+    const failing = await fixture.hook("echo no such address >&2; exit 3");
     const beforeMs = Date.now();
     failing.observe(report("standby"));
-    const { exitCode, said, atMs, ...rest } = await ended(failing, "standby");
+    const { exitCode, said, atMs, ...rest } = await waitForHook(failing, "standby");
     assertEquals([exitCode, said], [3, "no such address"]);
     assert(atMs >= beforeMs);
     const failure = describeHookFailure({ exitCode, said, atMs, ...rest });
     await assertWording(t, failure);
-    assert(kit.log.some((line) => /^warning: role_hook_failed/.test(line) && line.includes(failure)));
+    assert(fixture.log.some((line) => /^warning: role_hook_failed/.test(line) && line.includes(failure)));
     await failing[Symbol.asyncDispose]();
 
-    const slow = await kit.hook('sleep 3600 & echo "$!" >> out; wait', 200);
+    // A script that exceeds its 200 ms is killed, together with its child.
+    const slow = await fixture.hook('sleep 3600 & echo "$!" >> out; wait', 200);
     slow.observe(report("standby"));
-    const late = await ended(slow, "standby");
-    assertEquals([late.state, late.exitCode], ["timed_out", null]);
-    const [pid] = await kit.written();
+    const timedOut = await waitForHook(slow, "standby");
+    assertEquals([timedOut.state, timedOut.exitCode], ["timed_out", null]);
+    const [pid] = await fixture.written();
     await until(() =>
       Deno.readTextFile(`/proc/${pid}/stat`).then((stat) => / Z /.test(stat) ? "gone" : null, () => "gone")
     );
     await slow[Symbol.asyncDispose]();
 
-    const missing = await kit.hook("");
-    await Deno.remove(join(kit.directory, "hook"));
+    // A script that does not exist.
+    const missing = await fixture.hook("");
+    await Deno.remove(join(fixture.directory, "hook"));
     missing.observe(report("standby"));
-    const none = await ended(missing, "standby");
-    assertEquals(none.state, "not_started");
-    await assertWording(t, describeHookFailure({ ...none, said: "REASON" }));
+    const notStarted = await waitForHook(missing, "standby");
+    assertEquals(notStarted.state, "not_started");
+    await assertWording(t, describeHookFailure({ ...notStarted, said: "REASON" }));
     await missing[Symbol.asyncDispose]();
   }));
 
-Deno.test("a stop ends the running command, and reports PostgreSQL's stop if that stops too", () =>
-  withScript(async (kit) => {
-    const hook = await kit.hook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
+Deno.test("disposing of the hook kills a running command, and stopping PostgreSQL reports the role none", () =>
+  withScript(async (fixture) => {
+    const hook = await fixture.hook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
     hook.observe(report("standby"));
-    await until(async () => (await kit.written()).length || null);
+    await until(async () => (await fixture.written()).length || null);
+
     await hook[Symbol.asyncDispose]();
     assertEquals(hook.last?.exitCode, null);
-    const other = await kit.hook('echo "$1" >> out');
-    other.observe(report("primary", true));
-    await ended(other, "primary");
+
+    const other = await fixture.hook('echo "$1" >> out');
+    other.observe(report("primary", { open: true }));
+    await waitForHook(other, "primary");
     await other.serverStopped();
-    assertEquals((await kit.written()).slice(-2), ["primary", "none"]);
+    assertEquals((await fixture.written()).slice(-2), ["primary", "none"]);
     assert(other.last?.state === "done");
   }));
 
-Deno.test("without a command nothing is run", async () => {
+Deno.test("the hook does nothing if no command is configured", async () => {
   const hook = new RoleHook((await idleNode()).local, () => {});
   hook.observe(report("standby"));
   assertEquals(hook.last, null);

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { copiesWithClient } from "./lexer.ts";
 
-Deno.test("copiesWithClient() finds COPY only at the start of a statement, outside quotes and comments", () => {
+Deno.test("copiesWithClient() detects COPY with STDIN or STDOUT, but not inside quotes or comments", () => {
   const cases = [
     ["copy t from stdin", true],
     ["select ';'; COPY t TO STDOUT", true],
@@ -13,5 +13,6 @@ Deno.test("copiesWithClient() finds COPY only at the start of a statement, outsi
     ["copy t from 'stdin'", false],
     ["", false],
   ] as const;
+
   for (const [sql, expected] of cases) assertEquals(copiesWithClient(sql), expected, sql);
 });

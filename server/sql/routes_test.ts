@@ -4,9 +4,11 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a witness has no server to install the extension for", (t) =>
-  withNode(async ({ ask }) => {
-    const answer = await ask("POST", "/v1/functions", {});
-    assertEquals(answer.status, 409);
-    await assertWording(t, String(answer.body.detail));
+Deno.test("POST /v1/functions returns 409 on a witness, which has no PostgreSQL", (t) =>
+  // The kit's node is a witness.
+  withNode(async ({ ask: request }) => {
+    const response = await request("POST", "/v1/functions", {});
+
+    assertEquals(response.status, 409);
+    await assertWording(t, String(response.body.detail));
   }));

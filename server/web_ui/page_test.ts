@@ -12,18 +12,19 @@ import { pageDocument } from "./routes.ts";
 
 const MAX_PAGE_BYTES = 150_000;
 
-Deno.test("the page's script holds every module once and imports nothing", () => {
+Deno.test("the web UI's bundle has every module once, and no imports", () => {
   const script = PAGE_FILES.get("page.js") ?? "";
   const folder = new URL("./browser/", import.meta.url);
   const declared = (text: string): string[] =>
     text.match(/(?<=^(?:export )?(?:async )?(?:function\*?|class|const|let) )\w+/gm) ?? [];
   const names = readdirSync(folder, { recursive: true, encoding: "utf8" }).filter((name) => name.endsWith(".js"))
     .flatMap((name) => declared(Deno.readTextFileSync(new URL(name, folder))));
+
   assertEquals(declared(script).toSorted(), [...new Set(names)].toSorted());
   assertEquals(script.match(/^import\b.*/gm), null);
 });
 
-Deno.test("the whole page is under 150 KB", () => {
+Deno.test("the web UI is smaller than 150 KB", () => {
   const { size } = new Blob([pageDocument([]).text, ...PAGE_FILES.values()]);
   assert(size < MAX_PAGE_BYTES, `${size} bytes`);
 });
@@ -34,7 +35,7 @@ Deno.test("the web UI never capitalizes a text, which may begin with the name of
   assertEquals(code.match(/to(?:Locale)?UpperCase|text-transform|first-letter/g), null);
 });
 
-Deno.test("browserOrigins() lets nothing into the policy that is not a plain address", () => {
+Deno.test("browserOrigins() lets only plain addresses into the Content-Security-Policy", () => {
   assertEquals(
     browserOrigins("https", [
       "DB1.example:7401",
@@ -50,19 +51,20 @@ Deno.test("browserOrigins() lets nothing into the policy that is not a plain add
   );
 });
 
-Deno.test("isMemberOrigin() knows the members, also as localhost, and nobody else", () => {
-  const origins = [
-    "http://127.0.0.1:7401",
-    "http://localhost:7401",
-    "http://localhost:80",
-    "https://127.0.0.1:7401",
-    "null",
-  ];
-  assertEquals(origins.map((one) => isMemberOrigin(one, ["http://127.0.0.1:7401"])), [true, true, false, false, false]);
+Deno.test("isMemberOrigin() accepts a member's origin, also as localhost, and no other", () => {
+  const isMember = (origin: string): boolean => isMemberOrigin(origin, ["http://127.0.0.1:7401"]);
+
+  assertEquals(isMember("http://127.0.0.1:7401"), true);
+  assertEquals(isMember("http://localhost:7401"), true);
+  assertEquals(isMember("http://localhost:80"), false);
+  assertEquals(isMember("https://127.0.0.1:7401"), false);
+  assertEquals(isMember("null"), false);
 });
 
-/** The blockers of sessions 1, 2 and so on, null for an idle one; and the tree, with a dot for each level. */
-const TREES: readonly (readonly [string, readonly (readonly number[] | null)[], string])[] = [
+/**
+ * `blockers` has the PIDs that block sessions 1, 2 and so on, or null for an idle one. `tree` has a dot for each level.
+ */
+const TREES: readonly (readonly [name: string, blockers: readonly (readonly number[] | null)[], tree: string])[] = [
   ["a queue below the holder of its lock", [[3], [1, 3], []], "3 .1 .2"],
   ["a chain", [[2], [3], []], "3 .2 ..1"],
   ["each session of a deadlock once", [[2], [1], [2]], "1 .2 ..3"],
@@ -74,6 +76,7 @@ for (const [name, blockers, tree] of TREES) {
     const { sessions } = sampleOf(SESSIONS_RESPONSE, {
       sessions: blockers.map((pids, at) => ({ pid: at + 1, state: pids ? "active" : "idle", blocked_by: pids ?? [] })),
     });
+
     assertEquals(
       sessionTree(sessions).map(({ session, depth }) => `${".".repeat(depth)}${session.pid}`).join(" "),
       tree,
@@ -81,14 +84,16 @@ for (const [name, blockers, tree] of TREES) {
   });
 }
 
-Deno.test("the page changes every setting of the cluster as one, and not as a parameter", async () => {
+Deno.test("the web UI sends a cluster setting under cluster, and any other name under parameters", async () => {
   const bodies: unknown[] = [];
+  // A fake API, whose only cluster setting is `survive`.
   const server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, async (request) => {
     if (request.method === "GET") return Response.json({ cluster: { survive: "node" } });
     bodies.push(await request.json());
     return Response.json({ changes: [] });
   });
   Object.assign(state, { connection: { origin: `http://127.0.0.1:${server.addr.port}`, token: "t" } });
+
   try {
     await settingAction().plan({ name: "survive", value: "zone" });
     await settingAction().plan({ name: "work_mem", value: "8MB" });
@@ -96,6 +101,7 @@ Deno.test("the page changes every setting of the cluster as one, and not as a pa
     Object.assign(state, { connection: null });
     await server.shutdown();
   }
+
   assertEquals(bodies, [
     { cluster: { survive: "zone" }, dry_run: true },
     { parameters: { work_mem: "8MB" }, dry_run: true },

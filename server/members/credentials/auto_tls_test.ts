@@ -8,11 +8,12 @@ import { generateNextSecret } from "./secret_rotation.ts";
 import { confirmCa } from "./auto_tls.ts";
 import { ensureNodeCertificate } from "./node_certificate.ts";
 
-Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {
+Deno.test("the CA key follows the cluster secret until it is confirmed with a secret_file", async () => {
   await using cleanup = new AsyncDisposableStack();
   const directory = await Deno.makeTempDir();
   cleanup.defer(() => Deno.remove(directory, { recursive: true }));
-  const start = async (secret: string | null): Promise<NodeConfig> => {
+  /** Starts a node with this secret in its secret_file, or without such a file. */
+  const startNode = async (secret: string | null): Promise<NodeConfig> => {
     const file = join(directory, "given");
     await Deno.writeTextFile(file, secret ?? "", { mode: 0o600 });
     const loaded = await loadSettingTexts({
@@ -25,15 +26,20 @@ Deno.test("the authority follows the secret until a member has one in its secret
     await ensureNodeCertificate(loaded.config);
     return loaded.config;
   };
-  const ownKey = (): Promise<string> => Deno.readTextFile(join(directory, "tls", "ca.key"));
-  const shared = generateClusterSecret();
-  const key = deriveCaKey(shared);
+  const readCaKey = (): Promise<string> => Deno.readTextFile(join(directory, "tls", "ca.key"));
+  const sharedSecret = generateClusterSecret();
+  const sharedCaKey = deriveCaKey(sharedSecret);
 
-  await confirmCa(await start(null));
-  await start(generateClusterSecret());
-  assertNotEquals(await ownKey(), key);
-  await confirmCa(await start(shared));
-  const config = await start(generateClusterSecret());
-  assertEquals(await ownKey(), key);
-  assertEquals(deriveCaKey(await generateNextSecret(config, shared)), key);
+  // Without a secret_file, confirming does not fix the key.
+  await confirmCa(await startNode(null));
+  await startNode(generateClusterSecret());
+  assertNotEquals(await readCaKey(), sharedCaKey);
+
+  // With a secret_file it does, so a later secret changes nothing.
+  await confirmCa(await startNode(sharedSecret));
+  const config = await startNode(generateClusterSecret());
+  assertEquals(await readCaKey(), sharedCaKey);
+
+  // A rotated secret leads to the same key.
+  assertEquals(deriveCaKey(await generateNextSecret(config, sharedSecret)), sharedCaKey);
 });

@@ -8,6 +8,7 @@ const node = { name: "n", hosts: ["10.0.0.1", "fd00::1", "db.example"], key: gen
 
 Deno.test("a certificate passes a handshake for each host, even if the issuer's clock was decades ahead", async () => {
   const cert = issueNodeCertificate(authority, node, Date.now() + 30 * YEAR_MS).toString();
+
   for (const host of node.hosts) {
     await verifyTls(
       { section: "raft", cert: "cert", key: "key", ca: "ca" },
@@ -17,17 +18,14 @@ Deno.test("a certificate passes a handshake for each host, even if the issuer's 
   }
 });
 
-Deno.test("a certificate is due at half of its life, and for another host, key or authority", () => {
+Deno.test("isCertificateCurrent() is false after half of the lifetime, and for another host, key or CA", () => {
   const certificate = issueNodeCertificate(authority, node, 0);
-  for (
-    const [signer, change, years, expected] of [
-      [authority, {}, 4, true],
-      [authority, {}, 6, false],
-      [authority, { hosts: ["10.0.0.2"] }, 0, false],
-      [authority, { key: generateTlsKey() }, 0, false],
-      [generateCa(), {}, 0, false],
-    ] as const
-  ) {
-    assertEquals(isCertificateCurrent(certificate, signer, { ...node, ...change }, years * YEAR_MS), expected);
-  }
+  const isCurrentAfter = (years: number): boolean =>
+    isCertificateCurrent(certificate, authority, node, years * YEAR_MS);
+
+  assertEquals(isCurrentAfter(4), true);
+  assertEquals(isCurrentAfter(6), false);
+  assertEquals(isCertificateCurrent(certificate, authority, { ...node, hosts: ["10.0.0.2"] }, 0), false);
+  assertEquals(isCertificateCurrent(certificate, authority, { ...node, key: generateTlsKey() }, 0), false);
+  assertEquals(isCertificateCurrent(certificate, generateCa(), node, 0), false);
 });

@@ -21,28 +21,36 @@ async function configFor(directory: string): Promise<NodeConfig> {
   return loaded.config;
 }
 
-Deno.test("readLocalSecret() generates a secret for a node that bootstraps alone, and finds it again", async () => {
+Deno.test("readLocalSecret() generates a private secret file for a single node, and reuses it", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-secret-" });
   try {
     const config = await configFor(directory);
+
     const secret = await readLocalSecret(config);
     assertMatch(secret, /^pgraft_secret_[0-9a-f]{64}$/);
     const { mode } = await Deno.stat(join(directory, "secret"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
+
     assertEquals(await readLocalSecret(config), secret);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
 });
 
-Deno.test("the validity of the secret follows from the membership, without a further commit", async () => {
+Deno.test("the cluster secret is not accepted after a member's removal until it has been rotated", async () => {
   const [first, second, third] = [generateClusterSecret(), generateClusterSecret(), generateClusterSecret()];
+  /** The command that announces the departure of node 2 with this data directory. */
   const depart = (incarnation: number, cause: "removal" | "replacement" = "removal") =>
     ({ type: "depart", departure: { id: 2, incarnation, cause } }) as const;
+  /** The command that sets a new secret, which the departed incarnations `unknownTo` never saw. */
   const rotate = (secret: string, ...unknownTo: number[]) => ({ type: "rotate", secret, unknownTo }) as const;
-  const stays = { id: 2, incarnation: 20, address: "b:1", key: "" };
+  // Only this incarnation is still in the Raft membership.
+  const currentMember = { id: 2, incarnation: 20, address: "b:1", key: "" };
+
+  // Each row has the commands after the first secret was set, the secret that is accepted then, and whether a former
+  // member knows it.
   const cases = [
-    ["a rejected removal", [depart(stays.incarnation)], first, false],
+    ["a rejected removal", [depart(currentMember.incarnation)], first, false],
     ["a removal", [depart(7)], null, false],
     ["a rotation before the member has left", [depart(7), rotate(second)], null, false],
     ["two rotations for one removal", [depart(7), rotate(second, 7), rotate(third, 7)], second, false],
@@ -50,11 +58,13 @@ Deno.test("the validity of the secret follows from the membership, without a fur
     ["an unfinished replacement", [depart(7), depart(7, "replacement")], first, true],
     ["an operator's secret", [rotate("supplied"), depart(7)], "supplied", true],
   ] as const;
-  for (const [name, commands, valid, isExposed] of cases) {
+  for (const [name, commands, expectedSecret, isExposed] of cases) {
     const { members, node: { machine, peers } } = (await idleNode()).sql.context;
-    peers.membership.learn({ index: 1, members: [stays] });
+    peers.membership.learn({ index: 1, members: [currentMember] });
     for (const command of [rotate(first), ...commands]) applyTo(machine, CLUSTER_SECRET, command);
+
+    // The accepted secret counts only if it is also the stored one.
     const accepted = members.secret.accepted() === members.secret.stored() ? members.secret.accepted() : null;
-    assertEquals([accepted, members.secret.isExposed()], [valid, isExposed], name);
+    assertEquals([accepted, members.secret.isExposed()], [expectedSecret, isExposed], name);
   }
 });

@@ -4,7 +4,7 @@ import { configFrom } from "../../../tests/kits/server/config/config_kit.ts";
 import { serveSocket } from "../../platform/http/api_socket.ts";
 import { queryLocalCluster } from "./node_access.ts";
 
-Deno.test("a failed query reports its HTTP status, even if the body is not JSON", async () => {
+Deno.test("queryLocalCluster() reports the HTTP status of a failure whose body is not JSON", async () => {
   await using cleanup = new AsyncDisposableStack();
   const root = cleanup.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const config = await configFrom({

@@ -1,3 +1,9 @@
+/**
+ * Calls every SQL function and view on a node that is not bootstrapped yet. Each must either fail with the SQLSTATE
+ * RF002 or return a result that claims no leadership.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../../pg/sql/mod.ts";
 import { contextBeforeBootstrap } from "../../../tests/kits/server/sql/bridge_kit.ts";
@@ -6,8 +12,8 @@ import { BRIDGE_OPERATIONS } from "./execute.ts";
 import type { BridgeArgument } from "./call.ts";
 import { toSqlError } from "./errors.ts";
 
-/** What a node says of itself before it takes part; null where that is more than one value. */
-const ANSWERS: Readonly<Record<string, unknown>> = {
+/** The functions and views that work before bootstrap. Null means that the exact result is not compared. */
+const EXPECTED_RESULTS: Readonly<Record<string, unknown>> = {
   pgraft_version: "pgraft 1.2.3",
   pgraft_get_version: "pgraft-1.2.3",
   pgraft_stop: true,
@@ -48,39 +54,41 @@ const ANSWERS: Readonly<Record<string, unknown>> = {
   pgraft_worker_status: [{ worker_state: "INITIALIZING", is_running: false }],
 };
 
-const LEADS = /"(is_leader|isLeader)":true|"leader"|"leader_id":[1-9]/;
+const LEADERSHIP_CLAIM = /"(is_leader|isLeader)":true|"leader"|"leader_id":[1-9]/;
 
-function valueOf(type: SqlType): BridgeArgument {
+function sampleArgument(type: SqlType): BridgeArgument {
   if (type === "text") return "127.0.0.1:1";
   return type === "boolean" ? false : 9;
 }
 
-async function assertSaid(name: string, operation: string, args: readonly SqlField[]): Promise<void> {
+async function assertClaimsNoLeadership(name: string, operation: string, args: readonly SqlField[]): Promise<void> {
   const perform = BRIDGE_OPERATIONS.get(operation);
-  const values = args.map(({ type }) => valueOf(type));
-  if (!(name in ANSWERS)) {
-    const said = await Promise.resolve().then(async () =>
+  const values = args.map(({ type }) => sampleArgument(type));
+
+  if (!(name in EXPECTED_RESULTS)) {
+    const result = await Promise.resolve().then(async () =>
       perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE)
     ).catch((error) => toSqlError(error, false).sqlState);
-    // Who asks whether it is a certain node is told first that it is not.
+    // With arguments, pgraft_init() first checks them against this node, and fails with 55000.
     const expected = name === "pgraft_init" && args.length > 0 ? "55000" : "RF002";
-    return assertEquals(said, expected);
+    return assertEquals(result, expected);
   }
-  const said = await perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE);
-  if (ANSWERS[name] !== null) assertEquals(said, ANSWERS[name]);
-  const text = typeof said === "string" ? said : JSON.stringify(said);
-  assertEquals(LEADS.exec(text), null);
+
+  const result = await perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE);
+  if (EXPECTED_RESULTS[name] !== null) assertEquals(result, EXPECTED_RESULTS[name]);
+  const text = typeof result === "string" ? result : JSON.stringify(result);
+  assertEquals(LEADERSHIP_CLAIM.exec(text), null);
 }
 
 for (const { name, implementation, arguments: args } of SQL_FUNCTIONS) {
   if (implementation.kind !== "call") continue;
   const { operation } = implementation;
-  const takes = args.map(({ type }) => type).join(", ");
-  Deno.test(`${name}(${takes}) of a node that is not bootstrapped claims no leadership`, () =>
-    assertSaid(name, operation, args));
+  const signature = args.map(({ type }) => type).join(", ");
+  Deno.test(`${name}(${signature}) of a node that is not bootstrapped claims no leadership`, () =>
+    assertClaimsNoLeadership(name, operation, args));
 }
 
 for (const { name, operation } of SQL_VIEWS) {
   Deno.test(`the view ${name} of a node that is not bootstrapped claims no leadership`, () =>
-    assertSaid(name, operation, []));
+    assertClaimsNoLeadership(name, operation, []));
 }

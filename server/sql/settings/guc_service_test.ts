@@ -1,3 +1,9 @@
+/**
+ * Tests the service that syncs the pgraft.* parameters in PostgreSQL's configuration files with the cluster's settings.
+ * PostgreSQL and Raft are fakes. A test's first `reload()` lets the service read the files as they were at the start.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../../base/errors.ts";
 import type { Scope } from "../../../base/mod.ts";
@@ -14,29 +20,33 @@ import { GucService } from "./guc_service.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-type Texts = Record<string, string | null>;
+type SettingTexts = Record<string, string | null>;
 
-interface Bench {
+interface Fixture {
   readonly settings: GucService;
   readonly clock: ManualClock;
+  /** The pgraft.* lines of PostgreSQL's files, without that prefix. */
   readonly files: Map<string, string>;
-  readonly proposed: Texts[];
+  /** The changes that the service has proposed to the cluster. */
+  readonly proposed: SettingTexts[];
   readonly scope: Scope;
+  /** The fake cluster. `copiedAt` changes when a clone or rewind replaces the files. */
   readonly group: { mode: SyncMode; isPrimary: boolean; copiedAt: string | null };
   /** Commits a change for all nodes. */
-  commit(change: Texts): void;
+  commit(change: SettingTexts): void;
+  /** The values that the service has written for PostgreSQL to show. */
   readonly written: Map<string, string>[];
-  /** Has the server's files read, as after a reload. */
+  /** Simulates pg_reload_conf(), and lets the service process it. */
   reload(): Promise<void>;
 }
 
-async function bench(): Promise<Bench> {
+async function createFixture(): Promise<Fixture> {
   const clock = manualClock();
   const files = new Map<string, string>();
-  const proposed: Texts[] = [];
+  const proposed: SettingTexts[] = [];
   const written: Map<string, string>[] = [];
-  const group: Bench["group"] = { mode: "quorum", isPrimary: false, copiedAt: null };
-  const commit: Bench["commit"] = (change) => {
+  const group: Fixture["group"] = { mode: "quorum", isPrimary: false, copiedAt: null };
+  const commit: Fixture["commit"] = (change) => {
     const all = Object.entries({ ...node.settings.shared, ...change });
     const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
     node.settings.readShared = () => shared;
@@ -95,147 +105,173 @@ async function bench(): Promise<Bench> {
   };
 }
 
-function viewOf(
-  { settings }: Bench,
+/** The row that SQL shows for the parameter `pgraft.<name>`. */
+function settingRow(
+  { settings }: Fixture,
   name: string,
 ): { readonly setting: string; readonly state: string; readonly reason: string | null } {
-  const view = settings.rows().find((one) => one.name === `pgraft.${name}`);
+  const view = settings.rows().find((row) => row.name === `pgraft.${name}`);
   if (!view) throw new Error(`There is no ${name}`);
   const { setting, state, reason } = view;
   return { setting, state, reason };
 }
 
-Deno.test("a value goes to the cluster's configuration at a reload, and a reset unsets it there", async () => {
-  const one = await bench();
-  await one.reload();
-  one.files.set("trace_enabled", "on");
-  await one.reload();
-  assertEquals(viewOf(one, "trace_enabled").setting, "on");
-  one.files.delete("trace_enabled");
-  await one.reload();
-  assertEquals(viewOf(one, "trace_enabled").setting, "off");
-  assertEquals(one.proposed, [{ "bridge.trace": "on" }, { "bridge.trace": null }]);
-  await one.scope.close();
+Deno.test("a reload proposes a new value to the cluster, and a reset unsets it", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.files.set("trace_enabled", "on");
+  await fixture.reload();
+  assertEquals(settingRow(fixture, "trace_enabled").setting, "on");
+
+  fixture.files.delete("trace_enabled");
+  await fixture.reload();
+  assertEquals(settingRow(fixture, "trace_enabled").setting, "off");
+  assertEquals(fixture.proposed, [{ "bridge.trace": "on" }, { "bridge.trace": null }]);
+  await fixture.scope.close();
 });
 
-Deno.test("a value that only this node's file has goes to the cluster's configuration too", async () => {
-  const one = await bench();
-  await one.reload();
-  one.files.set("log_level", "info");
-  await one.reload();
-  assertEquals(one.proposed, [{ "log.level": "info" }]);
-  await one.scope.close();
+Deno.test("a reload also proposes a value that so far only this node's configuration has", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.files.set("log_level", "info");
+  await fixture.reload();
+
+  assertEquals(fixture.proposed, [{ "log.level": "info" }]);
+  await fixture.scope.close();
 });
 
-Deno.test("a reset leaves a value that was set elsewhere since", async () => {
-  const one = await bench();
-  await one.reload();
-  one.files.set("batch_size", "77");
-  await one.reload();
-  one.commit({ "raft.batch_size": "88" });
-  one.files.delete("batch_size");
-  await one.reload();
-  assertEquals(viewOf(one, "batch_size").setting, "88");
-  await one.scope.close();
+Deno.test("a reset keeps a value that another node has set since", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.files.set("batch_size", "77");
+  await fixture.reload();
+
+  fixture.commit({ "raft.batch_size": "88" });
+  fixture.files.delete("batch_size");
+  await fixture.reload();
+
+  assertEquals(settingRow(fixture, "batch_size").setting, "88");
+  await fixture.scope.close();
 });
 
-Deno.test("the lines that a clone or a rewind brings or takes change nothing", async () => {
-  const one = await bench();
-  await one.reload();
-  one.files.set("batch_size", "77");
-  await one.reload();
-  one.group.copiedAt = "later";
-  one.files.delete("batch_size");
-  one.files.set("log_level", "debug");
-  await one.reload();
-  assertEquals(one.proposed, [{ "raft.batch_size": "77" }]);
-  await one.scope.close();
+Deno.test("lines that a clone or rewind adds or removes are not proposed", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.files.set("batch_size", "77");
+  await fixture.reload();
+
+  fixture.group.copiedAt = "later";
+  fixture.files.delete("batch_size");
+  fixture.files.set("log_level", "debug");
+  await fixture.reload();
+
+  assertEquals(fixture.proposed, [{ "raft.batch_size": "77" }]);
+  await fixture.scope.close();
 });
 
-Deno.test("an invalid value is refused with what is allowed, and the old one stays", async (t) => {
-  const one = await bench();
-  await one.reload();
-  one.files.set("batch_size", "many");
-  await one.reload();
-  const { setting, state, reason } = viewOf(one, "batch_size");
+Deno.test("an invalid value is refused with the allowed range, and the old value stays", async (t) => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.files.set("batch_size", "many");
+  await fixture.reload();
+
+  const { setting, state, reason } = settingRow(fixture, "batch_size");
   assertEquals([setting, state], ["4096", "refused"]);
   await assertWording(t, present(reason, "the message"));
-  one.files.set("batch_size", "50");
-  await one.reload();
-  assertEquals(viewOf(one, "batch_size"), { setting: "50", state: "applied", reason: null });
-  await one.scope.close();
+
+  fixture.files.set("batch_size", "50");
+  await fixture.reload();
+  assertEquals(settingRow(fixture, "batch_size"), { setting: "50", state: "applied", reason: null });
+  await fixture.scope.close();
 });
 
-Deno.test("timeouts are proposed to the group once, and taken from it", async () => {
-  const one = await bench();
-  await one.reload();
-  one.files.set("heartbeat_interval", "200");
-  one.files.set("election_timeout", "2s");
-  await one.reload();
-  await one.reload();
-  assertEquals(one.proposed, [{ "raft.heartbeat_interval": "200", "raft.election_timeout": "2s" }]);
-  assertEquals(viewOf(one, "election_timeout").setting, "2000");
-  assertEquals(viewOf(one, "heartbeat_interval").state, "applied");
-  await one.scope.close();
+Deno.test("Raft's timeouts are proposed together, and only once", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.files.set("heartbeat_interval", "200");
+  fixture.files.set("election_timeout", "2s");
+  await fixture.reload();
+  await fixture.reload();
+
+  assertEquals(fixture.proposed, [{ "raft.heartbeat_interval": "200", "raft.election_timeout": "2s" }]);
+  assertEquals(settingRow(fixture, "election_timeout").setting, "2000");
+  assertEquals(settingRow(fixture, "heartbeat_interval").state, "applied");
+  await fixture.scope.close();
 });
 
 Deno.test("timeouts that were in the files before the start are not proposed", async (t) => {
-  const one = await bench();
-  one.files.set("heartbeat_interval", "150");
-  await one.reload();
-  assertEquals(one.proposed, []);
-  assertEquals(viewOf(one, "heartbeat_interval").setting, "250");
-  await assertWording(t, present(viewOf(one, "heartbeat_interval").reason, "the message"));
-  await one.scope.close();
+  const fixture = await createFixture();
+  fixture.files.set("heartbeat_interval", "150");
+  await fixture.reload();
+
+  assertEquals(fixture.proposed, []);
+  assertEquals(settingRow(fixture, "heartbeat_interval").setting, "250");
+  await assertWording(t, present(settingRow(fixture, "heartbeat_interval").reason, "the message"));
+  await fixture.scope.close();
 });
 
-Deno.test("timeouts that the cluster refuses stay as they are, with its reason, and hold no other value back", async () => {
-  const one = await bench();
-  await one.reload();
-  one.group.mode = "off";
-  one.files.set("heartbeat_interval", "200");
-  one.files.set("log_level", "debug");
-  await one.reload();
-  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /Not in this mode/);
-  assertEquals(one.proposed, [{ "log.level": "debug" }]);
-  await one.scope.close();
+Deno.test("timeouts that the cluster rejects show its reason, and do not block other values", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  // In this mode, the fake cluster rejects the heartbeat interval.
+  fixture.group.mode = "off";
+  fixture.files.set("heartbeat_interval", "200");
+  fixture.files.set("log_level", "debug");
+  await fixture.reload();
+
+  assertMatch(settingRow(fixture, "heartbeat_interval").reason ?? "", /Not in this mode/);
+  assertEquals(fixture.proposed, [{ "log.level": "debug" }]);
+  await fixture.scope.close();
 });
 
-Deno.test("what others have set is taken over, shown by the server, and asks for one reload", async () => {
-  const one = await bench();
-  await one.reload();
-  one.settings.takeReloadRequest();
-  one.commit({ "raft.heartbeat_interval": "50ms", "raft.election_timeout": "500ms" });
-  one.clock.pass(1000);
+Deno.test("a change from another node is applied, written for PostgreSQL, and requests one reload", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+  fixture.settings.takeReloadRequest();
+
+  fixture.commit({ "raft.heartbeat_interval": "50ms", "raft.election_timeout": "500ms" });
+  fixture.clock.pass(1000);
   for (let turns = 0; turns < 20; turns++) await Promise.resolve();
-  assertEquals(viewOf(one, "heartbeat_interval").setting, "50");
-  assertEquals(one.written.at(-1)?.get("pgraft.election_timeout"), "500");
-  assertEquals(one.settings.takeReloadRequest(), true);
-  assertEquals(one.settings.takeReloadRequest(), false);
-  await one.scope.close();
+
+  assertEquals(settingRow(fixture, "heartbeat_interval").setting, "50");
+  assertEquals(fixture.written.at(-1)?.get("pgraft.election_timeout"), "500");
+  assertEquals(fixture.settings.takeReloadRequest(), true);
+  assertEquals(fixture.settings.takeReloadRequest(), false);
+  await fixture.scope.close();
 });
 
-Deno.test("a default from before a promotion is not taken for a request", async () => {
-  const one = await bench();
-  await one.reload();
-  one.group.isPrimary = true;
-  await one.reload();
-  assertEquals(viewOf(one, "is_primary"), { setting: "on", state: "applied", reason: null });
-  one.files.set("is_primary", "maybe");
-  await one.reload();
-  assertEquals(viewOf(one, "is_primary").state, "refused");
-  await one.scope.close();
+Deno.test("is_primary follows a promotion, and its old default is not mistaken for a user's change", async () => {
+  const fixture = await createFixture();
+  await fixture.reload();
+
+  fixture.group.isPrimary = true;
+  await fixture.reload();
+  assertEquals(settingRow(fixture, "is_primary"), { setting: "on", state: "applied", reason: null });
+
+  fixture.files.set("is_primary", "maybe");
+  await fixture.reload();
+  assertEquals(settingRow(fixture, "is_primary").state, "refused");
+  await fixture.scope.close();
 });
 
 Deno.test("a setting that needs a restart, is read-only or is ignored is refused with the reason", async (t) => {
-  const one = await bench();
-  await one.reload();
+  const fixture = await createFixture();
+  await fixture.reload();
+
   for (const name of ["node_id", "cluster_size", "worker_interval"]) {
-    one.files.set(name, "9");
+    fixture.files.set(name, "9");
   }
-  await one.reload();
-  await assertWording(t, present(viewOf(one, "node_id").reason, "the message"));
-  assertMatch(viewOf(one, "cluster_size").reason ?? "", /pgraft_add_node/);
-  await assertWording(t, present(viewOf(one, "worker_interval").reason, "the message"));
-  await one.scope.close();
+  await fixture.reload();
+
+  await assertWording(t, present(settingRow(fixture, "node_id").reason, "the message"));
+  assertMatch(settingRow(fixture, "cluster_size").reason ?? "", /pgraft_add_node/);
+  await assertWording(t, present(settingRow(fixture, "worker_interval").reason, "the message"));
+  await fixture.scope.close();
 });

@@ -13,7 +13,7 @@ Deno.test("a tunnel reports a server that is down, and carries bytes both ways o
   const root = await Deno.makeTempDir();
   scope.defer(() => Deno.remove(root, { recursive: true }));
 
-  // The nodes register in the order of their IDs.
+  // Two fake nodes, which reach each other through these handlers. They register in the order of their IDs.
   const downloads: ((name: string) => Promise<TunnelFrames | null>)[] = [];
   async function* download({ id }: { id: number }, name: string): AsyncGenerator<Uint8Array> {
     yield* present(await downloads[id - 1]?.(name), "the download");
@@ -31,12 +31,15 @@ Deno.test("a tunnel reports a server that is down, and carries bytes both ways o
     Deno.mkdirSync(join(root, `${id}`));
     return new SqlTunnels(node as unknown as LocalNode, join(root, `${id}`));
   });
+  // Node 1 offers a local socket that leads to PostgreSQL on node 2.
   const { directory, port } = await present(tunnels, "node 1").socketOf(2);
   const connect = () => Deno.connect({ transport: "unix", path: socketIn(directory, port) });
 
+  // Nothing listens on node 2 yet, so the client gets connection_failure (08006).
   using refused = await connect();
   assertStringIncludes(await new Response(refused.readable).text(), "\0C08006\0");
 
+  // This listener stands in for PostgreSQL.
   using listener = Deno.listen({ transport: "unix", path: socketIn(join(root, "2"), PORT) });
   using client = await connect();
   using server = await listener.accept();

@@ -8,17 +8,18 @@ import { checkPortsAvailable } from "./local/ports.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-async function configOf(others: Readonly<Record<string, string>>): Promise<NodeConfig> {
-  const place = (): string => `127.0.0.1:${freePort()}`;
-  const raft = place();
+/** A node's configuration with free ports, and with the given flags on top. */
+async function configOf(overrides: Readonly<Record<string, string>>): Promise<NodeConfig> {
+  const freeAddress = (): string => `127.0.0.1:${freePort()}`;
+  const raft = freeAddress();
   const flags = {
     "node-id": "1",
     "cluster-members": `1@${raft}`,
     "raft-listen": raft,
-    "api-listen": place(),
-    "router-read-write": place(),
-    "router-read-only": place(),
-    ...others,
+    "api-listen": freeAddress(),
+    "router-read-write": freeAddress(),
+    "router-read-only": freeAddress(),
+    ...overrides,
   };
   const loaded = await loadConfiguration({
     args: Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`),
@@ -29,25 +30,28 @@ async function configOf(others: Readonly<Record<string, string>>): Promise<NodeC
   return loaded.config;
 }
 
-Deno.test("a port that is taken is named with its setting", async (t) => {
+Deno.test("checkPortsAvailable() names the setting of a port that is in use", async (t) => {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  const place = `127.0.0.1:${listener.addr.port}`;
+  const address = `127.0.0.1:${listener.addr.port}`;
   try {
     for (const flag of ["api-listen", "router-read-only"]) {
-      const config = await configOf({ [flag]: place });
+      const config = await configOf({ [flag]: address });
       const { message } = assertThrows(() => checkPortsAvailable(config), Error);
-      await assertWording(t, message.replace(place, "ADDRESS"));
+      await assertWording(t, message.replace(address, "ADDRESS"));
     }
   } finally {
     listener.close();
   }
+
+  // Free ports pass.
   checkPortsAvailable(await configOf({}));
 });
 
-Deno.test("a directory that can't be created is named with its setting", async () => {
+Deno.test("Node.start() names the setting of a data directory that cannot be created", async () => {
   const file = await Deno.makeTempFile({ prefix: "pgraft-place-" });
   try {
     const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });
+
     const { message } = await assertRejects(() => Node.start(config, "1"), Error);
     assertMatch(message, /^Could not use directory ".*pgraft-place-/);
     assertMatch(message, /set data_dir in \[node\] to a directory/);
@@ -56,8 +60,9 @@ Deno.test("a directory that can't be created is named with its setting", async (
   }
 });
 
-Deno.test("a host for PostgreSQL that this machine lacks is refused before a running server is touched", async () => {
+Deno.test("checkPortsAvailable() rejects a PostgreSQL listen address that is not on this host", async () => {
   const config = await configOf({});
   const postgresql = { ...config.postgresql, listen: { host: "192.0.2.77", port: 5432 } };
+
   assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, "Check listen in [postgresql]");
 });
