@@ -16,14 +16,14 @@ import { titleOf } from "../../pg/instance/host/processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 
-/** What a client reads over TCP, with a password. */
-async function readAs(
-  made: TestInstance,
-  who: { user: string; database: string; pass: string },
+/** Runs a query over TCP with a password, and returns the first column. */
+async function queryAs(
+  server: TestInstance,
+  login: { user: string; database: string; pass: string },
   text: string,
 ): Promise<unknown[]> {
-  const { host, port } = made.options.listen;
-  const sql = postgres({ host, port, ...who, max: 1, onnotice: () => {} });
+  const { host, port } = server.options.listen;
+  const sql = postgres({ host, port, ...login, max: 1, onnotice: () => {} });
   try {
     return (await sql.unsafe(text)).map((row) => Object.values(row)[0]);
   } finally {
@@ -33,14 +33,15 @@ async function readAs(
 
 Deno.test("a new database has the requested user, database and SQL before any client connects", () =>
   withKit(async (kit) => {
-    const made = await kit.make("a", {
+    const server = await kit.make("a", {
       hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 scram-sha-256" }],
       parameters: new Map([["archive_mode", "on"], ["archive_command", `touch ${kit.root}/archived; true`], [
         "log_statement",
         "all",
       ]]),
     });
-    await made.instance.bootstrap.initialize({
+
+    await server.instance.bootstrap.initialize({
       firstContent: {
         ...NO_CONTENT,
         locale: "C",
@@ -54,18 +55,22 @@ Deno.test("a new database has the requested user, database and SQL before any cl
         },
       },
     });
-    const state = await made.instance.data.inspect();
+
+    // The setup ran without archiving and without a server log, which would contain the passwords.
+    const state = await server.instance.data.inspect();
     assert(state.kind === "present");
     assertEquals([state.controlState, state.segmentBytes, state.hasChecksums], ["shut down", 4 * 1024 * 1024, true]);
     assertEquals(await pathExists(`${kit.root}/archived`), false);
     assertEquals(await pathExists(`${kit.root}/a.run/server.log`), false);
-    await made.instance.files.render({ ...STANDALONE, hba: "open" });
-    await made.instance.start();
-    await made.instance.promote({ timeoutMs: LIMIT_MS });
+
+    // Both the superuser and the new user can log in.
+    await server.instance.files.render({ ...STANDALONE, hba: "open" });
+    await server.instance.start();
+    await server.instance.promote({ timeoutMs: LIMIT_MS });
     const database = "shop's";
-    assertEquals(await readAs(made, { user: "postgres", database, pass: PASSWORD }, "select id from goods"), [7]);
-    const facts = await readAs(
-      made,
+    assertEquals(await queryAs(server, { user: "postgres", database, pass: PASSWORD }, "select id from goods"), [7]);
+    const facts = await queryAs(
+      server,
       { user: 'the "app"', database, pass: USER_PASSWORD },
       `select pg_get_userbyid(datdba) || ' ' || datcollate || ' ' ||
          pg_encoding_to_char(encoding) || ' ' || current_setting('wal_log_hints') || ' ' ||
@@ -76,65 +81,72 @@ Deno.test("a new database has the requested user, database and SQL before any cl
   }));
 
 Deno.test(
-  "SQL that fails leaves nothing, says where in a sentence, and can be tried again",
+  "a failed setup script leaves nothing behind, names its error, and can be retried",
   () =>
     withKit(async (kit) => {
-      const made = await kit.make("a");
+      const server = await kit.make("a");
       const content = { ...NO_CONTENT, user: { name: "app", password: USER_PASSWORD } };
-      const seen: string[] = [];
-      for (
-        const [text, words] of [
-          [
-            "create table a (id int);\nselect * from nowhere;",
-            /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\)\. Fix the script/,
-          ],
-          ["copy pg_class from stdin", /"\/setup.sql" failed: COPY FROM STDIN is not supported/],
-        ] as const
-      ) {
+      const processTitles: string[] = [];
+      const failingScripts = [
+        {
+          text: "create table a (id int);\nselect * from nowhere;",
+          expected: /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\)\. Fix the script/,
+        },
+        { text: "copy pg_class from stdin", expected: /"\/setup.sql" failed: COPY FROM STDIN is not supported/ },
+      ];
+
+      for (const { text, expected } of failingScripts) {
         const error = await assertRejects(
-          () => made.instance.bootstrap.initialize({ firstContent: { ...content, sql: { path: "/setup.sql", text } } }),
+          () =>
+            server.instance.bootstrap.initialize({ firstContent: { ...content, sql: { path: "/setup.sql", text } } }),
           InstanceError,
         );
-        assertMatch(error.message, words);
+        assertMatch(error.message, expected);
+        // This is the end of the user's password.
         assert(!error.message.includes("et-9f3"));
-        seen.push(allProcessTitles());
-        assertEquals(await made.instance.data.inspect(), { kind: "empty" });
-        assertEquals(await pathExists(`${made.dataDir}.pgraft-new`), false);
-        assertEquals(pidsIn(`${made.dataDir}.pgraft-new`), []);
+        processTitles.push(allProcessTitles());
+        assertEquals(await server.instance.data.inspect(), { kind: "empty" });
+        assertEquals(await pathExists(`${server.dataDir}.pgraft-new`), false);
+        assertEquals(pidsIn(`${server.dataDir}.pgraft-new`), []);
       }
-      const staging = `${made.dataDir}.pgraft-new`;
-      assert(seen.every((titles) => !titles.includes(staging)));
-      const taken = await assertRejects(
+      const staging = `${server.dataDir}.pgraft-new`;
+      assert(processTitles.every((titles) => !titles.includes(staging)));
+
+      // A first user with the superuser's name fails too.
+      const nameTaken = await assertRejects(
         () =>
-          made.instance.bootstrap.initialize({
+          server.instance.bootstrap.initialize({
             firstContent: { ...content, user: { name: "postgres", password: null } },
           }),
         InstanceError,
       );
-      assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
-      await made.instance.bootstrap.initialize({ firstContent: content });
-      assertEquals((await made.instance.data.inspect()).kind, "present");
+      assertMatch(nameTaken.message, /first_user "postgres" failed: .*exists/);
+
+      await server.instance.bootstrap.initialize({ firstContent: content });
+      assertEquals((await server.instance.data.inspect()).kind, "present");
     }),
 );
 
 Deno.test(
-  "a server that a killed bootstrap node left in the staging directory is stopped before that is removed",
+  "initialize() stops a server that a killed node left in the staging directory",
   () =>
     withKit(async (kit) => {
-      const made = await kit.make("a");
-      const slow = made.instance.bootstrap.initialize({
+      const server = await kit.make("a");
+      const slowBootstrap = server.instance.bootstrap.initialize({
         firstContent: { ...NO_CONTENT, sql: { path: "/slow.sql", text: "select pg_sleep(3600)" } },
       }).catch(() => {});
-      const staging = `${made.dataDir}.pgraft-new`;
+      const staging = `${server.dataDir}.pgraft-new`;
       await untilInstance("the SQL runs", () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")));
-      const left = pidsIn(staging);
-      assert(left.length > 0);
-      kit.defer(() => slow);
+      const leftoverPids = pidsIn(staging);
+      assert(leftoverPids.length > 0);
+      kit.defer(() => slowBootstrap);
       // A killed node cleans nothing up. Here that would race with its successor.
-      made.instance.data.clearStaging = () => Promise.resolve();
+      server.instance.data.clearStaging = () => Promise.resolve();
+
       const successor = await kit.make("a");
       await successor.instance.bootstrap.initialize();
-      await slow;
+      await slowBootstrap;
+
       assertEquals(pidsIn(staging), []);
       assertEquals(allProcessTitles().includes(staging), false);
     }),

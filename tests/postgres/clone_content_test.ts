@@ -142,7 +142,7 @@ async function assertSamePageLsns(standby: TestInstance, primary: TestInstance):
  * Starts a clone as a standby, and checks its rows, its tables and indexes, its page LSNs and its checksums. Only the
  * LSNs reveal an outdated page whose rows are still right. Both servers are stopped afterwards.
  */
-async function assertSound(target: TestInstance, primary: TestInstance): Promise<void> {
+async function assertValidStandby(target: TestInstance, primary: TestInstance): Promise<void> {
   const binary = (name: string): string => join(PROGRAMS.dir, name);
   // A build from npm lacks these tools.
   const hasTools = await pathExists(binary("pg_amcheck"));
@@ -176,10 +176,10 @@ async function forSomeFiles(dataDir: string, change: (path: string, bytes: numbe
   }
 }
 
-type Spoil = (target: TestInstance, source: TestInstance, kit: InstanceKit) => Promise<void>;
+type Corruption = (target: TestInstance, source: TestInstance, kit: InstanceKit) => Promise<void>;
 
-/** Ways to turn a fresh clone into a wrong starting point. */
-const SPOILS: Readonly<Record<string, Spoil>> = {
+/** Ways to turn a fresh clone into a directory with wrong content. */
+const CORRUPTIONS: Readonly<Record<string, Corruption>> = {
   "stale": async (_target, source) => {
     const changes = ["update public.orders set note = note || 'x' where id % 500 = 0", "vacuum full pg_class"];
     await run(source, ...changes, "vacuum freeze");
@@ -210,28 +210,31 @@ for (const isInPlace of [false, true]) {
       const target = await kit.make("b", QUIET);
       const { data } = target.instance;
       await clone(target, source);
-      for (const [what, spoil] of Object.entries(SPOILS)) {
+
+      for (const [description, corrupt] of Object.entries(CORRUPTIONS)) {
         await data.dropOld({ kind: "scratch" });
-        await spoil(target, source, kit);
+        await corrupt(target, source, kit);
         const before = await digestsOf(data.path);
+        // Recycling hands the old files to the next clone, which then overwrites them in place.
         if (isInPlace) await data.recycle({ kind: "scratch" });
 
         await clone(target, source);
 
         await assertSameFiles(target, source);
-        if (!isInPlace) assertEquals(await digestsOf(`${data.path}.pgraft-old`), before, what);
+        if (!isInPlace) assertEquals(await digestsOf(`${data.path}.pgraft-old`), before, description);
       }
-      await assertSound(target, source);
+      await assertValidStandby(target, source);
     }));
 }
 
-Deno.test("a clone in place writes through no link, and replaces whatever has a file's or directory's name", () =>
+Deno.test("a clone in place never writes through a link, and replaces entries of the wrong type", () =>
   withKit(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
     const { data } = target.instance;
     await clone(target, source);
     const table = await fileOf(source, "orders");
+    // Plant links to outside files, swap files with directories, and add a FIFO and an unreadable file.
     await runTool([
       "sh",
       "-ec",
@@ -260,8 +263,8 @@ const LEFTOVERS: Readonly<Record<string, string>> = {
   "names that are not UTF-8": `for directory in . base/1 pg_tblspc; do touch "$directory/$(printf 'a\\377')"; done`,
 };
 
-for (const [what, script] of Object.entries(LEFTOVERS)) {
-  Deno.test(`a clone in place succeeds in a directory with ${what}`, () =>
+for (const [description, script] of Object.entries(LEFTOVERS)) {
+  Deno.test(`a clone in place succeeds in a directory with ${description}`, () =>
     withKit(async (kit) => {
       const source = await kit.primary("a", QUIET);
       const target = await kit.make("b", QUIET);
@@ -310,7 +313,7 @@ Deno.test("replaced data with undeletable files is reduced to those, and does no
     assertEquals(await Promise.all(leftovers.map((name) => listNames(join(parent, name)))), [["lost+found"]]);
   }));
 
-Deno.test("a clone is sent only the blocks that differ, and an interrupted one only what is missing", () =>
+Deno.test("a clone receives only the blocks that differ, and a resumed one only the missing blocks", () =>
   withKit(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
@@ -320,6 +323,8 @@ Deno.test("a clone is sent only the blocks that differ, and an interrupted one o
     };
     const { signal } = interruption;
     await assertRejects(() => target.instance.rejoin.clone({ ...cloneFrom(source), signal, onProgress }));
+
+    // The resumed clone reuses at least 8 of the 16 MB that had arrived.
     const resumed = await clone(target, source);
     assertGreater(resumed.totalBytes - 8 * MB, resumed.sentBytes);
 
@@ -336,7 +341,9 @@ Deno.test("a clone is sent only the blocks that differ, and an interrupted one o
       }
       return { header, data };
     });
+
     await clone(target, source, counting);
+
     // Since version 16, a table may end in unused pages. A block of zeros counts as a hole, and is always sent.
     const content = await Deno.readFile(join(source.dataDir, table));
     const blocks = Array.from({ length: blockCount(content.length) }, (_, index) => blockOf(content, index));
@@ -350,7 +357,7 @@ async function measureClone(
   source: TestInstance,
   { offersZstd }: { readonly offersZstd: boolean },
 ): Promise<{ readonly linkBytes: number; readonly plainBytes: number }> {
-  async function* passed(requests: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  async function* filterRequests(requests: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     for await (const { header, data } of decodeDataFrames<ReceiverMessage>(requests)) {
       if (offersZstd || header.type !== "accepts_zstd") yield encodeDataFrame(header, data);
     }
@@ -363,13 +370,13 @@ async function measureClone(
   const options = cloneFrom(source, counting);
   await target.instance.rejoin.clone({
     ...options,
-    openBackup: (requests, signal) => options.openBackup(ReadableStream.from(passed(requests)), signal),
+    openBackup: (requests, signal) => options.openBackup(ReadableStream.from(filterRequests(requests)), signal),
     onProgress: ({ sentBytes }) => measured.plainBytes = sentBytes,
   });
   return measured;
 }
 
-Deno.test("a source compresses what it sends, unless the receiver is of a version that does not offer zstd", () =>
+Deno.test("a source compresses with zstd only if the receiver offers it", () =>
   withKit(async (kit) => {
     const source = await sourceWithOrders(kit);
     const [current, older] = [await kit.make("b", QUIET), await kit.make("c", QUIET)];
@@ -391,8 +398,8 @@ const INVALID_DATA: Readonly<Record<string, (data: Uint8Array<ArrayBuffer>) => U
   "too large": () => Uint8Array.from(zstdCompressSync(new Uint8Array(8 * MB))),
 };
 
-for (const [what, invalidate] of Object.entries(INVALID_DATA)) {
-  Deno.test(`compressed blocks or WAL that are ${what} fail the attempt, and the error names the file`, () =>
+for (const [description, invalidate] of Object.entries(INVALID_DATA)) {
+  Deno.test(`compressed blocks or WAL that are ${description} fail the attempt, and the error names the file`, () =>
     withKit(async (kit) => {
       const source = await sourceWithOrders(kit);
       const table = await fileOf(source, "orders");
@@ -437,7 +444,7 @@ const CHANGES = [
 ];
 
 for (const isSpread of [false, true]) {
-  Deno.test(`a clone is sound if tables change ${isSpread ? "while" : "before"} their files are read`, () =>
+  Deno.test(`a clone is consistent if tables change ${isSpread ? "while" : "before"} their files are read`, () =>
     withKit(async (kit) => {
       const source = await sourceWithOrders(kit);
       await Deno.mkdir(join(kit.root, "space"));
@@ -464,11 +471,11 @@ for (const isSpread of [false, true]) {
         assert(!await pathExists(join(target.dataDir, dropped)));
         assertGreater(8 * MB, (await Deno.stat(join(target.dataDir, await fileOf(source, "orders")))).size);
       }
-      await assertSound(target, source);
+      await assertValidStandby(target, source);
     }));
 }
 
-Deno.test("a corrupt page fails a clone by name, even if the receiver has the same, and the next source fixes it", () =>
+Deno.test("a corrupt page fails a clone even if the receiver has the same page, and another source repairs it", () =>
   withKit(async (kit) => {
     const primary = await sourceWithOrders(kit);
     const damaged = await kit.standby("s", primary, QUIET);
@@ -481,20 +488,23 @@ Deno.test("a corrupt page fails a clone by name, even if the receiver has the sa
 
     const { sentBytes, totalBytes } = await clone(target, primary);
     assertGreater(totalBytes / 4, sentBytes);
-    await assertSound(target, primary);
+    await assertValidStandby(target, primary);
   }));
 
-Deno.test("pg_basebackup makes only a first copy, and a clone continues from one that failed", {
+Deno.test("pg_basebackup is used only for a first clone, and a later clone reuses the files of a failed one", {
   ignore: !PROGRAMS.hasBaseBackup,
 }, () =>
   withKit(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b", QUIET);
     const { data, rejoin } = target.instance;
+
+    // With the agents' stream cut, only pg_basebackup can succeed. It is not used once there is data.
     const withoutStream = firstCloneFrom(source, cutBefore("begin"));
     await rejoin.clone(withoutStream);
     await assertRejects(() => rejoin.clone(withoutStream), InstanceError, "The link broke");
 
+    // A corrupt page fails pg_basebackup.
     await data.removeData({ kind: "scratch" });
     const table = await fileOf(source, "orders");
     const original = await Deno.readFile(join(source.dataDir, table));
@@ -502,13 +512,14 @@ Deno.test("pg_basebackup makes only a first copy, and a clone continues from one
     await assertRejects(() => rejoin.clone(firstCloneFrom(source)), InstanceError, table);
     assertEquals(await data.inspect(), { kind: "empty" });
 
+    // After the repair, the next clone does not start from scratch.
     await Deno.writeFile(join(source.dataDir, table), original);
     const { sentBytes, totalBytes } = await clone(target, source);
     assertGreater(totalBytes - 8 * MB, sentBytes);
-    await assertSound(target, source);
+    await assertValidStandby(target, source);
   }));
 
-Deno.test("the server compresses a first copy on PostgreSQL 15 and later", {
+Deno.test("pg_basebackup uses server-side compression on PostgreSQL 15 and later", {
   ignore: !PROGRAMS.hasBaseBackup || PROGRAMS.major < 15,
 }, () =>
   withKit(async (kit) => {

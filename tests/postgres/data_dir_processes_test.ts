@@ -7,6 +7,7 @@ interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;
 }
 
+/** Starts a process that looks like PostgreSQL: the directory's `postgres`, with that working directory. */
 function sleepIn(directory: string): Sleeper {
   const child = new Deno.Command(`${directory}/postgres`, {
     args: ["600"],
@@ -25,35 +26,38 @@ function sleepIn(directory: string): Sleeper {
       try {
         child.kill("SIGKILL");
       } catch {
-        // It was ended.
+        // It has already exited.
       }
       await ended;
     },
   };
 }
 
-Deno.test("the data directory's processes are found and killed, and later ones too (R23)", async () => {
+Deno.test("ProcessTracker finds and kills the processes in a data directory, including later ones (R23)", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
   try {
     await Deno.symlink("/bin/sleep", `${root}/postgres`);
-    const occupants = new ProcessTracker(root);
-    assertEquals(occupants.isAnyRunning(), false);
+    const tracker = new ProcessTracker(root);
+    assertEquals(tracker.isAnyRunning(), false);
+
     await using first = sleepIn(root);
-    assertEquals(occupants.isAnyRunning(), true);
+    assertEquals(tracker.isAnyRunning(), true);
+
     await using second = sleepIn(root);
-    // The result is a race: the processes may be gone before they are counted.
-    occupants.kill();
-    await untilInstance("both have gone", () => first.hasEnded() && second.hasEnded());
+    // kill() returns whether any process remains. That is a race here, so it is ignored.
+    tracker.kill();
+    await untilInstance("both processes have exited", () => first.hasEnded() && second.hasEnded());
+
     await using third = sleepIn(root);
-    await untilInstance("nobody is left", () => !occupants.kill());
-    await untilInstance("the third has gone", third.hasEnded);
-    assertEquals(occupants.isAnyRunning(), false);
+    await untilInstance("no process is left", () => !tracker.kill());
+    await untilInstance("the third process has exited", third.hasEnded);
+    assertEquals(tracker.isAnyRunning(), false);
   } finally {
     await Deno.remove(root, { recursive: true });
   }
 });
 
-Deno.test("no process that is killed sees another one die (T40)", async () => {
+Deno.test("ProcessTracker kills all processes before any can notice that another has died (T40)", async () => {
   const root = await Deno.realPath(await Deno.makeTempDir());
   await Deno.symlink("/bin/sh", `${root}/postgres`);
   // As in PostgreSQL, each child has a session of its own, and watches a pipe that only the parent holds.
@@ -64,14 +68,18 @@ Deno.test("no process that is killed sees another one die (T40)", async () => {
     cwd: root,
     stdout: "piped",
   }).spawn();
+  // Each child prints one newline when it has started.
   let started = 0;
   for await (const lines of parent.stdout) {
     started += lines.length;
     if (started === count) break;
   }
-  const occupants = new ProcessTracker(root);
-  assertEquals(await holdsWithin(KILL_TIMEOUT_MS, () => !occupants.kill()), true);
+
+  const tracker = new ProcessTracker(root);
+  assertEquals(await holdsWithin(KILL_TIMEOUT_MS, () => !tracker.kill()), true);
   await parent.status;
+
+  // No child has created the file `noticed`.
   assertEquals((await Array.fromAsync(Deno.readDir(root))).map(({ name }) => name).sort(), ["pipe", "postgres"]);
   await Deno.remove(root, { recursive: true });
 });

@@ -15,15 +15,19 @@ function crashAfterWal(): Disposable {
   return { [Symbol.dispose]: () => logDestructionTo(null) };
 }
 
-Deno.test("a clone sets the whole copy aside, and not what an interrupted removal has left of an older one (R29)", () =>
+Deno.test("setAside() keeps the complete data directory after an interrupted removal of an older one (R29)", () =>
   withKit(async (kit) => {
     const { data } = (await kit.make("a")).instance;
     const old = `${data.path}.pgraft-old`;
     for (const path of [data.path, old]) await Deno.mkdir(join(path, "pg_wal"), { recursive: true });
+
+    // The removal of the older directory crashes after it has deleted pg_wal.
     {
       using _crash = crashAfterWal();
       await assertRejects(() => data.dropOld(REASON), Error, "Crashed");
     }
+
+    // That remnant must not be kept in place of the complete directory.
     await data.setAside(REASON);
     assertEquals(await listNames(old), ["pg_wal"]);
 

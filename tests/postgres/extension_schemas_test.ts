@@ -1,3 +1,9 @@
+/**
+ * An extension's script runs as a superuser, so a database's owner must not be able to plant objects in the schema that
+ * it uses. A "trap" is a function of the owner's that records when a superuser runs it.
+ *
+ * @module
+ */
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { changeCatalog } from "../../server/catalog/changes.ts";
 import { inDatabase } from "../../server/catalog/queries.ts";
@@ -19,6 +25,7 @@ function addExtension(instance: Parameters<typeof changeCatalog>[0], name: strin
   return changeCatalog(instance, { kind: "create_extension", name, database: HOSTILE });
 }
 
+/** Defines a test that is skipped if PostGIS is not installed. */
 function testWithPostgis(behavior: string, test: (primary: TestInstance) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
   Deno.test(name, { ignore }, (t) =>
@@ -52,6 +59,7 @@ testWithPostgis("an extension is refused if the database's owner has created its
 
 testWithPostgis("an extension is refused if the owner creates its schema just after the check", async (primary) => {
   const { instance } = primary;
+  // Intercept the connection, to plant the schema between the check and CREATE EXTENSION.
   const open: typeof instance.open = async (options) => {
     const connection = await instance.open(options);
     const run = connection.run.bind(connection);

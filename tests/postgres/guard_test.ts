@@ -1,3 +1,9 @@
+/**
+ * Tests the guard: a small process that stops PostgreSQL if pgraft's agent dies, so that no unsupervised primary keeps
+ * accepting writes. A new agent takes over from an old guard by replacing its token file.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { cwdOf, present } from "../../base/mod.ts";
 import {
@@ -14,7 +20,7 @@ import { auxiliaryProcesses, listTitles, titleOf } from "../../pg/instance/host/
 
 const GRACE_MS = 300;
 
-/** An agent that starts a guard, says so, and lives until it is killed. */
+/** The source of an agent that starts a guard, prints "guarded", and runs until it is killed. */
 const AGENT = `
 const { createInstance } = await import(Deno.args[0]);
 const options = JSON.parse(Deno.args[1]);
@@ -26,13 +32,13 @@ Deno.stdout.writeSync(new TextEncoder().encode("guarded"));
 setInterval(() => {}, 1000);
 `;
 
-async function startAgent(kit: InstanceKit, made: TestInstance): Promise<Deno.ChildProcess> {
+async function startAgent(kit: InstanceKit, server: TestInstance): Promise<Deno.ChildProcess> {
   const script = `${kit.root}/agent.ts`;
   await Deno.writeTextFile(script, AGENT);
-  const door = new URL("../../pg/instance/mod.ts", import.meta.url).href;
+  const moduleUrl = new URL("../../pg/instance/mod.ts", import.meta.url).href;
   const config = new URL("../../deno.json", import.meta.url).pathname;
   const agent = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", `--config=${config}`, script, door, JSON.stringify(made.options)],
+    args: ["run", "-A", `--config=${config}`, script, moduleUrl, JSON.stringify(server.options)],
     stdout: "piped",
   }).spawn();
   const reader = agent.stdout.getReader();
@@ -42,31 +48,31 @@ async function startAgent(kit: InstanceKit, made: TestInstance): Promise<Deno.Ch
   return agent;
 }
 
-async function started(kit: InstanceKit): Promise<TestInstance> {
-  const made = await kit.initialized("a");
-  await made.instance.files.render(STANDALONE);
-  await made.instance.start();
-  return made;
+async function startServer(kit: InstanceKit): Promise<TestInstance> {
+  const server = await kit.initialized("a");
+  await server.instance.files.render(STANDALONE);
+  await server.instance.start();
+  return server;
 }
 
-async function postmasterOf(made: TestInstance): Promise<Postmaster> {
-  return present(await made.instance.processes.postmaster(), "a postmaster");
+async function postmasterOf(server: TestInstance): Promise<Postmaster> {
+  return present(await server.instance.processes.postmaster(), "a postmaster");
 }
 
 /** Runs a program called `name` in the data directory, and deletes its file as a package upgrade does. */
-async function runInDataDir(kit: InstanceKit, made: TestInstance, name: string): Promise<Deno.ChildProcess> {
+async function runInDataDir(kit: InstanceKit, server: TestInstance, name: string): Promise<Deno.ChildProcess> {
   const path = `${kit.root}/${name}`;
   await Deno.copyFile("/bin/sleep", path);
-  const child = new Deno.Command(path, { args: ["600"], cwd: made.dataDir }).spawn();
+  const child = new Deno.Command(path, { args: ["600"], cwd: server.dataDir }).spawn();
   await Deno.remove(path);
   return child;
 }
 
-function guards(made: TestInstance): number {
-  const names = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter((pid) => pid > 0);
-  return names.filter((pid) => {
+function countGuards(server: TestInstance): number {
+  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter((pid) => pid > 0);
+  return pids.filter((pid) => {
     const title = titleOf(pid);
-    return title.includes("pgraft-guard") && title.includes(made.dataDir);
+    return title.includes("pgraft-guard") && title.includes(server.dataDir);
   }).length;
 }
 
@@ -77,98 +83,117 @@ async function kill(agent: Deno.ChildProcess): Promise<void> {
 
 Deno.test("the guard stops PostgreSQL when the agent was killed (R8)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    const agent = await startAgent(kit, made);
-    assertEquals(guards(made), 1);
+    const server = await startServer(kit);
+    const agent = await startAgent(kit, server);
+    assertEquals(countGuards(server), 1);
+
     await kill(agent);
-    await untilInstance("PostgreSQL is stopped", () => !made.instance.processes.isOccupied());
-    await untilInstance("the guard is gone", () => guards(made) === 0);
+
+    await untilInstance("PostgreSQL is stopped", () => !server.instance.processes.isOccupied());
+    await untilInstance("the guard has exited", () => countGuards(server) === 0);
   }));
 
 Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    const agent = await startAgent(kit, made);
-    const postmaster = await made.instance.processes.postmaster();
+    const server = await startServer(kit);
+    const agent = await startAgent(kit, server);
+    const postmaster = await server.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
+
     await kill(agent);
-    await untilInstance("PostgreSQL is stopped", () => !made.instance.processes.isOccupied());
-    await untilInstance("the guard is gone", () => guards(made) === 0);
+
+    await untilInstance("PostgreSQL is stopped", () => !server.instance.processes.isOccupied());
+    await untilInstance("the guard has exited", () => countGuards(server) === 0);
   }));
 
-Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
+Deno.test("a guard that another has replaced leaves PostgreSQL running (R8)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    const agent = await startAgent(kit, made);
-    const guard = await made.instance.processes.startGuard({ graceMs: LIMIT_MS, postmaster: await postmasterOf(made) });
-    assertEquals(guards(made), 2);
+    const server = await startServer(kit);
+    const agent = await startAgent(kit, server);
+    const guard = await server.instance.processes.startGuard({
+      graceMs: LIMIT_MS,
+      postmaster: await postmasterOf(server),
+    });
+    assertEquals(countGuards(server), 2);
+
     await kill(agent);
-    await untilInstance("the former guard is gone", () => guards(made) === 1);
-    assert(await made.instance.processes.postmaster() !== null);
+    await untilInstance("the former guard has exited", () => countGuards(server) === 1);
+    assert(await server.instance.processes.postmaster() !== null);
+
     await guard.release();
-    assertEquals(guards(made), 0);
-    assert(await made.instance.processes.postmaster() !== null);
+    assertEquals(countGuards(server), 0);
+    assert(await server.instance.processes.postmaster() !== null);
   }));
 
 Deno.test("a guard whose token can't be written exits and leaves PostgreSQL running (R8)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    const { processes, data } = made.instance;
+    const server = await startServer(kit);
+    const { processes, data } = server.instance;
+    // A directory at the token's path makes the write fail.
     await Deno.mkdir(`${data.runDir}/${GUARD_TAKEOVER_FILE}`);
-    const postmaster = await postmasterOf(made);
+    const postmaster = await postmasterOf(server);
+
     await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS, postmaster }));
-    await untilInstance("the guard is gone", () => guards(made) === 0 || !processes.isOccupied());
+    await untilInstance("the guard has exited", () => countGuards(server) === 0 || !processes.isOccupied());
     assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));
 
 Deno.test("the guard does not stop a later server in the same data directory (R8)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    const agent = await startAgent(kit, made);
-    const tokenFile = `${made.instance.data.runDir}/${GUARD_TAKEOVER_FILE}`;
+    const server = await startServer(kit);
+    const agent = await startAgent(kit, server);
+    const tokenFile = `${server.instance.data.runDir}/${GUARD_TAKEOVER_FILE}`;
     const token = await Deno.readTextFile(tokenFile);
-    await made.instance.processes.killAll();
-    await made.instance.start();
+
+    await server.instance.processes.killAll();
+    await server.instance.start();
     // The token is unchanged if the guard's own agent has restarted the server.
     await Deno.writeTextFile(tokenFile, token);
+
     await kill(agent);
-    await untilInstance("the guard is gone", () => guards(made) === 0);
-    assert(made.instance.processes.isOccupied(), "PostgreSQL was stopped");
+
+    await untilInstance("the guard has exited", () => countGuards(server) === 0);
+    assert(server.instance.processes.isOccupied(), "PostgreSQL was stopped");
   }));
 
 Deno.test("the guard kills the children of its dead postmaster, and no other program (R8)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    const agent = await startAgent(kit, made);
-    await using shell = await runInDataDir(kit, made, "bash");
-    const orphan = present(auxiliaryProcesses(listTitles(made.dataDir), "startup")[0], "the startup process");
+    const server = await startServer(kit);
+    const agent = await startAgent(kit, server);
+    await using shell = await runInDataDir(kit, server, "bash");
+    const orphan = present(auxiliaryProcesses(listTitles(server.dataDir), "startup")[0], "the startup process");
     Deno.kill(orphan.pid, "SIGSTOP");
-    Deno.kill((await postmasterOf(made)).pid, "SIGKILL");
+    Deno.kill((await postmasterOf(server)).pid, "SIGKILL");
+
     await kill(agent);
-    await untilInstance("the guard is gone", () => guards(made) === 0);
-    assertEquals([cwdOf(orphan.pid), cwdOf(shell.pid)], [null, made.dataDir]);
+
+    await untilInstance("the guard has exited", () => countGuards(server) === 0);
+    // A process that has exited has no working directory.
+    assertEquals([cwdOf(orphan.pid), cwdOf(shell.pid)], [null, server.dataDir]);
   }));
 
 Deno.test("other programs in the data directory survive a stop and do not block a start (R23)", () =>
   withKit(async (kit) => {
-    const made = await started(kit);
-    await using shell = await runInDataDir(kit, made, "bash");
-    await using client = await runInDataDir(kit, made, "psql");
-    await made.instance.stop("fast");
-    await made.instance.processes.killAll();
-    made.instance.data.requireStopped("rewind");
-    await made.instance.start();
-    assertEquals([cwdOf(shell.pid), cwdOf(client.pid)], [made.dataDir, made.dataDir]);
+    const server = await startServer(kit);
+    await using shell = await runInDataDir(kit, server, "bash");
+    await using client = await runInDataDir(kit, server, "psql");
+
+    await server.instance.stop("fast");
+    await server.instance.processes.killAll();
+    server.instance.data.requireStopped("rewind");
+    await server.instance.start();
+
+    assertEquals([cwdOf(shell.pid), cwdOf(client.pid)], [server.dataDir, server.dataDir]);
   }));
 
 Deno.test("a stop kills postgres and pg_rewind even if their binaries were replaced (R23)", () =>
   withKit(async (kit) => {
-    const made = await kit.initialized("a");
+    const server = await kit.initialized("a");
     for (const name of ["postgres", "pg_rewind"]) {
-      await using orphan = await runInDataDir(kit, made, name);
-      assert(made.instance.processes.isOccupied(), name);
-      await made.instance.stop("immediate");
+      await using orphan = await runInDataDir(kit, server, name);
+      assert(server.instance.processes.isOccupied(), name);
+      await server.instance.stop("immediate");
       assertEquals((await orphan.status).signal, "SIGKILL");
     }
   }));

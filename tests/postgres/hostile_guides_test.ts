@@ -1,3 +1,10 @@
+/**
+ * Runs the documentation's commands as a superuser in a database whose owner is hostile. The owner has shadowed common
+ * functions, operators and types with "traps", which record each statement that runs them with a superuser's
+ * privileges. `takeSprungTraps()` returns those statements, and `docBlock()` returns a named code block of a page.
+ *
+ * @module
+ */
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { quoteShellWord } from "../../base/mod.ts";
@@ -24,13 +31,13 @@ sudo() {
   esac
 }`;
 
-interface Scene {
+interface Fixture {
   readonly primary: TestInstance;
   /** Runs a script in which psql connects as the superuser. Rejects if a command fails. */
   shell(script: string): Promise<string>;
 }
 
-async function createScene(kit: InstanceKit): Promise<Scene> {
+async function createFixture(kit: InstanceKit): Promise<Fixture> {
   const primary = await kit.primary("a");
   await createHostileDatabase(primary);
   const prelude = `set -e; cd ${quoteShellWord(primary.options.runDir)}
@@ -40,17 +47,17 @@ async function createScene(kit: InstanceKit): Promise<Scene> {
   return { primary, shell: (script) => runTool(["bash", "-c", `${prelude}\n${script}`]) };
 }
 
-function testGuide(behavior: string, test: (scene: Scene) => Promise<void>): void {
+function testGuide(behavior: string, test: (fixture: Fixture) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
-  Deno.test(name, { ignore }, () => withKit(async (kit) => await test(await createScene(kit))));
+  Deno.test(name, { ignore }, () => withKit(async (kit) => await test(await createFixture(kit))));
 }
 
-function setUpPgBouncer({ shell }: Scene): Promise<string> {
+function setUpPgBouncer({ shell }: Fixture): Promise<string> {
   return shell(docBlock("docs/operate/pooling.md#role", { "--dbname app": `--dbname ${HOSTILE}` }));
 }
 
 /** Runs PgBouncer's query as its role, and returns the name that it finds. */
-async function lookUp({ shell }: Scene, user: string): Promise<string> {
+async function lookUp({ shell }: Fixture, user: string): Promise<string> {
   const row = await shell(`psql -At -d ${HOSTILE} -c "set session authorization pgbouncer" -q \
     -c "SELECT * FROM pgbouncer.lookup('${user}')"`);
   return row.split("|")[0]?.trim() ?? "";

@@ -1,3 +1,10 @@
+/**
+ * Runs the migration guide's commands on a database whose owner is hostile. The owner has planted "traps", which record
+ * each statement that runs them with a superuser's privileges. `takeSprungTraps()` returns those statements, and
+ * `docBlock()` returns a named code block of a page.
+ *
+ * @module
+ */
 import { assertEquals, assertNotEquals, assertStringIncludes } from "@std/assert";
 import { quoteShellWord } from "../../base/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
@@ -15,7 +22,7 @@ import { needing, runTool } from "../kits/programs.ts";
 /** The first version in which a subscription applies rows as the table's owner. */
 const APPLIES_AS_OWNER_MAJOR = 16;
 
-interface Scene {
+interface Fixture {
   readonly source: TestInstance;
   readonly target: TestInstance;
   /** Runs a script after the guide's shell functions. Rejects if a command fails. */
@@ -33,7 +40,7 @@ async function startOpenServer(kit: InstanceKit, name: string): Promise<TestInst
 }
 
 /** A source with the hostile database, and a target with an empty one. The target stands in for the new cluster. */
-async function createScene(kit: InstanceKit): Promise<Scene> {
+async function createFixture(kit: InstanceKit): Promise<Fixture> {
   const source = await startOpenServer(kit, "source");
   const target = await startOpenServer(kit, "target");
   await createHostileDatabase(source);
@@ -62,19 +69,20 @@ async function createScene(kit: InstanceKit): Promise<Scene> {
   return { source, target, shell };
 }
 
-function testMigration(behavior: string, test: (scene: Scene) => Promise<void>): void {
+function testMigration(behavior: string, test: (fixture: Fixture) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
-  Deno.test(name, { ignore }, () => withKit(async (kit) => await test(await createScene(kit))));
+  Deno.test(name, { ignore }, () => withKit(async (kit) => await test(await createFixture(kit))));
 }
 
 /** Creates the role and the database as usual, and loads the schema as the owner. */
 function loadSchemaAsOwner(): string {
+  // The block's first two lines create the role and the database.
   const creation = docBlock("docs/start/migrate.md#schema").split("\n").slice(0, 2);
   return [...creation, docBlock("docs/start/migrate.md#owner-schema")].join("\n");
 }
 
 /** Subscribes, and waits until the tables are copied and one later row is applied. */
-async function replicate({ source, shell }: Scene): Promise<void> {
+async function replicate({ source, shell }: Fixture): Promise<void> {
   // As a superuser, the source's side of the subscription would spring any trap that it reaches.
   await shell(
     docBlock("docs/start/migrate.md#subscribe", { "grant rds_replication to mover": "alter role mover superuser" }),
@@ -84,8 +92,8 @@ async function replicate({ source, shell }: Scene): Promise<void> {
   await shell(docBlock("docs/start/migrate.md#drain"));
 }
 
-testMigration("a superuser who loads the schema and compares the rows runs the owner's code", async (scene) => {
-  const { source, target, shell } = scene;
+testMigration("a superuser who loads the schema and compares the rows runs the owner's code", async (fixture) => {
+  const { source, target, shell } = fixture;
 
   await shell(docBlock("docs/start/migrate.md#schema"));
   const whileLoading = await takeSprungTraps(target);
@@ -95,14 +103,15 @@ testMigration("a superuser who loads the schema and compares the rows runs the o
   assertNotEquals(await takeSprungTraps(source), []);
 });
 
-testMigration("the steps for an untrusted owner run none of their code as a superuser", async (scene) => {
-  const { source, target, shell } = scene;
+testMigration("the steps for an untrusted owner run none of their code as a superuser", async (fixture) => {
+  const { source, target, shell } = fixture;
+  // The comparison without its last step on the source, and the two lines that define the owner's shell functions.
   const compareSql = docBlock("docs/start/migrate.md#compare").replace(/^old < .*\n/m, "");
   const ownerShell = docBlock("docs/start/migrate.md#owner-schema").split("\n").slice(0, 2).join("\n");
 
   await shell(loadSchemaAsOwner());
   const whileLoading = await takeSprungTraps(target);
-  await replicate(scene);
+  await replicate(fixture);
   const whileApplying = await takeSprungTraps(target);
   await source.instance.query(`alter role ${HOSTILE} nologin`);
   await shell(docBlock("docs/start/migrate.md#rds-stop"));

@@ -1,3 +1,9 @@
+/**
+ * Runs each part of pgraft that logs in to a user's database against one whose owner is hostile. The owner has planted
+ * "traps", which record each statement that runs them with a superuser's privileges. None may be triggered.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { present, seededRandom, systemClock } from "../../base/mod.ts";
@@ -28,7 +34,7 @@ const { signal } = new AbortController();
 const clock = systemClock();
 
 /** Does one job in the hostile database, and asserts that it was done. */
-type Place = (primary: TestInstance) => Promise<void>;
+type Job = (primary: TestInstance) => Promise<void>;
 
 /** Extensions of PostgreSQL's contrib whose scripts define many types and operators, or require another extension. */
 const EXTENSIONS = ["pg_prewarm", "pg_stat_statements", "citext", "hstore", "ltree", "earthdistance", "pg_trgm"];
@@ -57,8 +63,11 @@ function asRestored({ dataDir, port, options }: TestInstance): TemporaryServerOp
   return { ...destination, socketDir: options.runDir, port, parameters: new Map() };
 }
 
-/** By the file that logs in, as listed in docs/internals/database-owners.md. Later places use the first's extensions. */
-const PLACES: Readonly<Record<string, Place>> = {
+/**
+ * Keyed by the file that logs in, as listed in docs/internals/database-owners.md. The first installs extensions for the
+ * others.
+ */
+const JOBS: Readonly<Record<string, Job>> = {
   "server/catalog/changes.ts": async ({ instance }) => {
     for (const name of EXTENSIONS) await changeCatalog(instance, { kind: "create_extension", name, database: HOSTILE });
     const drop: Drop = { kind: "extension", name: "ltree", database: HOSTILE, terminate_sessions: false };
@@ -164,9 +173,9 @@ Deno.test(name, { ignore }, (t) =>
       (run) => run("grant create on schema public to public"),
     );
 
-    for (const [file, place] of Object.entries(PLACES)) {
+    for (const [file, job] of Object.entries(JOBS)) {
       await t.step(file, async () => {
-        await place(primary);
+        await job(primary);
 
         assertEquals(await takeSprungTraps(primary), []);
       });

@@ -1,3 +1,8 @@
+/**
+ * Tests how clones, rewinds and upgrades treat symbolic links in a data directory.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists, present } from "../../base/mod.ts";
@@ -58,6 +63,7 @@ Deno.test("a clone has the files and directories that PostgreSQL reaches through
     for (const directory of ["tuning", "log"]) await Deno.mkdir(file(directory));
     await Deno.writeTextFile(file("tuning/memory.conf"), "maintenance_work_mem = 77MB\n");
     await Deno.writeTextFile(file("postgresql.conf"), "include_dir 'tuning'\n", { append: true });
+    // `prefixOf(table, 2)` is the database's directory.
     const linked = [table, prefixOf(table, 2), "base", "global", "pg_xact", "postgresql.conf", "tuning", "log"];
     for (const path of linked) await moveAndLink(kit, source, path);
     await runTool(["mkfifo", file("pipe")]);
@@ -69,6 +75,7 @@ Deno.test("a clone has the files and directories that PostgreSQL reaches through
     for (const name of ["log", "pipe"]) assert(!await pathExists(join(clone.dataDir, name)), name);
   }));
 
+// A table's path is pg_tblspc/OID/VERSION/DATABASE/FILE.
 for (const [what, components] of [["database", 4], ["table", 5]] as const) {
   Deno.test(`a clone has the linked ${what} of a tablespace`, () =>
     withKit(async (kit) => {
@@ -76,21 +83,23 @@ for (const [what, components] of [["database", 4], ["table", 5]] as const) {
       await createTablespace(kit, source);
       await writeRow(source, 1);
       await moveAndLink(kit, source, prefixOf(await tableFile(source), components));
+
       assertEquals(await readRows(await kit.standby("b", source)), [1]);
     }));
 }
 
-Deno.test("a linked pg_control or version directory of a tablespace is an obstacle", () =>
+Deno.test("a linked pg_control or version directory of a tablespace is a blocker", () =>
   withKit(async (kit) => {
     const source = await kit.primary("a");
     await createTablespace(kit, source);
     const paths = [prefixOf(await tableFile(source), 3), "global/pg_control"];
     for (const path of paths) await moveAndLink(kit, source, path);
+
     const { obstacles } = await inspectFiles(source.instance.data);
     assertEquals(new Set(obstacles.map(({ path }) => path)), new Set(paths.map((path) => join(source.dataDir, path))));
   }));
 
-Deno.test("what cannot be copied is found in advance, and fails a listing and a clone by name", () =>
+Deno.test("a file that cannot be copied is reported in advance, and its path is in the error of a listing and a clone", () =>
   withKit(async (kit) => {
     const secret = join(kit.root, "secret");
     await Deno.writeTextFile(secret, "secret");
@@ -114,6 +123,7 @@ Deno.test("what cannot be copied is found in advance, and fails a listing and a 
       "base/1/1259.saved": (path) => Deno.writeTextFile(path, "", { mode: WRITE_ONLY }),
       "lost+found": (path) => Deno.mkdir(path, { mode: WRITE_ONLY }),
     };
+
     for (const [name, create] of Object.entries(cases)) {
       const path = join(dataDir, name);
       await create(path);
@@ -125,7 +135,7 @@ Deno.test("what cannot be copied is found in advance, and fails a listing and a 
     assertEquals((await inspectFiles(data)).obstacles, []);
   }));
 
-Deno.test("a link that PostgreSQL does not use is followed only to a readable file that is no secret", () =>
+Deno.test("a link that PostgreSQL does not use is followed only to a readable file that is not a secret", () =>
   withKit(async (kit) => {
     const { dataDir } = await kit.initialized("a");
     const secrets = join(kit.root, "node");
@@ -137,6 +147,8 @@ Deno.test("a link that PostgreSQL does not use is followed only to a readable fi
     for (const [index, target] of targets.entries()) {
       await Deno.symlink(join(kit.root, target), join(dataDir, `link${index}`));
     }
+
+    // Only the link to `notes` is listed.
     const { files, directories } = await listBackup(dataDir, [secrets]);
     assertEquals(files.filter(({ path }) => path.startsWith("link")), [{ path: "link0", bytes: 4 }]);
     assertEquals(directories.filter((path) => path.startsWith("link")), []);
@@ -146,6 +158,7 @@ Deno.test("a directory in pg_wal that is not PostgreSQL's is left out, even if i
   withKit(async (kit) => {
     const { dataDir } = await kit.initialized("a");
     await Deno.mkdir(join(dataDir, "pg_wal/lost+found"), { mode: WRITE_ONLY });
+
     const { directories } = await listBackup(dataDir);
     assertEquals(directories.filter((path) => /^pg_wal\/[al]/.test(path)), ["pg_wal/archive_status"]);
     await Deno.remove(join(dataDir, "pg_wal/lost+found"));
@@ -153,9 +166,10 @@ Deno.test("a directory in pg_wal that is not PostgreSQL's is left out, even if i
 
 Deno.test("a major upgrade accepts linked configuration files, but no linked data", () =>
   withKit(async (kit) => {
-    const made = await kit.initialized("a");
-    for (const path of ["postgresql.conf", "pg_wal", "pg_stat_tmp"]) await moveAndLink(kit, made, path);
-    await checkLinkedStorage(made.instance);
+    const server = await kit.initialized("a");
+    for (const path of ["postgresql.conf", "pg_wal", "pg_stat_tmp"]) await moveAndLink(kit, server, path);
+    await checkLinkedStorage(server.instance);
+
     for (const path of ["base/1/1259", "base/1", "pg_xact"]) {
       const other = await kit.initialized(path.replaceAll("/", "_"));
       await moveAndLink(kit, other, path);
@@ -174,6 +188,8 @@ for (const side of ["source", "target"] as const) {
         const database = prefixOf(await tableFile(target), 2);
         const source = await kit.standby("b", target);
         await untilInstance("b has the row", () => hasReplayedAll(source, target));
+
+        // Promote the standby, and write a row on it.
         await target.instance.stop("fast");
         await source.instance.files.render(STANDALONE);
         await source.instance.reload();
@@ -182,6 +198,8 @@ for (const side of ["source", "target"] as const) {
         await source.instance.promote(LIMIT);
         await writeRow(source, 2);
         await source.instance.checkpoint(LIMIT);
+
+        // Let the old primary diverge with a row of its own.
         await target.instance.start();
         await target.instance.promote(LIMIT);
         await writeRow(target, 3);
@@ -194,9 +212,11 @@ for (const side of ["source", "target"] as const) {
           ...LIMIT,
           reason: { kind: "scratch" },
         });
+
         assertEquals(result.kind, side === "source" ? "done" : "failed", JSON.stringify(result));
         assertEquals((await target.instance.data.inspect()).kind, "present");
         if (result.kind !== "done") return;
+
         await target.instance.files.render(following(source, "a"));
         await target.instance.start();
         await untilInstance("a has caught up", () => hasReplayedAll(target, source));

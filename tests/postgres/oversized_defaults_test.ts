@@ -1,3 +1,9 @@
+/**
+ * A database's owner can make the defaults of ALTER ROLE or ALTER DATABASE, or a definition, huge. These tests check
+ * that pgraft never loads such a value, in its own process or in a backend.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present, systemClock } from "../../base/mod.ts";
 import { InstanceError } from "../../pg/instance/mod.ts";
@@ -25,6 +31,7 @@ async function peakMemoryBytes(query: InspectQuery): Promise<number> {
   return 1024 * Number(/VmHWM:\s+(\d+) kB/.exec(status)?.[1]);
 }
 
+/** The number of sessions that the hostile database has ever had. */
 async function countSessions({ instance }: TestInstance): Promise<number> {
   await untilInstance("all sessions have ended", async () => {
     return (await instance.query("select from pg_stat_activity where datname = $1", [HOSTILE])).length === 0;
@@ -76,7 +83,7 @@ Deno.test("pgraft does not log in to a database with an oversized default until 
     await logIn();
   }));
 
-Deno.test("an oversized default of a role keeps pgraft out of no database", () =>
+Deno.test("an oversized default of a role does not keep pgraft out of any database", () =>
   withKit(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
@@ -97,7 +104,7 @@ Deno.test("an oversized default of the database postgres does not keep the agent
     await primary.instance.connections.session(LIMIT, (run) => run("select"));
   }));
 
-Deno.test("the search for session state spells the names of roles as a startup packet does", () =>
+Deno.test("the search for session state encodes role names as a startup packet does", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
     await instance.query(`create role "zoë"; alter role "zoë" set pgraft.move_sessions = off;
@@ -166,7 +173,7 @@ Deno.test("an oversized message ends the connection, and large rows do not", () 
 /** Stands for a query that does not notice that its client has left. */
 const ENDLESS_QUERY = "select set_config('client_connection_check_interval', '0', false), pg_sleep(1000)";
 
-Deno.test("a query that pgraft gives up on ends on the server too", () =>
+Deno.test("a query that times out in pgraft also ends on the server", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
     const dedicated = await instance.open(LIMIT);

@@ -8,39 +8,47 @@ async function postmasterOf({ instance }: TestInstance): Promise<number> {
   return postmaster.pid;
 }
 
-function hears(made: TestInstance, pid: number): () => boolean {
-  let isHeard = false;
-  void made.instance.processes.waitForExit(pid).then((heard) => {
-    isHeard = heard;
+/** Starts to wait for a process, and returns a function that says whether its exit was detected. */
+function watchExit(server: TestInstance, pid: number): () => boolean {
+  let isDetected = false;
+  void server.instance.processes.waitForExit(pid).then((result) => {
+    isDetected = result;
   });
-  return () => isHeard;
+  return () => isDetected;
 }
 
-Deno.test("waitForExit() detects a postmaster's exit although a session survives, and killOrphans() ends that (R23)", () =>
+Deno.test("waitForExit() detects the postmaster's exit while a backend survives, and killOrphans() kills that (R23)", () =>
   withKit(async (kit) => {
-    const made = await kit.primary("a");
-    const pid = await postmasterOf(made);
-    const heard = hears(made, pid);
-    const [session] = await made.instance.query<{ pid: number }>("select pg_backend_pid() as pid");
+    const server = await kit.primary("a");
+    const pid = await postmasterOf(server);
+    const hasExited = watchExit(server, pid);
+    const [session] = await server.instance.query<{ pid: number }>("select pg_backend_pid() as pid");
     assert(session);
+
+    // A frozen backend cannot exit with its postmaster.
     Deno.kill(session.pid, "SIGSTOP");
     Deno.kill(pid, "SIGKILL");
-    await untilInstance("its end is heard", heard);
-    assert(pidsIn(made.dataDir).includes(session.pid));
-    await made.instance.processes.killOrphans();
-    await untilInstance("it has gone", () => !made.instance.processes.isOccupied());
+
+    await untilInstance("the exit is detected", hasExited);
+    assert(pidsIn(server.dataDir).includes(session.pid));
+
+    await server.instance.processes.killOrphans();
+    await untilInstance("the backend has exited", () => !server.instance.processes.isOccupied());
   }));
 
-Deno.test("waitForExit() detects a clean stop, and reports if it cannot watch", () =>
+Deno.test("waitForExit() detects a clean stop, and returns false for a process that it cannot watch", () =>
   withKit(async (kit) => {
-    const made = await kit.primary("a");
-    const pid = await postmasterOf(made);
-    const heard = hears(made, pid);
-    const [child] = pidsIn(made.dataDir).filter((each) => each !== pid);
+    const server = await kit.primary("a");
+    const pid = await postmasterOf(server);
+    const hasExited = watchExit(server, pid);
+    const [child] = pidsIn(server.dataDir).filter((other) => other !== pid);
     assert(child !== undefined);
-    // It can only read, so there is no second end.
-    assertEquals(await made.instance.processes.waitForExit(child), false);
-    await made.instance.stop("fast");
-    await untilInstance("its end is heard", heard);
-    assertEquals(await made.instance.processes.waitForExit(pid), false);
+
+    // Only the postmaster holds the write end of the pipe that is watched, so a child cannot be watched.
+    assertEquals(await server.instance.processes.waitForExit(child), false);
+
+    await server.instance.stop("fast");
+    await untilInstance("the exit is detected", hasExited);
+
+    assertEquals(await server.instance.processes.waitForExit(pid), false);
   }));

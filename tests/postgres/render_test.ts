@@ -1,3 +1,9 @@
+/**
+ * Tests the configuration that pgraft owns. `files.render()` writes it, and returns whether a file has changed. "Drift"
+ * lists the owned parameters whose running value differs from the rendered one.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { basename, dirname } from "node:path";
 import {
@@ -21,48 +27,52 @@ async function exists(path: string): Promise<boolean> {
 }
 
 const LIMIT = { timeoutMs: LIMIT_MS };
-const SAFE = { ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY };
+const WITH_SYNC_STANDBY = { ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY };
 
-Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R27)", () =>
+Deno.test("render() reverts ALTER SYSTEM for the parameters that pgraft owns, and keeps the others (R27)", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
     await instance.query("alter system set work_mem = '7MB'");
-    assertEquals(await instance.files.render(SAFE), true);
+    assertEquals(await instance.files.render(WITH_SYNC_STANDBY), true);
     await instance.reload();
     assertEquals((await instance.status.observe(LIMIT)).drift, []);
+
     await instance.query("alter system set synchronous_standby_names = '*'");
     await instance.query("alter system set primary_conninfo = 'host=nowhere'");
     await instance.reload();
     const { drift } = await instance.status.observe(LIMIT);
-    assertEquals(drift.map(({ name, actual }) => [name, actual]), [["primary_conninfo", "host=nowhere"], [
-      "synchronous_standby_names",
-      "*",
-    ]]);
-    assertEquals(await instance.files.render(SAFE), true);
+    assertEquals(drift.map(({ name, actual }) => [name, actual]), [
+      ["primary_conninfo", "host=nowhere"],
+      ["synchronous_standby_names", "*"],
+    ]);
+
+    assertEquals(await instance.files.render(WITH_SYNC_STANDBY), true);
     await instance.reload();
-    const view = await instance.status.observe(LIMIT);
-    assertEquals(view.drift, []);
-    assertEquals(view.settings.get("synchronous_standby_names"), ABSENT_STANDBY);
+    const status = await instance.status.observe(LIMIT);
+    assertEquals(status.drift, []);
+    assertEquals(status.settings.get("synchronous_standby_names"), ABSENT_STANDBY);
     const [shown] = await instance.query<{ work_mem: string }>("show work_mem");
     assertEquals(shown?.work_mem, "7MB");
-    assertEquals(await instance.files.render(SAFE), false);
+    assertEquals(await instance.files.render(WITH_SYNC_STANDBY), false);
   }));
 
-Deno.test("ALTER SYSTEM does not reach what the command line fixes (R24, R27)", () =>
+Deno.test("ALTER SYSTEM cannot override the parameters on the server's command line (R24, R27)", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
     for (const name of ["fsync = off", "restart_after_crash = on", "hba_file = '/none'"]) {
       await instance.query(`alter system set ${name}`);
     }
+
     await instance.stop("fast");
     await instance.start();
+
     const rows = await instance.query<{ name: string; setting: string }>(
       "select name, setting from pg_settings where name in ('fsync', 'restart_after_crash') order by 1",
     );
     assertEquals(rows.map(({ setting }) => setting), ["on", "off"]);
   }));
 
-Deno.test("the user's parameters apply, except those that pgraft owns", () =>
+Deno.test("the user's parameters apply, except those that pgraft owns or needs higher", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a", {
       parameters: new Map([
@@ -75,6 +85,7 @@ Deno.test("the user's parameters apply, except those that pgraft owns", () =>
     });
     const show = async (name: string): Promise<string | undefined> =>
       (await instance.query<{ value: string }>("select current_setting($1) as value", [name]))[0]?.value;
+
     assertEquals(await show("work_mem"), "9MB");
     assertEquals(await show("max_wal_senders"), "17");
     assertEquals(await show("max_replication_slots"), "10");
@@ -86,11 +97,12 @@ Deno.test("the user's parameters apply, except those that pgraft owns", () =>
     assertEquals(row?.setting, `"a'b", public`);
   }));
 
-Deno.test("a start by somebody else is a closed standby without upstream, even of a primary (R25)", () =>
+Deno.test("a primary that is started with pg_ctl becomes a standby that has no upstream and rejects clients (R25)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await a.instance.files.render({ ...STANDALONE, hba: "open" });
     await a.instance.stop("fast");
+
     const { binaries, runDir } = a.options;
     const { success, stderr } = await new Deno.Command(`${binaries.dir}/pg_ctl`, {
       args: [
@@ -106,8 +118,10 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
       stdout: "null",
     }).output();
     assert(success, new TextDecoder().decode(stderr));
-    const view = await a.instance.status.observe(LIMIT);
-    assertEquals([view.inRecovery, view.receiver], [true, null]);
+
+    const status = await a.instance.status.observe(LIMIT);
+    assertEquals([status.inRecovery, status.receiver], [true, null]);
+    // The user's `trust` rule is not in effect. Only the agent's own rule remains.
     const rows = await a.instance.query<{ user_name: string[] }>(
       "select user_name from pg_hba_file_rules where auth_method not in ('scram-sha-256', 'reject')",
     );
@@ -119,18 +133,22 @@ Deno.test("an adopted directory's pg_hba.conf is backed up", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     await Deno.writeTextFile(`${dataDir}/pg_hba.conf`, "host all all all trust\n");
+
+    // The second call must not overwrite the backup.
     await instance.keepClosed();
     await instance.keepClosed();
+
     assertEquals(await Deno.readTextFile(`${dataDir}/pg_hba.conf.before-pgraft`), "host all all all trust\n");
-    const closed = await Deno.readTextFile(`${dataDir}/pg_hba.conf`);
-    assert(!closed.includes("trust"));
+    const rewritten = await Deno.readTextFile(`${dataDir}/pg_hba.conf`);
+    assert(!rewritten.includes("trust"));
   }));
 
-Deno.test("passwords are in no process list, log, error or configuration file", () =>
+Deno.test("passwords appear in no process list, log or configuration file", () =>
   withKit(async (kit) => {
-    const seen: string[] = [];
-    const watch = setInterval(() => seen.push(allProcessTitles()), 5);
+    const observedTexts: string[] = [];
+    const processWatcher = setInterval(() => observedTexts.push(allProcessTitles()), 5);
     try {
+      // Run everything that handles a password: initdb, a clone, a change of roles and a rewind.
       const { instance } = await kit.make("c");
       await instance.bootstrap.initialize({
         firstContent: {
@@ -153,49 +171,55 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
           source: { host: "127.0.0.1", port: a.port },
           timeoutMs: LIMIT_MS,
         });
-        return !PROGRAMS.hasRewind || seen.some((text) => text.includes("pg_rewind"));
+        return !PROGRAMS.hasRewind || observedTexts.some((text) => text.includes("pg_rewind"));
       });
+
       const files = ["a/postgresql.conf", "a/postgresql.auto.conf", "b/postgresql.auto.conf", "b/pg_hba.conf"].concat([
         "a.run/server.log",
         "b.run/server.log",
       ]);
       for (const file of files) {
-        seen.push(await Deno.readTextFile(`${kit.root}/${file}`));
+        observedTexts.push(await Deno.readTextFile(`${kit.root}/${file}`));
       }
-      seen.push(...a.log, ...b.log);
+      observedTexts.push(...a.log, ...b.log);
       for (const dir of ["a.run", "b.run"]) {
         const { mode } = await Deno.stat(`${kit.root}/${dir}/passfile`);
         assertEquals((mode ?? 0) & 0o777, 0o600);
       }
     } finally {
-      clearInterval(watch);
+      clearInterval(processWatcher);
     }
-    const run = [
+
+    // The samples did catch each program.
+    const expectedPrograms = [
       "initdb",
       "--single",
       ...PROGRAMS.hasBaseBackup ? ["pg_basebackup"] : [],
       ...PROGRAMS.hasRewind ? ["pg_rewind"] : [],
     ];
-    for (const name of run) {
-      assert(seen.some((text) => text.includes(name)), name);
+    for (const name of expectedPrograms) {
+      assert(observedTexts.some((text) => text.includes(name)), name);
     }
     assertEquals(await exists(`${kit.root}/c.run/initdb.password`), false);
-    assertEquals(seen.flatMap((text) => text.split("\n")).filter((line) => line.includes("et-9f3")), []);
+    // This is the end of the kit's password.
+    assertEquals(observedTexts.flatMap((text) => text.split("\n")).filter((line) => line.includes("et-9f3")), []);
   }));
 
-Deno.test("setSlots() makes and drops slots on primary and standby (T23)", () =>
+Deno.test("setSlots() creates and drops pgraft's slots on a primary and a standby, and keeps other slots (T23)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     await a.instance.query("select pg_create_physical_replication_slot('backup_tool')");
+
     for (const { instance } of [a, b]) {
       await instance.slots.setSlots(["pgraft_c", "pgraft_b"]);
       await instance.slots.setSlots(["pgraft_d"]);
     }
-    const names = async (text: string, made = a): Promise<string[]> =>
-      (await made.instance.query<{ name: string }>(text)).map(({ name }) => name);
-    const all = "select slot_name as name from pg_replication_slots order by 1";
-    // Who streams from one that nobody wants is ended with it; the backup's is not ours.
-    assertEquals(await names(all), ["backup_tool", "pgraft_d"]);
-    assertEquals(await names(all, b), ["pgraft_d"]);
+
+    const names = async (text: string, server = a): Promise<string[]> =>
+      (await server.instance.query<{ name: string }>(text)).map(({ name }) => name);
+    const slotQuery = "select slot_name as name from pg_replication_slots order by 1";
+    // The slot pgraft_b is dropped although b was streaming from it.
+    assertEquals(await names(slotQuery), ["backup_tool", "pgraft_d"]);
+    assertEquals(await names(slotQuery, b), ["pgraft_d"]);
   }));

@@ -1,3 +1,10 @@
+/**
+ * Tests clones of servers with tablespaces. All servers share one host, so a clone finds the source's location in use
+ * and takes a subdirectory `pgraft-<hex>` of it. `data.recycle()` discards a data directory but keeps its files for the
+ * next clone, and `data.dropOld()` deletes the directory that a clone has replaced.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
@@ -26,8 +33,8 @@ import { INSTANCE } from "../wording/patterns/instance.ts";
 
 const TABLESPACE_CREATED = /A tablespace was created/;
 
-/** A primary with a row in a tablespace, and where that is. */
-async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
+/** Starts a primary with the row 7 in a tablespace, and returns that tablespace's location. */
+async function primaryWithTablespace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
   const source = await kit.primary("a");
   const location = join(kit.root, "space");
   await Deno.mkdir(location);
@@ -42,30 +49,33 @@ async function namesIn(path: string): Promise<string[]> {
   return (await Array.fromAsync(Deno.readDir(path))).map(({ name }) => name).sort();
 }
 
-async function streams(made: TestInstance, source: TestInstance): Promise<void> {
-  await made.instance.files.render(following(source, "b"));
-  await made.instance.start();
-  await untilInstance("it streams", () => isStreaming(made));
-  await untilInstance("it has caught up", () => hasReplayedAll(made, source));
+async function startStreaming(standby: TestInstance, source: TestInstance): Promise<void> {
+  await standby.instance.files.render(following(source, "b"));
+  await standby.instance.start();
+  await untilInstance("the standby streams", () => isStreaming(standby));
+  await untilInstance("the standby has caught up", () => hasReplayedAll(standby, source));
 }
 
 Deno.test(
-  "the unlogged files of a tablespace are listed, whatever else its directory holds",
+  "listNonEmptyUnlogged() finds the files in a tablespace, and ignores other versions and lost+found",
   () =>
     withKit(async (kit) => {
-      const { source: { instance }, location } = await withSpace(kit);
+      const { source: { instance }, location } = await primaryWithTablespace(kit);
       await instance.query("create unlogged table public.u tablespace space as select 1");
       const [row] = await instance.query<{ path: string }>(
         "select pg_catalog.pg_relation_filepath('public.u') as path",
       );
       await instance.stop("fast");
+
       const formerVersion = join(location, "PG_13_202007201", "5");
       await Deno.mkdir(formerVersion, { recursive: true });
       await Deno.writeTextFile(join(formerVersion, "99_init"), "");
       await Deno.writeTextFile(join(formerVersion, "99"), "rows");
       await Deno.mkdir(join(location, "lost+found"), { mode: 0o000 });
+
       try {
-        assertEquals(await instance.data.listNonEmptyUnlogged(), [row?.path.split("/").slice(-2).join("/")]);
+        const databaseAndFile = row?.path.split("/").slice(-2).join("/");
+        assertEquals(await instance.data.listNonEmptyUnlogged(), [databaseAndFile]);
       } finally {
         await Deno.remove(join(location, "lost+found"));
       }
@@ -76,51 +86,59 @@ Deno.test(
   "a member is cloned repeatedly with its tablespaces, although their locations are in use",
   () =>
     withKit(async (kit) => {
-      const { source, location } = await withSpace(kit);
+      const { source, location } = await primaryWithTablespace(kit);
       const before = await namesIn(location);
-      const copy = await kit.make("b");
-      await copy.instance.rejoin.clone(cloneFrom(source));
-      const [first = ""] = await tablespaceLocations(copy.dataDir);
+      const target = await kit.make("b");
+
+      // The first clone takes a subdirectory of the source's location.
+      await target.instance.rejoin.clone(cloneFrom(source));
+      const [first = ""] = await tablespaceLocations(target.dataDir);
       assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
-      await streams(copy, source);
+      await startStreaming(target, source);
       await source.instance.query("insert into public.t values (8)");
-      await untilInstance("it has the row", () => hasReplayedAll(copy, source));
-      await copy.instance.stop("fast");
-      await copy.instance.rejoin.clone(cloneFrom(source));
-      const [second = ""] = await tablespaceLocations(copy.dataDir);
+      await untilInstance("the standby has the row", () => hasReplayedAll(target, source));
+      await target.instance.stop("fast");
+
+      // The second takes another, and the first stays until the old data is dropped.
+      await target.instance.rejoin.clone(cloneFrom(source));
+      const [second = ""] = await tablespaceLocations(target.dataDir);
       assert(second !== first && await pathExists(first));
-      await streams(copy, source);
-      await copy.instance.data.dropOld({ kind: "scratch" });
+      await startStreaming(target, source);
+      await target.instance.data.dropOld({ kind: "scratch" });
       assertEquals(await pathExists(first), false);
-      assertEquals(await readRows(copy), [7, 8]);
-      await copy.instance.stop("fast");
-      // One that is torn leaves what was there.
-      await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, cutBefore("wal"))));
-      assertEquals(await tablespaceLocations(copy.dataDir), [second]);
-      await streams(copy, source);
-      assertEquals(await readRows(copy), [7, 8]);
-      await copy.instance.data.dropOld({ kind: "clone_streams", upstream: 1 });
-      const own = (await namesIn(location)).filter((name) => !before.includes(name));
-      assertEquals(own.map((name) => join(location, name)), [second]);
+      assertEquals(await readRows(target), [7, 8]);
+      await target.instance.stop("fast");
+
+      // An interrupted clone keeps the existing data.
+      await assertRejects(() => target.instance.rejoin.clone(cloneFrom(source, cutBefore("wal"))));
+      assertEquals(await tablespaceLocations(target.dataDir), [second]);
+      await startStreaming(target, source);
+      assertEquals(await readRows(target), [7, 8]);
+
+      // In the end only the second subdirectory remains.
+      await target.instance.data.dropOld({ kind: "clone_streams", upstream: 1 });
+      const added = (await namesIn(location)).filter((name) => !before.includes(name));
+      assertEquals(added.map((name) => join(location, name)), [second]);
       assertEquals(await readRows(source), [7, 8]);
     }),
 );
 
 Deno.test({
-  name: "no rewind deletes the clone in a subdirectory of its tablespace",
+  name: "a rewind refuses to delete another node's clone inside its tablespace",
   ignore: !PROGRAMS.hasRewind,
   fn: () =>
     withKit(async (kit) => {
-      const { source } = await withSpace(kit);
-      const copy = await kit.make("b");
-      await copy.instance.rejoin.clone(cloneFrom(source));
-      await streams(copy, source);
-      assertEquals(await readRows(copy), [7]);
+      const { source } = await primaryWithTablespace(kit);
+      const target = await kit.make("b");
+      await target.instance.rejoin.clone(cloneFrom(source));
+      await startStreaming(target, source);
+      assertEquals(await readRows(target), [7]);
+
       await source.instance.stop("fast");
       const rewound = await source.instance.rejoin.rewind({
         reason: { kind: "scratch" },
         ...LOGIN,
-        source: { host: "127.0.0.1", port: copy.port },
+        source: { host: "127.0.0.1", port: target.port },
         timeoutMs: 60_000,
       });
       assertMatch(rewound.kind === "failed" ? rewound.why : "", /would delete unrelated files in .*space$/);
@@ -137,39 +155,41 @@ function relocating(from: string, to: string): Link {
   });
 }
 
-Deno.test("a free location is used, and this node's own unfinished copy is removed", () =>
+Deno.test("a clone uses a free location, and removes only its own node's unfinished clone from it", () =>
   withKit(async (kit) => {
-    const { source, location: original } = await withSpace(kit);
+    const { source, location: original } = await primaryWithTablespace(kit);
     const location = join(kit.root, "other");
-    const again = cloneFrom(source, relocating(original, location));
-    const copy = await kit.make("b");
-    const left = async (staging: string): Promise<void> => {
+    const relocatedSource = cloneFrom(source, relocating(original, location));
+    const target = await kit.make("b");
+    const leaveUnfinishedClone = async (staging: string): Promise<void> => {
       await Deno.mkdir(join(location, "PG_9_1"), { recursive: true });
       await Deno.writeTextFile(join(location, "pgraft_unfinished_copy"), staging);
     };
-    await left(`${copy.dataDir}.pgraft-new`);
-    await copy.instance.rejoin.clone(again);
-    assertEquals(await tablespaceLocations(copy.dataDir), [location]);
+
+    await leaveUnfinishedClone(`${target.dataDir}.pgraft-new`);
+    await target.instance.rejoin.clone(relocatedSource);
+    assertEquals(await tablespaceLocations(target.dataDir), [location]);
     assertEquals(await namesIn(location), await namesIn(original));
-    await copy.instance.files.render(STANDALONE);
-    await copy.instance.start();
-    assertEquals(await readRows(copy), [7]);
-    await copy.instance.stop("fast");
+    await target.instance.files.render(STANDALONE);
+    await target.instance.start();
+    assertEquals(await readRows(target), [7]);
+    await target.instance.stop("fast");
     await Deno.remove(location, { recursive: true });
-    // Another node's is that node's.
-    await left("/elsewhere/pg.pgraft-new");
-    await copy.instance.rejoin.clone(again);
-    const [own = ""] = await tablespaceLocations(copy.dataDir);
-    assertMatch(own, /\/other\/pgraft-[0-9a-f]{8}$/);
+
+    // An unfinished clone of another node stays, so this one takes a subdirectory.
+    await leaveUnfinishedClone("/elsewhere/pg.pgraft-new");
+    await target.instance.rejoin.clone(relocatedSource);
+    const [ownDirectory = ""] = await tablespaceLocations(target.dataDir);
+    assertMatch(ownDirectory, /\/other\/pgraft-[0-9a-f]{8}$/);
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));
   }));
 
 Deno.test("an interrupted clone and a discarded data directory keep their tablespaces for the next clone", () =>
   withKit(async (kit) => {
-    const { source, location: original } = await withSpace(kit);
+    const { source, location: original } = await primaryWithTablespace(kit);
     const location = join(kit.root, "other");
-    const copy = await kit.make("b");
-    const { data, rejoin } = copy.instance;
+    const target = await kit.make("b");
+    const { data, rejoin } = target.instance;
     const moved = relocating(original, location);
     await assertRejects(() => rejoin.clone(cloneFrom(source, (bytes) => cutBefore("end")(moved(bytes)))));
     const [version = ""] = await namesIn(original);
@@ -180,28 +200,31 @@ Deno.test("an interrupted clone and a discarded data directory keep their tables
     await source.instance.query("insert into public.t values (8)");
     await rejoin.clone(cloneFrom(source, moved));
 
-    assertEquals(await tablespaceLocations(copy.dataDir), [location]);
+    assertEquals(await tablespaceLocations(target.dataDir), [location]);
     assertEquals(await namesIn(location), [version]);
+    // The same inode shows that the directory was reused.
     assertEquals((await Deno.stat(join(location, version))).ino, (await directory.stat()).ino);
-    await streams(copy, source);
-    assertEquals(await readRows(copy), [7, 8]);
+    await startStreaming(target, source);
+    assertEquals(await readRows(target), [7, 8]);
   }));
 
 Deno.test("an abandoned clone leaves no files where the old data will create a tablespace", () =>
   withKit(async (kit) => {
-    const { source, location: original } = await withSpace(kit);
+    const { source, location: original } = await primaryWithTablespace(kit);
     const location = join(kit.root, "other");
     const { instance: { rejoin } } = await kit.initialized("b");
     const moved = relocating(original, location);
+
     await assertRejects(() => rejoin.clone(cloneFrom(source, (bytes) => cutBefore("end")(moved(bytes)))));
     assertMatch((await namesIn(location)).join(), /^pgraft-[0-9a-f]{8}$/);
   }));
 
-Deno.test("a discarded data directory does not take another version's tablespace files with it", () =>
+Deno.test("discarding a data directory keeps another major version's files in its tablespace", () =>
   withKit(async (kit) => {
-    const { source: { instance }, location } = await withSpace(kit);
+    const { source: { instance }, location } = await primaryWithTablespace(kit);
     await instance.stop("fast");
     await Deno.mkdir(join(location, "PG_9_1"));
+
     await instance.data.recycle({ kind: "scratch" });
     await instance.data.clearStaging();
     assert(await pathExists(join(location, "PG_9_1")));
@@ -209,11 +232,12 @@ Deno.test("a discarded data directory does not take another version's tablespace
 
 Deno.test("a clone never writes to a tablespace that a copied directory links to", () =>
   withKit(async (kit) => {
-    const { source, location } = await withSpace(kit);
-    const copy = await kit.make("b");
-    await runTool(["cp", "-a", source.dataDir, copy.instance.data.staging]);
-    await copy.instance.rejoin.clone(cloneFrom(source));
-    assertNotEquals(await tablespaceLocations(copy.dataDir), [location]);
+    const { source, location } = await primaryWithTablespace(kit);
+    const target = await kit.make("b");
+    await runTool(["cp", "-a", source.dataDir, target.instance.data.staging]);
+
+    await target.instance.rejoin.clone(cloneFrom(source));
+    assertNotEquals(await tablespaceLocations(target.dataDir), [location]);
     assertEquals(await readRows(source), [7]);
   }));
 
@@ -221,40 +245,44 @@ Deno.test(
   "a clone is refused if a database has moved to another tablespace during the copy",
   () =>
     withKit(async (kit) => {
-      const { source } = await withSpace(kit);
+      const { source } = await primaryWithTablespace(kit);
       await source.instance.query("create database shop");
       const withMove = rewriting(async (frame) => {
         if (frame.header.type === "begin") await source.instance.query("alter database shop set tablespace space");
         return frame;
       });
-      const copy = await kit.make("b");
+      const target = await kit.make("b");
+
       await assertRejects(
-        () => copy.instance.rejoin.clone(cloneFrom(source, withMove)),
+        () => target.instance.rejoin.clone(cloneFrom(source, withMove)),
         Error,
         "another tablespace",
       );
-      await copy.instance.rejoin.clone(cloneFrom(source));
-      await streams(copy, source);
+
+      await target.instance.rejoin.clone(cloneFrom(source));
+      await startStreaming(target, source);
     }),
 );
 
 for (const before of ["an interrupted clone", "discarded data"]) {
   Deno.test(`a clone onto an unmounted disk does not start with the files of ${before} once it is mounted`, () =>
     withKit(async (kit) => {
-      const { source, location: original } = await withSpace(kit);
+      const { source, location: original } = await primaryWithTablespace(kit);
       const location = join(kit.root, "other");
       const moved = relocating(original, location);
-      const copy = await kit.make("b");
-      const { data, rejoin } = copy.instance;
+      const target = await kit.make("b");
+      const { data, rejoin } = target.instance;
       if (before === "discarded data") await rejoin.clone(cloneFrom(source, moved));
       else await assertRejects(() => rejoin.clone(cloneFrom(source, (bytes) => cutBefore("end")(moved(bytes)))));
 
+      // Unmount the disk, and clone onto the empty mount point.
       await Deno.rename(location, `${location}.disk`);
       await Deno.mkdir(location);
       await data.recycle({ kind: "scratch" });
       await rejoin.clone(cloneFrom(source, moved));
       assertEquals(await data.whyNotMounted(), null);
 
+      // Mount the disk again, which hides the new files.
       await Deno.rename(location, `${location}.hidden`);
       await Deno.rename(`${location}.disk`, location);
       assertNotEquals(await data.whyNotMounted(), null);
@@ -263,13 +291,14 @@ for (const before of ["an interrupted clone", "discarded data"]) {
 
 Deno.test("a clone onto an unmounted disk avoids the old files' path even if its first attempt fails", () =>
   withKit(async (kit) => {
-    const { source, location: original } = await withSpace(kit);
+    const { source, location: original } = await primaryWithTablespace(kit);
     const mountPoint = join(kit.root, "mnt");
     await Deno.mkdir(mountPoint);
     const moved = relocating(original, join(mountPoint, "t"));
     const { data, rejoin } = (await kit.make("b")).instance;
     await rejoin.clone(cloneFrom(source, moved));
 
+    // Unmount the disk. The mount point is read-only, so the first attempt fails.
     await Deno.rename(mountPoint, `${mountPoint}.disk`);
     await Deno.mkdir(mountPoint, { mode: 0o555 });
     await data.recycle({ kind: "scratch" });
@@ -277,6 +306,7 @@ Deno.test("a clone onto an unmounted disk avoids the old files' path even if its
     await Deno.chmod(mountPoint, 0o755);
     await rejoin.clone(cloneFrom(source, moved));
 
+    // Mount the disk again, which hides the new files.
     await Deno.rename(mountPoint, `${mountPoint}.hidden`);
     await Deno.rename(`${mountPoint}.disk`, mountPoint);
     assertNotEquals(await data.whyNotMounted(), null);
@@ -284,7 +314,7 @@ Deno.test("a clone onto an unmounted disk avoids the old files' path even if its
 
 Deno.test("a tablespace that is marked as an unfinished clone counts as missing", () =>
   withKit(async (kit) => {
-    const { source: { instance: { data } }, location } = await withSpace(kit);
+    const { source: { instance: { data } }, location } = await primaryWithTablespace(kit);
     await Deno.writeTextFile(join(location, "pgraft_unfinished_copy"), data.staging);
     assertNotEquals(await data.whyNotMounted(), null);
   }));
@@ -299,18 +329,21 @@ for (const oldData of ["with", "without"]) {
       await source.instance.query(`create tablespace one location '${original}/pgraft-0123abcd'`);
       await source.instance.query(`create tablespace two location '${original}'`);
       const moved: Link = (bytes) => relocating(original, location)(relocating(original, location)(bytes));
-      const copy = oldData === "with" ? await kit.initialized("b") : await kit.make("b");
-      await copy.instance.rejoin.clone(cloneFrom(source, moved));
-      assertEquals(new Set(await tablespaceLocations(copy.dataDir)).size, 2);
+      const target = oldData === "with" ? await kit.initialized("b") : await kit.make("b");
+
+      await target.instance.rejoin.clone(cloneFrom(source, moved));
+      assertEquals(new Set(await tablespaceLocations(target.dataDir)).size, 2);
     }));
 }
 
-Deno.test("a discard frees a tablespace that cannot be marked for reuse, as on a full disk", () =>
+Deno.test("discarding a data directory frees a tablespace that cannot be marked for reuse, as on a full disk", () =>
   withKit(async (kit) => {
-    const { source: { instance }, location } = await withSpace(kit);
+    const { source: { instance }, location } = await primaryWithTablespace(kit);
     await instance.stop("fast");
     await Deno.mkdir(join(location, "PG_13_202007201"));
+    // A directory at the marker's path makes writing it fail.
     await Deno.mkdir(join(location, "pgraft_unfinished_copy"));
+
     await instance.data.recycle({ kind: "scratch" });
     assertEquals(await namesIn(location), ["PG_13_202007201"]);
   }));

@@ -4,29 +4,35 @@ import { type TestInstance, withKit, writeRow } from "../kits/pg/instance/instan
 
 const SEGMENT_BYTES = 1024 * 1024;
 
-async function endOf({ instance }: TestInstance): Promise<number> {
+async function flushLsnOf({ instance }: TestInstance): Promise<number> {
   const { flushLsn } = await instance.status.observe({ timeoutMs: 5000 });
   assert(flushLsn !== null);
   return flushLsn;
 }
 
-Deno.test("a server offers WAL from its last gap on", () =>
+Deno.test("oldestWalLsn() returns the start of the WAL after the last missing segment", () =>
   withKit(async (kit) => {
-    const made = await kit.primary("a");
-    const { instance, dataDir } = made;
+    const server = await kit.primary("a");
+    const { instance, dataDir } = server;
+
     for (let id = 1; id <= 4; id++) {
-      await writeRow(made, id);
+      await writeRow(server, id);
       await instance.query("select pg_switch_wal()");
     }
-    await writeRow(made, 5);
-    const endLsn = await endOf(made);
+    await writeRow(server, 5);
+
+    const endLsn = await flushLsnOf(server);
     const oldestLsn = await instance.wal.oldestWalLsn(endLsn);
     assert(oldestLsn !== null && oldestLsn <= endLsn - 4 * SEGMENT_BYTES);
+
+    // Remove the segment that is two before the current one.
     const [file] = await instance.query<{ name: string }>(
       `select pg_walfile_name(pg_current_wal_lsn() - 2 * ${SEGMENT_BYTES}) as name`,
     );
     await Deno.remove(join(dataDir, "pg_wal", file?.name ?? ""));
-    const last = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
-    assertEquals(await instance.wal.oldestWalLsn(endLsn), last - SEGMENT_BYTES);
+    const lastSegmentLsn = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
+    assertEquals(await instance.wal.oldestWalLsn(endLsn), lastSegmentLsn - SEGMENT_BYTES);
+
+    // A position beyond the server's WAL.
     assertEquals(await instance.wal.oldestWalLsn(2 ** 50), null);
   }));

@@ -32,45 +32,32 @@ interface Certificates {
   readonly ca: string;
 }
 
-async function openssl(words: readonly string[]): Promise<void> {
-  await runTool(["openssl", ...words]);
+async function openssl(args: readonly string[]): Promise<void> {
+  await runTool(["openssl", ...args]);
 }
 
-/** An authority of that name, and a certificate that it has signed. */
-async function certificates(kit: InstanceKit, name: string, names = "IP:127.0.0.1"): Promise<Certificates> {
-  const at = (file: string): string => join(kit.root, `${name}.${file}`);
-  const plain = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"];
-  await openssl([...["req", "-x509", ...plain, "-subj", `/CN=${name}`], ...[
-    "-keyout",
-    at("ca.key"),
-    "-out",
-    at("ca.crt"),
-  ]]);
+/** Creates a CA called `name`, and a server certificate that it has signed for `names`. */
+async function createCertificates(kit: InstanceKit, name: string, names = "IP:127.0.0.1"): Promise<Certificates> {
+  const pathOf = (file: string): string => join(kit.root, `${name}.${file}`);
+  const newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
   await openssl([
-    ...[
-      "req",
-      "-newkey",
-      "ec",
-      "-pkeyopt",
-      "ec_paramgen_curve:prime256v1",
-      "-nodes",
-      "-subj",
-      "/CN=server",
-      "-addext",
-      `subjectAltName=${names}`,
-    ],
-    ...["-keyout", at("key"), "-out", at("csr")],
+    ...["req", "-x509", ...newKey, "-days", "2", "-subj", `/CN=${name}`],
+    ...["-keyout", pathOf("ca.key"), "-out", pathOf("ca.crt")],
   ]);
   await openssl([
-    ...["x509", "-req", "-in", at("csr"), "-days", "2", "-CAcreateserial", "-copy_extensions", "copy"],
-    ...["-CA", at("ca.crt"), "-CAkey", at("ca.key"), "-out", at("crt")],
+    ...["req", ...newKey, "-subj", "/CN=server", "-addext", `subjectAltName=${names}`],
+    ...["-keyout", pathOf("key"), "-out", pathOf("csr")],
   ]);
-  return { cert: at("crt"), key: at("key"), ca: at("ca.crt") };
+  await openssl([
+    ...["x509", "-req", "-in", pathOf("csr"), "-days", "2", "-CAcreateserial", "-copy_extensions", "copy"],
+    ...["-CA", pathOf("ca.crt"), "-CAkey", pathOf("ca.key"), "-out", pathOf("crt")],
+  ]);
+  return { cert: pathOf("crt"), key: pathOf("key"), ca: pathOf("ca.crt") };
 }
 
-/** The connections of the replication role, and whether each is encrypted. */
-async function replicationOf(made: TestInstance): Promise<string[]> {
-  const rows = await made.instance.query<{ seen: string }>(
+/** Each replication connection as its name and whether it is encrypted, such as "b true". */
+async function replicationOf(server: TestInstance): Promise<string[]> {
+  const rows = await server.instance.query<{ seen: string }>(
     `select application_name || ' ' || ssl as seen from pg_stat_replication
        join pg_stat_ssl using (pid) order by 1`,
   );
@@ -86,26 +73,28 @@ async function assertCannotStream(standby: TestInstance, primary: TestInstance, 
   assertEquals(await isStreaming(standby), false);
 }
 
-Deno.test("with certificates replication and rewind go over TLS, to servers of the authority only", () =>
+Deno.test("replication and rewind use TLS, and trust only the configured CA", () =>
   withKit(async (kit) => {
-    const tls = await certificates(kit, "ours");
-    const other = await certificates(kit, "theirs");
-    const a = await kit.primary("a", { tls, hbaRules: [{ name: "all", rule: "host all all all trust" }] });
-    await writeRow(a, 1);
-    const b = await kit.standby("b", a, { tls });
-    await untilInstance("b has the row", () => hasReplayedAll(b, a));
-    assertEquals(await replicationOf(a), ["b true"]);
-    const mode = (await Deno.stat(join(a.options.runDir, "tls", "server.key"))).mode ?? 0;
+    const tls = await createCertificates(kit, "ours");
+    const other = await createCertificates(kit, "theirs");
+    const primary = await kit.primary("a", { tls, hbaRules: [{ name: "all", rule: "host all all all trust" }] });
+    await writeRow(primary, 1);
+    const standby = await kit.standby("b", primary, { tls });
+
+    await untilInstance("b has the row", () => hasReplayedAll(standby, primary));
+    assertEquals(await replicationOf(primary), ["b true"]);
+    const mode = (await Deno.stat(join(primary.options.runDir, "tls", "server.key"))).mode ?? 0;
     assertEquals(mode & 0o777, 0o600);
 
-    const source = { host: "127.0.0.1", port: a.port };
+    // A standby with another CA does not trust the primary.
+    const source = { host: "127.0.0.1", port: primary.port };
     const untrusted = await kit.make("c", { tls: other });
-    await untrusted.instance.rejoin.clone(cloneFrom(a));
-    await assertCannotStream(untrusted, a, "certificate verify failed");
+    await untrusted.instance.rejoin.clone(cloneFrom(primary));
+    await assertCannotStream(untrusted, primary, "certificate verify failed");
 
-    // Who does not ask for TLS is not let in, whatever the users' rules say.
-    await a.instance.files.render({ ...STANDALONE, hba: "open" });
-    await a.instance.reload();
+    // The replication role cannot log in without TLS, whatever the user's rules say.
+    await primary.instance.files.render({ ...STANDALONE, hba: "open" });
+    await primary.instance.reload();
     for (const database of ["postgres", "template1"]) {
       const sql = postgres({
         ...source,
@@ -115,76 +104,88 @@ Deno.test("with certificates replication and rewind go over TLS, to servers of t
         ssl: false,
         onnotice: () => {},
       });
-      const said = await sql.unsafe("select 1").then(() => "let in", String);
+      const outcome = await sql.unsafe("select 1").then(() => "let in", String);
       await sql.end({ timeout: 0 });
-      assertMatch(said, /pg_hba.conf rejects connection/);
+      assertMatch(outcome, /pg_hba.conf rejects connection/);
     }
 
+    // Let the standby diverge, and rewind it over TLS.
     if (!PROGRAMS.hasRewind) return;
-    await b.instance.stop("fast");
-    await b.instance.files.render(STANDALONE);
-    await b.instance.start();
-    await b.instance.promote({ timeoutMs: LIMIT_MS });
-    await writeRow(b, 2);
-    await b.instance.stop("fast");
-    await a.instance.checkpoint({ timeoutMs: LIMIT_MS });
-    const rewound = await b.instance.rejoin.rewind({
+    await standby.instance.stop("fast");
+    await standby.instance.files.render(STANDALONE);
+    await standby.instance.start();
+    await standby.instance.promote({ timeoutMs: LIMIT_MS });
+    await writeRow(standby, 2);
+    await standby.instance.stop("fast");
+    await primary.instance.checkpoint({ timeoutMs: LIMIT_MS });
+    const rewound = await standby.instance.rejoin.rewind({
       reason: { kind: "scratch" },
       source,
       ...LOGIN,
       timeoutMs: LIMIT_MS,
     });
     assertEquals(rewound, { kind: "done" });
-    await b.instance.files.render(following(a, "b"));
-    await b.instance.start();
-    await untilInstance("b streams over TLS again", async () => (await replicationOf(a)).includes("b true"));
+    await standby.instance.files.render(following(primary, "b"));
+    await standby.instance.start();
+    await untilInstance("b streams over TLS again", async () => (await replicationOf(primary)).includes("b true"));
   }));
 
-Deno.test("a standby refuses a certificate of the authority that names another host", () =>
+Deno.test("a standby rejects a certificate of its CA that names another host", () =>
   withKit(async (kit) => {
-    const tls = await certificates(kit, "ours", "DNS:unrelated.example");
+    const tls = await createCertificates(kit, "ours", "DNS:unrelated.example");
     const primary = await kit.primary("a", { tls });
     const standby = await kit.make("b", { tls });
     await standby.instance.rejoin.clone(cloneFrom(primary));
     await assertCannotStream(standby, primary, "does not match host name");
   }));
 
-Deno.test("a renewed certificate is taken without a restart", () =>
+Deno.test("a renewed certificate is loaded without a restart", () =>
   withKit(async (kit) => {
-    const tls = await certificates(kit, "ours");
-    const a = await kit.primary("a", { tls });
-    const start = await a.instance.processes.postmaster();
-    const b = await kit.standby("b", a, { tls });
-    const renewed = await certificates(kit, "renewed");
+    const tls = await createCertificates(kit, "ours");
+    const primary = await kit.primary("a", { tls });
+    const postmasterBefore = await primary.instance.processes.postmaster();
+    const standby = await kit.standby("b", primary, { tls });
+
+    const renewed = await createCertificates(kit, "renewed");
     for (const file of ["cert", "key", "ca"] as const) {
       await Deno.copyFile(renewed[file], tls[file]);
     }
-    await a.instance.keepClosed();
-    await b.instance.keepClosed();
-    await a.instance.sessions.terminateWalSenders(["b"]);
-    await untilInstance("b streams from the renewed server", async () => (await replicationOf(a)).includes("b true"));
-    assertEquals(await a.instance.processes.postmaster(), start);
+    // keepClosed() rewrites the server's files, and so picks up the certificates.
+    await primary.instance.keepClosed();
+    await standby.instance.keepClosed();
+    await primary.instance.sessions.terminateWalSenders(["b"]);
 
-    // Half of a renewal would keep the server from its next start.
-    const half = await certificates(kit, "half");
-    await Deno.copyFile(half.cert, tls.cert);
-    await a.instance.keepClosed();
-    await a.instance.keepClosed();
-    assertEquals(a.log.filter((line) => /certificate_reload_failed/.test(line)), [
-      postgresKeyMismatchMessage(tls.key, tls.cert),
-    ]);
-    await a.instance.stop("fast");
-    await a.instance.start();
-    const faults = await checkPostgresConfig(PROGRAMS, { ...a.options, tls });
+    await untilInstance("b streams from the renewed server", async () =>
+      (await replicationOf(primary)).includes("b true"));
+    assertEquals(await primary.instance.processes.postmaster(), postmasterBefore);
+
+    // A new certificate with the old key would prevent the next start, so it is reported once and not loaded.
+    const mismatched = await createCertificates(kit, "half");
+    await Deno.copyFile(mismatched.cert, tls.cert);
+    await primary.instance.keepClosed();
+    await primary.instance.keepClosed();
+    assertEquals(
+      primary.log.filter((line) =>
+        /certificate_reload_failed/.test(line)
+      ),
+      [
+        postgresKeyMismatchMessage(tls.key, tls.cert),
+      ],
+    );
+
+    await primary.instance.stop("fast");
+    await primary.instance.start();
+    const faults = await checkPostgresConfig(PROGRAMS, { ...primary.options, tls });
     assertEquals(faults.map(({ of }) => of), ["tls_cert"]);
   }));
 
-Deno.test("a certificate that cannot be used is refused with its setting", () =>
+Deno.test("an unusable CA file is rejected with the name of its setting", () =>
   withKit(async (kit) => {
-    const tls = await certificates(kit, "ours");
+    const tls = await createCertificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
     const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
     assertMatch(error.message, /^tls_ca in \[postgresql\].*not a PEM file\. Correct/);
+
     await Deno.remove(tls.ca);
     const missing = await assertRejects(() => kit.make("a", { tls }), InstanceError);
     assertMatch(missing.message, /^tls_ca in .*No such file.*Correct/);

@@ -2,7 +2,7 @@ import { assertStringIncludes } from "@std/assert";
 import { readInventory } from "../../pg/upgrade/catalog.ts";
 import { withKit } from "../kits/pg/instance/instance_kit.ts";
 
-Deno.test("the inventory lists a table in a database whose name is not valid in its own encoding", () =>
+Deno.test("readInventory() lists a table in a database whose name is not valid in its own encoding", () =>
   withKit(async (kit) => {
     const { instance: { connections } } = await kit.primary("a");
     const limit = { timeoutMs: 60_000 };
@@ -11,5 +11,6 @@ Deno.test("the inventory lists a table in a database whose name is not valid in 
       (run) => run(`create database "顧客" encoding 'EUC_JP' locale 'C' template template0`),
     );
     await connections.session({ ...limit, database: "顧客" }, (run) => run("create table public.orders ()"));
+
     assertStringIncludes((await readInventory(connections)).relations, "public.orders");
   }));

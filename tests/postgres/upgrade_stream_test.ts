@@ -13,6 +13,7 @@ Deno.test("the transfer of an upgraded directory fails if the primary swaps it b
     assertEquals(frames.at(-1)?.header.type, "end");
 
     const swappedDir = `${dataDir}-swapped`;
+    // Swap after the first chunk, and before each of the last two.
     for (const chunksBeforeSwap of [1, chunks.length - 2, chunks.length - 1]) {
       const transfer = upgradeFrames(dataDir, dataDir);
       for (let sent = 0; sent < chunksBeforeSwap; sent++) await transfer.next();

@@ -1,3 +1,8 @@
+/**
+ * Tests wal_dir, which puts pg_wal on another disk. Each data directory links to its own subdirectory there.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
@@ -15,7 +20,7 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { createInstance } from "../../pg/instance/instance.ts";
 
-const WAL_DIRECTORY_SHARED = /wal_directory_orphaned/;
+const ORPHANED_WAL_WARNING = /wal_directory_orphaned/;
 
 /** The runner may have put TMPDIR in /dev/shm, which these tests use as the WAL disk. */
 function withKitOnDisk(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
@@ -34,67 +39,76 @@ function walOf(dataDir: string): Promise<string> {
 }
 
 Deno.test(
-  "each clone has its own WAL directory, which goes with it",
+  "each clone has its own WAL directory, which is removed with its data directory",
   () =>
     withKitOnDisk(async (kit) => {
       const walDir = await otherDisk(kit);
       const source = await kit.primary("a");
       await source.instance.slots.setSlots(["pgraft_b"]);
-      const copy = await kit.make("b", { walDir });
-      const { data, rejoin } = copy.instance;
+      const target = await kit.make("b", { walDir });
+      const { data, rejoin } = target.instance;
       const clone = (link?: Link): Promise<void> => rejoin.clone(cloneFrom(source, link));
-      const names = (...paths: string[]): string[] => paths.map((path) => basename(path)).sort();
+      const sortedNames = (...paths: string[]): string[] => paths.map((path) => basename(path)).sort();
 
-      // What a crash in the middle of a clone leaves.
+      // Neither a crashed clone nor an interrupted one leaves a WAL directory.
       await Deno.mkdir(data.staging);
       await data.walDisk.place(data.staging);
       await clone();
       const first = await walOf(data.path);
       await assertRejects(() => clone(cutBefore("end")));
-      assertEquals(await listNames(walDir), names(first));
+      assertEquals(await listNames(walDir), sortedNames(first));
+
+      // A replaced data directory keeps its WAL.
       await clone();
       const second = await walOf(data.path);
-      assertEquals(await listNames(walDir), names(first, second));
-      await copy.instance.files.render(following(source, "b"));
-      await copy.instance.start();
-      await untilInstance("it streams", () => isStreaming(copy));
-      await copy.instance.stop("fast");
+      assertEquals(await listNames(walDir), sortedNames(first, second));
+
+      await target.instance.files.render(following(source, "b"));
+      await target.instance.start();
+      await untilInstance("it streams", () => isStreaming(target));
+      await target.instance.stop("fast");
+
+      // So does one that was moved aside, while a removed one does not.
       await data.dropOld({ kind: "scratch" });
       assertEquals(await walOf(await data.moveAside("aside")), second);
       await clone();
       await data.removeData({ kind: "scratch" });
-      assertEquals(await listNames(walDir), names(second));
+      assertEquals(await listNames(walDir), sortedNames(second));
       await data.dropOld({ kind: "scratch" });
-      assert(!WAL_DIRECTORY_SHARED.test(copy.log.join()));
+      assert(!ORPHANED_WAL_WARNING.test(target.log.join()));
+
+      // If the operator deletes a data directory, its WAL is reported but not deleted.
       await removeIfExists(`${data.path}.aside`);
       await data.dropOld({ kind: "scratch" });
-      assertMatch(copy.log.join(), WAL_DIRECTORY_SHARED);
-      assertEquals(await listNames(walDir), names(second));
+      assertMatch(target.log.join(), ORPHANED_WAL_WARNING);
+      assertEquals(await listNames(walDir), sortedNames(second));
     }),
 );
 
 Deno.test(
-  "the operator's own link stays until wal_dir leads elsewhere, and its files are not removed",
+  "an operator's pg_wal link stays until wal_dir is set and the server restarts, and its files are kept",
   () =>
     withKitOnDisk(async (kit) => {
       const walDir = await otherDisk(kit);
-      const made = await kit.initialized("a");
-      const [link, own] = [join(made.dataDir, "pg_wal"), join(kit.root, "own")];
-      await Deno.rename(link, own);
-      await Deno.symlink(own, link);
-      await made.instance.files.render(STANDALONE);
-      await made.instance.start();
-      assertEquals(await walOf(made.dataDir), own);
+      const server = await kit.initialized("a");
+      const [link, operatorsWal] = [join(server.dataDir, "pg_wal"), join(kit.root, "own")];
+      await Deno.rename(link, operatorsWal);
+      await Deno.symlink(operatorsWal, link);
 
-      const instance = await createInstance({ ...made.options, walDir });
+      await server.instance.files.render(STANDALONE);
+      await server.instance.start();
+      assertEquals(await walOf(server.dataDir), operatorsWal);
+
+      const instance = await createInstance({ ...server.options, walDir });
       kit.defer(() => instance.close());
-      const pending = async (): Promise<boolean> =>
+      const isRestartPending = async (): Promise<boolean> =>
         (await instance.status.viewConfiguration({ timeoutMs: 60_000 })).pendingRestart.includes("wal_dir");
-      assert(await pending());
+      assert(await isRestartPending());
+
       await instance.stop("fast");
       await instance.start();
-      assert(!await pending());
-      assertEquals(dirname(await walOf(made.dataDir)), walDir);
-      assert((await listNames(own)).length > 0);
+      assert(!await isRestartPending());
+      assertEquals(dirname(await walOf(server.dataDir)), walDir);
+      assert((await listNames(operatorsWal)).length > 0);
     }),
 );

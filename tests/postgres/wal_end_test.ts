@@ -16,7 +16,8 @@ const STATEMENTS = [
   "insert into public.many values (0)",
 ];
 
-async function endOf({ instance }: TestInstance, run: string): Promise<FoundWalEnd | null> {
+/** Polls until the WAL files have been read. `run` identifies the server's run for the cached result. */
+async function findWalEnd({ instance }: TestInstance, run: string): Promise<FoundWalEnd | null> {
   for (;;) {
     const end = await instance.wal.findWalEnd({ run, replayLsn: null });
     if (end !== "reading") return end;
@@ -41,64 +42,77 @@ async function recoveredLsn({ instance }: TestInstance): Promise<number | null> 
   return replayLsn;
 }
 
-Deno.test("the end of WAL in the files is where recovery ends, also at a bad sector (R37, R38)", () =>
+Deno.test("findWalEnd() agrees with PostgreSQL's recovery, also at a zeroed sector (R37, R38)", () =>
   withKit(async (kit) => {
-    const made = await kit.primary("a");
-    const { instance } = made;
+    const server = await kit.primary("a");
+    const { instance } = server;
     await instance.checkpoint(LIMIT);
     for (const sql of STATEMENTS) await instance.query(sql, [], LIMIT);
     const { flushLsn, timeline } = await instance.status.observe(LIMIT);
     await instance.stop("immediate");
-    const whole = present(await endOf(made, "whole"), "an end");
-    assert(whole.lsn >= (flushLsn ?? Infinity));
-    assertEquals([whole.timeline, whole.isShort], [timeline, false]);
+
+    const intactEnd = present(await findWalEnd(server, "whole"), "an end");
+    assert(intactEnd.lsn >= (flushLsn ?? Infinity));
+    assertEquals([intactEnd.timeline, intactEnd.isShort], [timeline, false]);
 
     // This is within the long record, and leaves the page's header alone.
-    const damagedLsn = (segmentOf(whole.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
-    await zeroSectorAt(made, damagedLsn + 512);
-    const cut = present(await endOf(made, "damaged"), "an end");
-    assert(cut.lsn < damagedLsn);
-    assertEquals(cut.lsn, await recoveredLsn(made));
+    const damagedLsn = (segmentOf(intactEnd.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
+    await zeroSectorAt(server, damagedLsn + 512);
+    const damagedEnd = present(await findWalEnd(server, "damaged"), "an end");
+    assert(damagedEnd.lsn < damagedLsn);
+    assertEquals(damagedEnd.lsn, await recoveredLsn(server));
   }));
 
-Deno.test("the end of WAL is read anew after the server has run again (R37)", () =>
+Deno.test("findWalEnd() reads the files again after the server has run (R37)", () =>
   withKit(async (kit) => {
-    const made = await kit.primary("a");
-    const { instance } = made;
+    const server = await kit.primary("a");
+    const { instance } = server;
     await instance.stop("fast");
-    const first = present(await endOf(made, "stopped"), "an end");
+    const first = present(await findWalEnd(server, "stopped"), "an end");
+
+    // Damage the last record after another run. A cached result would not show that.
     await instance.start();
     await instance.stop("fast");
-    await zeroSectorAt(made, first.lsn - 64);
-    const second = present(await endOf(made, "stopped"), "an end");
+    await zeroSectorAt(server, first.lsn - 64);
+
+    const second = present(await findWalEnd(server, "stopped"), "an end");
     assert(second.lsn < first.lsn);
   }));
 
-Deno.test("slots keep half of the room, and nearly all of it for a standby that commits depend on (R41)", () => {
+Deno.test("retentionBytes() gives slots half of the disk, or nearly all for a synchronous standby (R41)", () => {
   const gb = 2 ** 30;
-  const rows = [[100, 0, 50], [100, 24, 50], [100, 25, 90], [10, 5, 8], [2, 1, 1]] as const;
-  for (const [room, needed, kept] of rows) {
-    assertEquals(retentionBytes(room * gb, needed * gb), kept * gb);
+  const rows = [
+    { spaceGb: 100, neededGb: 0, retainedGb: 50 },
+    { spaceGb: 100, neededGb: 24, retainedGb: 50 },
+    { spaceGb: 100, neededGb: 25, retainedGb: 90 },
+    { spaceGb: 10, neededGb: 5, retainedGb: 8 },
+    { spaceGb: 2, neededGb: 1, retainedGb: 1 },
+  ];
+
+  for (const { spaceGb, neededGb, retainedGb } of rows) {
+    assertEquals(retentionBytes(spaceGb * gb, neededGb * gb), retainedGb * gb);
   }
 });
 
 Deno.test("an old record after the end of WAL, as in a recycled file, is not mistaken for the next one (R37)", () =>
   withKit(async (kit) => {
-    const made = await kit.primary("a");
-    const { instance, dataDir } = made;
+    const server = await kit.primary("a");
+    const { instance, dataDir } = server;
     await instance.checkpoint(LIMIT);
     await instance.query("select pg_switch_wal()", [], LIMIT);
-    await writeRow(made, 1);
+    await writeRow(server, 1);
     const { timeline } = await instance.status.observe(LIMIT);
     await instance.stop("immediate");
-    const { lsn } = present(await endOf(made, "first"), "an end");
-    const segmentBytes = 1 << 20;
-    const name = walSegmentName(timeline, segmentOf(lsn, segmentBytes), segmentBytes);
+    const { lsn } = present(await findWalEnd(server, "first"), "an end");
+
+    // Copy the segment's first record, which follows its long page header, to the end of the WAL.
+    const longHeaderBytes = 40;
+    const name = walSegmentName(timeline, segmentOf(lsn, SEGMENT_BYTES), SEGMENT_BYTES);
     const bytes = await Deno.readFile(join(dataDir, "pg_wal", name));
-    // The segment's first record follows its long header.
-    const length = new DataView(bytes.buffer).getUint32(40, true);
-    bytes.copyWithin(lsn % segmentBytes, 40, 40 + length);
+    const recordBytes = new DataView(bytes.buffer).getUint32(longHeaderBytes, true);
+    bytes.copyWithin(lsn % SEGMENT_BYTES, longHeaderBytes, longHeaderBytes + recordBytes);
     await Deno.writeFile(join(dataDir, "pg_wal", name), bytes);
+
     for (const replayLsn of [null, lsn]) {
       const end = await instance.wal.findWalEnd({ run: `${replayLsn}`, replayLsn });
       assertEquals(end, { lsn, timeline, isShort: false });

@@ -1,3 +1,9 @@
+/**
+ * Tests cache warming with real servers. A scan lists the primary's frequently used blocks, the "hot set". A pass loads
+ * them into a standby's shared buffers with pg_prewarm. `provenShare()` is the part that a pass found already cached.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { nullIfMissing, present, Scope, seededRandom, systemClock } from "../../base/mod.ts";
@@ -27,7 +33,7 @@ const UNLIMITED: LoadOptions = {
   isReplayBehind: () => false,
 };
 
-interface Scene {
+interface Servers {
   readonly primary: TestInstance;
   readonly standby: TestInstance;
 }
@@ -52,7 +58,7 @@ function createTable(name: string, kind = ""): string {
 }
 
 /** The tables are written before a restart, so they are hot only if a test reads them. The standby starts cold. */
-async function createScene(kit: InstanceKit, tables: readonly string[], standbyBuffers = "64MB"): Promise<Scene> {
+async function startServers(kit: InstanceKit, tables: readonly string[], standbyBuffers = "64MB"): Promise<Servers> {
   const primary = await kit.primary("a");
   await primary.instance.query("create role shopkeeper");
   await primary.instance.query("create database shop owner shopkeeper", [], LIMIT);
@@ -65,25 +71,26 @@ async function createScene(kit: InstanceKit, tables: readonly string[], standbyB
   return { primary, standby };
 }
 
-function makeHot({ primary }: Scene, table: string, uses = 3): Promise<unknown> {
+/** Reads a whole table `uses` times on the primary. */
+function makeHot({ primary }: Servers, table: string, uses = 3): Promise<unknown> {
   return run(primary, `select count(pg_prewarm('public.${table}')) from generate_series(1, ${uses})`);
 }
 
-async function scan({ primary }: Scene, availableBytes = Infinity): Promise<HotSet> {
+async function scan({ primary }: Servers, availableBytes = Infinity): Promise<HotSet> {
   const oid = Number(await run(primary, "select oid from pg_database where datname = 'shop'"));
   return await scanHotSet(primary.instance, { databases: [oid], availableBytes, signal });
 }
 
-function replayed({ primary, standby }: Scene): Promise<void> {
+function replayed({ primary, standby }: Servers): Promise<void> {
   return untilInstance("the standby has replayed everything", () => hasReplayedAll(standby, primary));
 }
 
-async function load(scene: Scene, hotSet: HotSet, options: Partial<LoadOptions> = {}): Promise<PassCounts> {
-  await replayed(scene);
-  return await loadHotSet(scene.standby.instance, hotSet, { ...UNLIMITED, ...options });
+async function load(servers: Servers, hotSet: HotSet, options: Partial<LoadOptions> = {}): Promise<PassCounts> {
+  await replayed(servers);
+  return await loadHotSet(servers.standby.instance, hotSet, { ...UNLIMITED, ...options });
 }
 
-async function bufferedBlocks({ standby }: Scene, table: string): Promise<number> {
+async function bufferedBlocks({ standby }: Servers, table: string): Promise<number> {
   return Number(
     await run(
       standby,
@@ -95,61 +102,68 @@ async function bufferedBlocks({ standby }: Scene, table: string): Promise<number
 
 Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot", "scattered", "read_once"]);
-    await makeHot(scene, "hot");
-    await makeHot(scene, "read_once", 1);
+    const servers = await startServers(kit, ["hot", "scattered", "read_once"]);
+    await makeHot(servers, "hot");
+    await makeHot(servers, "read_once", 1);
     await run(
-      scene.primary,
+      servers.primary,
       `select count(pg_prewarm('public.scattered', 'buffer', 'main', block, block))
        from generate_series(0, ${TABLE_BLOCKS - 1}, 10) as block, generate_series(1, 3)`,
     );
-    const hotSet = await scan(scene);
+    const hotSet = await scan(servers);
 
-    const first = await load(scene, hotSet);
-    const buffered = await Promise.all(["hot", "scattered", "read_once"].map((table) => bufferedBlocks(scene, table)));
+    const first = await load(servers, hotSet);
+    const buffered = await Promise.all(
+      ["hot", "scattered", "read_once"].map((table) => bufferedBlocks(servers, table)),
+    );
     assertEquals(buffered, [TABLE_BLOCKS, TABLE_BLOCKS / 10, 0]);
+    // The first pass loads all of `hot` and a tenth of `scattered`. The second finds them cached.
     assert(first.loaded >= 1.1 * TABLE_BLOCKS && provenShare(first) < 0.2, JSON.stringify(first));
-    const second = await load(scene, hotSet);
+    const second = await load(servers, hotSet);
     assertEquals([second.loaded, provenShare(second)], [0, 1]);
-    assertEquals(await scene.primary.instance.query("select from pg_proc where proname = 'buffers'"), []);
+    // The scan leaves no function behind.
+    assertEquals(await servers.primary.instance.query("select from pg_proc where proname = 'buffers'"), []);
   }));
 
 Deno.test("a sample estimates the share that a standby holds, and notices a hot set that has moved", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["a", "b", "c", "d"]);
-    for (const table of ["a", "b", "c"]) await makeHot(scene, table);
-    const former = await scan(scene);
-    await load(scene, former);
-    const stable = await sampleHotSet(scene.standby.instance, former, UNLIMITED);
+    const servers = await startServers(kit, ["a", "b", "c", "d"]);
+    for (const table of ["a", "b", "c"]) await makeHot(servers, table);
+    const firstHotSet = await scan(servers);
+    await load(servers, firstHotSet);
+    const stable = await sampleHotSet(servers.standby.instance, firstHotSet, UNLIMITED);
     assert(!hasMoved(stable) && provenShare(stable) > 0.99, JSON.stringify(stable));
 
-    await makeHot(scene, "d");
-    const moved = await sampleHotSet(scene.standby.instance, await scan(scene), UNLIMITED);
+    await makeHot(servers, "d");
+    const moved = await sampleHotSet(servers.standby.instance, await scan(servers), UNLIMITED);
+    // Three of four hot tables are cached, and the sample has loaded a quarter of the fourth.
     assert(hasMoved(moved) && Math.abs(provenShare(moved) - 0.75) < 0.03, JSON.stringify(moved));
-    assertEquals(await bufferedBlocks(scene, "d"), TABLE_BLOCKS / 4);
+    assertEquals(await bufferedBlocks(servers, "d"), TABLE_BLOCKS / 4);
   }));
 
 Deno.test("a standby with smaller buffers keeps the hottest blocks, and reports its smaller share", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["tepid", "warm", "hottest"], "20MB");
-    await makeHot(scene, "tepid", 2);
-    await makeHot(scene, "warm", 3);
-    await makeHot(scene, "hottest", 5);
-    const hotSet = await scan(scene);
-    await load(scene, hotSet);
-    const share = provenShare(await load(scene, hotSet));
+    const servers = await startServers(kit, ["tepid", "warm", "hottest"], "20MB");
+    await makeHot(servers, "tepid", 2);
+    await makeHot(servers, "warm", 3);
+    await makeHot(servers, "hottest", 5);
+    const hotSet = await scan(servers);
+
+    await load(servers, hotSet);
+    const share = provenShare(await load(servers, hotSet));
     assert(share > 0.4 && share < 0.7, String(share));
-    assertEquals([await bufferedBlocks(scene, "hottest"), await bufferedBlocks(scene, "tepid")], [TABLE_BLOCKS, 0]);
+    assertEquals([await bufferedBlocks(servers, "hottest"), await bufferedBlocks(servers, "tepid")], [TABLE_BLOCKS, 0]);
   }));
 
-Deno.test("blocks that no longer exist on the standby are neither loaded nor missed", () =>
+Deno.test("blocks that no longer exist on the standby are neither loaded nor counted as missing", () =>
   withKit(async (kit) => {
     const tables = ["dropped", "truncated", "rewritten", "shrunk", "unlogged", "kept"];
-    const scene = await createScene(kit, tables);
-    for (const table of tables) await makeHot(scene, table);
-    const hotSet = await scan(scene);
+    const servers = await startServers(kit, tables);
+    for (const table of tables) await makeHot(servers, table);
+    const hotSet = await scan(servers);
+
     await run(
-      scene.primary,
+      servers.primary,
       "drop table public.dropped",
       "truncate public.truncated",
       "vacuum full public.rewritten",
@@ -157,78 +171,81 @@ Deno.test("blocks that no longer exist on the standby are neither loaded nor mis
       "vacuum public.shrunk",
       "select pg_switch_wal()",
     );
-    await load(scene, hotSet);
-    assertEquals(provenShare(await load(scene, hotSet)), 1);
-    assertEquals(await bufferedBlocks(scene, "kept"), TABLE_BLOCKS);
 
-    await scene.primary.instance.query("drop database shop", [], LIMIT);
-    assertEquals((await load(scene, hotSet)).hot, 0);
+    await load(servers, hotSet);
+    assertEquals(provenShare(await load(servers, hotSet)), 1);
+    assertEquals(await bufferedBlocks(servers, "kept"), TABLE_BLOCKS);
+
+    await servers.primary.instance.query("drop database shop", [], LIMIT);
+    assertEquals((await load(servers, hotSet)).hot, 0);
   }));
 
 Deno.test("a locked table is skipped, and counts as missing", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["locked", "free"]);
-    await makeHot(scene, "locked");
-    await makeHot(scene, "free");
-    const hotSet = await scan(scene);
-    const locker = await scene.primary.instance.open({ ...LIMIT, database: "shop" });
+    const servers = await startServers(kit, ["locked", "free"]);
+    await makeHot(servers, "locked");
+    await makeHot(servers, "free");
+    const hotSet = await scan(servers);
+    const locker = await servers.primary.instance.open({ ...LIMIT, database: "shop" });
     kit.defer(() => locker.end());
     await locker.run("begin; lock table public.locked; select pg_switch_wal()", [], LIMIT_MS);
 
-    await load(scene, hotSet);
-    const { hot, found } = await load(scene, hotSet);
+    await load(servers, hotSet);
+    const { hot, found } = await load(servers, hotSet);
     assertEquals(hot - found, TABLE_BLOCKS);
-    assertEquals([await bufferedBlocks(scene, "locked"), await bufferedBlocks(scene, "free")], [0, TABLE_BLOCKS]);
+    assertEquals([await bufferedBlocks(servers, "locked"), await bufferedBlocks(servers, "free")], [0, TABLE_BLOCKS]);
   }));
 
 /** Starts a pass, and holds it between two batches of the table `hot` while `meanwhile` runs. */
-async function loadAround(scene: Scene, meanwhile: () => Promise<unknown>): Promise<PassCounts> {
-  const hotSet = await scan(scene);
+async function loadAround(servers: Servers, meanwhile: () => Promise<unknown>): Promise<PassCounts> {
+  const hotSet = await scan(servers);
   let stage: "before" | "held" | "after" = "before";
-  const loading = load(scene, hotSet, {
+  const loading = load(servers, hotSet, {
     onProgress: ({ loaded }) => {
       if (stage === "before" && loaded > TABLE_BLOCKS / 2) stage = "held";
     },
     isReplayBehind: () => stage === "held",
   });
   await untilInstance("the pass is held", () => stage === "held");
-  assert(await bufferedBlocks(scene, "hot") < TABLE_BLOCKS);
+  assert(await bufferedBlocks(servers, "hot") < TABLE_BLOCKS);
   await meanwhile();
-  await replayed(scene);
+  await replayed(servers);
   stage = "after";
   return await loading;
 }
 
 Deno.test("a pass that yields to replay holds no lock, and does not keep its database from being dropped", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot"]);
-    await makeHot(scene, "hot");
+    const servers = await startServers(kit, ["hot"]);
+    await makeHot(servers, "hot");
     const locks = "select from pg_locks where relation is not null and pid <> pg_backend_pid()";
+
     let isDropped = false;
     await assertRejects(() =>
-      loadAround(scene, async () => {
-        assertEquals(await scene.standby.instance.query(locks), []);
-        await scene.primary.instance.query("create database copy template shop", [], LIMIT);
-        await scene.primary.instance.query("alter database shop rename to former");
-        await scene.primary.instance.query("drop database former", [], LIMIT);
-        await replayed(scene);
+      loadAround(servers, async () => {
+        assertEquals(await servers.standby.instance.query(locks), []);
+        await servers.primary.instance.query("create database copy template shop", [], LIMIT);
+        await servers.primary.instance.query("alter database shop rename to former");
+        await servers.primary.instance.query("drop database former", [], LIMIT);
+        await replayed(servers);
         isDropped = true;
       })
     );
+
     assert(isDropped);
   }));
 
 Deno.test("an owner who drops public during a pass cannot have a function run under the OID of pg_prewarm", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot"]);
-    await makeHot(scene, "hot");
-    const oid = await run(scene.primary, "select oid from pg_proc where proname = 'pg_prewarm'");
+    const servers = await startServers(kit, ["hot"]);
+    await makeHot(servers, "hot");
+    const oid = await run(servers.primary, "select oid from pg_proc where proname = 'pg_prewarm'");
     // Before PostgreSQL 15, the schema belongs to the superuser.
-    await run(scene.primary, "alter schema public owner to shopkeeper", "alter table public.hot set schema tests");
+    await run(servers.primary, "alter schema public owner to shopkeeper", "alter table public.hot set schema tests");
 
-    const counts = await loadAround(scene, () =>
+    const counts = await loadAround(servers, () =>
       run(
-        scene.primary,
+        servers.primary,
         "set role shopkeeper",
         "drop schema public cascade",
         "create schema public",
@@ -240,9 +257,9 @@ Deno.test("an owner who drops public during a pass cannot have a function run un
          where pronamespace = 'public'::regnamespace and not exists (select from pg_proc where oid = ${oid})`,
       ));
 
-    assertEquals(await nullIfMissing(Deno.stat(join(scene.standby.dataDir, "trapped"))), null);
+    assertEquals(await nullIfMissing(Deno.stat(join(servers.standby.dataDir, "trapped"))), null);
     assertEquals(counts.found + counts.loaded, counts.hot);
-    assertEquals(await bufferedBlocks(scene, "hot"), TABLE_BLOCKS);
+    assertEquals(await bufferedBlocks(servers, "hot"), TABLE_BLOCKS);
   }));
 
 const UNTRUSTED_INSTALLATIONS = {
@@ -253,53 +270,56 @@ const UNTRUSTED_INSTALLATIONS = {
 for (const [what, statement] of Object.entries(UNTRUSTED_INSTALLATIONS)) {
   Deno.test(`a pg_prewarm ${what} is not used until adding the extension again replaces it`, () =>
     withKit(async (kit) => {
-      const scene = await createScene(kit, ["hot"]);
-      await makeHot(scene, "hot");
-      const hotSet = await scan(scene);
+      const servers = await startServers(kit, ["hot"]);
+      await makeHot(servers, "hot");
+      const hotSet = await scan(servers);
 
-      await run(scene.primary, statement);
+      await run(servers.primary, statement);
 
-      await assertRejects(() => load(scene, hotSet), Error, "pg_prewarm");
-      assertEquals(await bufferedBlocks(scene, "hot"), 0);
+      await assertRejects(() => load(servers, hotSet), Error, "pg_prewarm");
+      assertEquals(await bufferedBlocks(servers, "hot"), 0);
 
-      await addPrewarm(scene.primary);
-      await load(scene, hotSet);
+      await addPrewarm(servers.primary);
+      await load(servers, hotSet);
 
-      assertEquals(await bufferedBlocks(scene, "hot"), TABLE_BLOCKS);
+      assertEquals(await bufferedBlocks(servers, "hot"), TABLE_BLOCKS);
     }));
 }
 
-Deno.test("a pass gives up its list if replay stays behind", () =>
+Deno.test("a pass is abandoned if replay stays behind", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot"]);
-    await makeHot(scene, "hot");
-    const hotSet = await scan(scene);
+    const servers = await startServers(kit, ["hot"]);
+    await makeHot(servers, "hot");
+    const hotSet = await scan(servers);
     const options = { clock: createSkippingClock(), isReplayBehind: () => true };
-    await assertRejects(() => load(scene, hotSet, options), Error, "Replay");
-    assertEquals(await bufferedBlocks(scene, "hot"), 0);
+
+    await assertRejects(() => load(servers, hotSet, options), Error, "Replay");
+    assertEquals(await bufferedBlocks(servers, "hot"), 0);
   }));
 
-Deno.test("a pass also gives up if replay catches up only for moments", () =>
+Deno.test("a pass is also abandoned if replay catches up only for moments", () =>
   withKit(async (kit) => {
     const tables = ["a", "b", "c"];
-    const scene = await createScene(kit, tables);
-    for (const table of tables) await makeHot(scene, table);
-    const hotSet = await scan(scene);
+    const servers = await startServers(kit, tables);
+    for (const table of tables) await makeHot(servers, table);
+    const hotSet = await scan(servers);
     const pollsPerLag = 600;
     let polls = 0;
     const options = { clock: createSkippingClock(), isReplayBehind: () => ++polls % pollsPerLag !== 0 };
-    await assertRejects(() => load(scene, hotSet, options), Error, "Replay");
+
+    await assertRejects(() => load(servers, hotSet, options), Error, "Replay");
   }));
 
 Deno.test("an aborted pass closes its session", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot"]);
-    await makeHot(scene, "hot");
+    const servers = await startServers(kit, ["hot"]);
+    await makeHot(servers, "hot");
     await using scope = new Scope();
-    const hotSet = await scan(scene);
-    await assertRejects(() => load(scene, hotSet, { signal: scope.signal, onProgress: () => scope.abort() }));
+    const hotSet = await scan(servers);
+
+    await assertRejects(() => load(servers, hotSet, { signal: scope.signal, onProgress: () => scope.abort() }));
     await untilInstance("the session has ended", async () => {
-      return (await scene.standby.instance.query("select from pg_stat_activity where datname = 'shop'")).length === 0;
+      return (await servers.standby.instance.query("select from pg_stat_activity where datname = 'shop'")).length === 0;
     });
   }));
 
@@ -314,26 +334,27 @@ async function fillConnections(kit: InstanceKit, { instance }: TestInstance): Pr
   while (clients.length < present(limit, "a row").free - 1) clients.push(await instance.open(LIMIT));
 }
 
-Deno.test("a pass gives up its connection when clients need it", () =>
+Deno.test("a pass releases its connection when clients need it", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot"]);
-    await makeHot(scene, "hot");
+    const servers = await startServers(kit, ["hot"]);
+    await makeHot(servers, "hot");
     let isHeld = false;
-    const loading = load(scene, await scan(scene), { isReplayBehind: () => isHeld = true });
+    const loading = load(servers, await scan(servers), { isReplayBehind: () => isHeld = true });
     const rejection = assertRejects(() => loading, Error, "max_connections");
     await untilInstance("the pass is held", () => isHeld);
-    await fillConnections(kit, scene.standby);
+
+    await fillConnections(kit, servers.standby);
     await rejection;
   }));
 
 Deno.test("nothing is scanned or loaded when memory or connections are short", () =>
   withKit(async (kit) => {
-    const scene = await createScene(kit, ["hot"]);
-    await makeHot(scene, "hot");
-    await assertRejects(() => scan(scene, 1024 * 1024), Error, "memory");
+    const servers = await startServers(kit, ["hot"]);
+    await makeHot(servers, "hot");
+    await assertRejects(() => scan(servers, 1024 * 1024), Error, "memory");
 
-    const hotSet = await scan(scene);
-    await fillConnections(kit, scene.standby);
-    await assertRejects(() => load(scene, hotSet), Error, "max_connections");
-    assertEquals(await bufferedBlocks(scene, "hot"), 0);
+    const hotSet = await scan(servers);
+    await fillConnections(kit, servers.standby);
+    await assertRejects(() => load(servers, hotSet), Error, "max_connections");
+    assertEquals(await bufferedBlocks(servers, "hot"), 0);
   }));
