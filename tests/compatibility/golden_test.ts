@@ -1,3 +1,9 @@
+/**
+ * Nodes of different versions must compute the same state from the same log. So each feature level has recorded
+ * ("golden") files, and these tests compare this build's results with the recorded hashes.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { numbersBetween } from "../../base/mod.ts";
 import { STATE_PARTS } from "../../server/node.ts";
@@ -37,16 +43,18 @@ for (const level of numbersBetween(1, NEWEST_LEVEL.level + 1)) {
 Deno.test("the newest golden logs have commands for every part of the state", async () => {
   const { files } = await readGolden(NEWEST_LEVEL.level);
   const ids = new Set(files.logs.flat().map((text) => decodePartOperation(toBytes(text)).part));
+
   assertEquals(STATE_PARTS.filter(({ id }) => !ids.has(id)).map(({ name }) => name), []);
 });
 
-Deno.test("a restore from a target of a newer format names the version that it needs", async () => {
+Deno.test("a restore from a backup repository of a newer format names the required version", async () => {
   const { files } = await readGolden(1);
   const text = JSON.stringify({ format: 3, since: "0.7.0" });
   const newer = { ...files.target, "pgraft-target.json": { text, size: text.length } };
+
   await assertRejects(() => withFiles(newer, hashOfTarget), Error, "require pgraft 0.7.0 or later");
 });
 
-Deno.test("the edits that make the next build still apply", async () => {
+Deno.test("the patches that simulate the next release still apply", async () => {
   assert((await nextBuildFiles(REPOSITORY_ROOT)).size > 0);
 });

@@ -2,18 +2,20 @@ import { assertEquals } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { TARGETS } from "./targets.ts";
 
-/** Enough to see that each way still leads somewhere; `deno task gate fuzz/protocols` does the rest. */
-const FEW = 50;
+/** Enough for a smoke test of each kind of input. `deno task gate fuzz/protocols` fuzzes at length. */
+const SEEDS_PER_KIND = 50;
 
-for (const [name, open] of TARGETS) {
-  Deno.test(`${name} survives a few hostile inputs of each kind`, async () => {
-    await using target = await open();
-    for (const way of target.ways) {
+for (const [name, openTarget] of TARGETS) {
+  Deno.test(`the fuzz target ${name} survives a few hostile inputs of each kind`, async () => {
+    await using target = await openTarget();
+    for (const inputKind of target.ways) {
       const before = target.state();
-      for (let seed = 0; seed < FEW; seed++) {
-        await way.take(way.make(seededRandom(seed)));
+      for (let seed = 0; seed < SEEDS_PER_KIND; seed++) {
+        await inputKind.take(inputKind.make(seededRandom(seed)));
       }
-      if (!way.mayChange) assertEquals(target.state(), before, way.name);
+
+      if (!inputKind.mayChange) assertEquals(target.state(), before, inputKind.name);
+      // This throws if the target no longer works.
       await target.examine();
     }
   });

@@ -1,9 +1,16 @@
+/**
+ * Checks that the router's work on a client's SQL is linear in its length. `assertLinear()` takes an input as `[prefix,
+ * repeated part, suffix]` and a size, and compares the steps for a short and a long text.
+ *
+ * @module
+ */
 import { assertLinear, FRAGMENTS, inputs, send, testReaders } from "./linear_time.ts";
 
+// Registers one test for each parser, with this many generated inputs.
 testReaders(10_000);
 
-/** A pattern that backtracks needs its word, and then a run of one or two fragments. Chance rarely finds both. */
-Deno.test("the work for a query grows no faster than its text, with any word before a run of any two fragments", () => {
+/** A regular expression backtracks only on its keyword followed by a long run, which random inputs rarely produce. */
+Deno.test("scanning a query takes linear time for every fragment followed by a run of any two", () => {
   const read = (text: string): void => send("Q", `${text} /* set */\0`);
   for (const first of new Set(FRAGMENTS)) {
     for (const second of new Set(FRAGMENTS)) {
@@ -15,7 +22,7 @@ Deno.test("the work for a query grows no faster than its text, with any word bef
   }
 });
 
-Deno.test("the work for a statement that is searched piece by piece grows no faster than its text", () => {
+Deno.test("scanning a statement that arrives in pieces takes linear time", () => {
   for (const input of inputs(30)) {
     assertLinear((text) => send("Q", `${text}\0`, { pieceBytes: 16_384 }), input, 100_000);
   }

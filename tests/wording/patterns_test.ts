@@ -1,4 +1,7 @@
-/** Finds outdated patterns without running the slow tests that use them. */
+/**
+ * The patterns in tests/wording/patterns match pgraft's messages in slow tests. These tests find outdated patterns
+ * without running those.
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
@@ -18,6 +21,7 @@ async function listSources(folders: readonly string[]): Promise<string[]> {
   return (await Promise.all(lists)).flat();
 }
 
+/** Joins the files' code, without comments, and with concatenated string literals merged. */
 async function readCode(files: readonly string[]): Promise<string> {
   const texts: string[] = [];
   for (const file of files) texts.push(await Deno.readTextFile(join(REPOSITORY_ROOT, file)));
@@ -42,9 +46,10 @@ function wordPairs(text: string): string[] {
   return Array.from(literal.matchAll(/\b[a-z]+ (?=([a-z]+)\b)/g), ([first, second]) => first + second);
 }
 
-Deno.test("every pattern is used", async () => {
+Deno.test("every wording pattern is used by a test", async () => {
   const tests = await readCode(await listSources(["tests", ...SHIPPED_FOLDERS]));
   const used = new Set(tests.match(/\b[A-Z][A-Z\d_]+\.\w+/g));
+
   assertEquals([...(await loadPatterns()).keys()].filter((name) => !used.has(name)), []);
 });
 
@@ -53,10 +58,12 @@ Deno.test("every pattern is used", async () => {
 Deno.test("the words of every pattern occur in the shipped source", async (t) => {
   const files = (await listSources(SHIPPED_FOLDERS)).filter((file) => !file.endsWith("_test.ts"));
   const shipped = new Set(wordPairs(await readCode(files)));
+
   const exceptions: string[] = [];
   for (const [name, pattern] of await loadPatterns()) {
     const missing = wordPairs(pattern).filter((pair) => !shipped.has(pair));
     if (missing.length > 0) exceptions.push(`${name}: ${missing.join(", ")}`);
   }
+
   await assertWording(t, exceptions.join("\n"));
 });

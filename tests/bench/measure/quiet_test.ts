@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { cpuSharesBetween } from "./quiet.ts";
 
-Deno.test("all CPU time but idle time counts as busy, and guest time counts once", () => {
+Deno.test("cpuSharesBetween() counts all but idle time as busy, and guest time only once", () => {
+  // The columns of /proc/stat: user, nice, system, idle, iowait, irq, softirq, steal, guest and guest_nice.
   const stat = (ticks: string): string => `cpu  ${ticks}\ncpu0 1 2 3 4 5 6 7 8 9 10\n`;
   const before = stat("10 10 10 10 10 10 10 10 10 10");
 

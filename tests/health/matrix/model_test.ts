@@ -1,3 +1,9 @@
+/**
+ * Tests the model that predicts how a cluster responds to each firewall fault. A fault is named "port/from-to-
+ * target/drops": it drops either new connections or all packets.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { blockedLinks, enumerateFaults, type Fault, nameOf, type Role, ROLES } from "./cases.ts";
@@ -25,13 +31,13 @@ Deno.test("the matrix has each link and each port once, for new connections and 
   assertEquals(new Set(FAULTS.map(nameOf)).size, FAULTS.length);
 });
 
-Deno.test("a port that is blocked for everyone stays open to its own host", () => {
+Deno.test("blockedLinks() keeps a port that is blocked for everyone open to its own host", () => {
   const links = blockedLinks({ port: "raft", from: "everyone", to: "standby", drops: "all", leader: "primary" });
 
   assertEquals(links.map(({ from }) => from), ["primary", "other-standby", "replica"]);
 });
 
-Deno.test("the primary is replaced only if no standby streams from it, or no possible leader hears it", () => {
+Deno.test("the model replaces the primary only if no standby streams from it, or no possible leader can reach it", () => {
   const replaced = FAULTS.map((fault) => [nameOf(fault), expectationOf(fault).primary])
     .filter(([, primary]) => primary !== "stays");
 
@@ -43,7 +49,8 @@ Deno.test("the primary is replaced only if no standby streams from it, or no pos
   ]);
 });
 
-Deno.test("a router fails if it lacks a path to the resulting primary or to a confirmation", () => {
+Deno.test("the model fails a router that cannot reach the resulting primary, or cannot confirm it", () => {
+  // The routers that fail, divided by whether they are still in contact with the cluster.
   const cases: [name: string, inContact: Role[], outOfContact: Role[]][] = [
     ["postgres/replica-to-primary/new", ["replica"], []],
     ["postgres/application-to-primary/all", ["application"], []],
@@ -63,26 +70,31 @@ Deno.test("a router fails if it lacks a path to the resulting primary or to a co
     ["api/application-to-primary/all", [], []],
     ["api/everyone-to-every-node/all", [], ["application"]],
   ];
+
   for (const [name, inContact, outOfContact] of cases) {
-    const failing = (isInContact: boolean): Role[] =>
+    const failing = ({ isInContact }: { isInContact: boolean }): Role[] =>
       routersThat(expectationNamed(name), (router) => router.outcome === "fails" && router.isInContact === isInContact);
-    assertEquals([failing(true), failing(false)], [inContact, outOfContact], name);
+    assertEquals(failing({ isInContact: true }), inContact, name);
+    assertEquals(failing({ isInContact: false }), outOfContact, name);
   }
 });
 
-Deno.test("a router's outcome is open only if it cannot connect anew to any API", () => {
-  const open = FAULTS.filter((fault) => ROLES.some((role) => expectationOf(fault).routers[role].outcome === "either"));
+Deno.test("the model allows either outcome for a router only if it cannot open a connection to any API", () => {
+  const undecided = FAULTS.filter((fault) =>
+    ROLES.some((role) => expectationOf(fault).routers[role].outcome === "either")
+  );
 
-  assertEquals(open.map(nameOf), ["api/everyone-to-every-node/new"]);
+  assertEquals(undecided.map(nameOf), ["api/everyone-to-every-node/new"]);
 });
 
-Deno.test("a router avoids the standby or replica that it cannot connect to", () => {
+Deno.test("the model has a router avoid a standby or replica that it cannot connect to", () => {
   const cases: [name: string, avoiding: Role[]][] = [
     ["postgres/application-to-replica/new", ["application"]],
     ["postgres/everyone-to-standby/all", ["primary", "other-standby", "replica", "application"]],
     ["postgres/standby-to-primary/all", []],
     ["api/everyone-to-standby/all", []],
   ];
+
   for (const [name, avoiding] of cases) {
     assertEquals(routersThat(expectationNamed(name), ({ avoidsStandby }) => avoidsStandby), avoiding, name);
   }

@@ -1,3 +1,9 @@
+/**
+ * A mutation test patches a bug into the source, and expects a simulator to find it. These tests check only that the
+ * patches are still valid.
+ *
+ * @module
+ */
 import { assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -14,9 +20,10 @@ function readFile(file: string): Promise<string> {
   return Deno.readTextFile(join(REPOSITORY_ROOT, file));
 }
 
-Deno.test("every planted bug changes the tree as it is now", async () => {
+Deno.test("every mutation still applies to the current source", async () => {
   assertGreaterOrEqual(RAFT_BUGS.length, 25);
   assertGreaterOrEqual(PG_BUGS.length, 20);
+
   for (const bug of [...BUGS, ...STAND_BUGS]) {
     for (const [file, text] of await patchedFiles(bug, readFile)) {
       assertEquals(text === await readFile(file), false, bug.name);
@@ -24,7 +31,7 @@ Deno.test("every planted bug changes the tree as it is now", async () => {
   }
 });
 
-Deno.test("every planted bug has a name of its own", () => {
+Deno.test("every mutation has a unique name", () => {
   const names = BUGS.map(({ name }) => name);
   assertEquals(names, [...new Set(names)]);
 });

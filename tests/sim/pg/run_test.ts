@@ -7,6 +7,6 @@ async function traceOf(seed: number): Promise<string[]> {
   return lines;
 }
 
-Deno.test("a seed gives the same run of the real agents each time", async () => {
+Deno.test("the failover simulator produces the same trace for the same seed", async () => {
   assertEquals(await traceOf(3), await traceOf(3));
 });

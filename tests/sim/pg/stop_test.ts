@@ -1,3 +1,10 @@
+/**
+ * Tests stops that race with the agent's own steps, in the deterministic simulator. The first argument of
+ * `createScenarioCluster()` is the seed, times are simulated milliseconds, and `proc` is a node's PostgreSQL process.
+ * `stop("keep")` stops an agent without asking it to stop PostgreSQL.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { appliedSimState } from "./node.ts";
@@ -8,6 +15,8 @@ Deno.test("an agent that is stopped during an observation does not start Postgre
   const cluster = await createScenarioCluster(1, { data: 3, witness: false }, null);
   const standby = present(cluster.standbys()[0], "a standby");
   const agent = present(standby.agent?.running, "its agent");
+
+  // The agent begins to inspect the dead server, and would restart it next.
   killServer(cluster.sim, standby);
   agent.wake();
   await cluster.wait(0.05);
@@ -18,13 +27,17 @@ Deno.test("an agent that is stopped during an observation does not start Postgre
   assertEquals(standby.proc === null, true);
 });
 
-Deno.test("R8: an agent that is stopped just after an attempt does not leave the old primary running", async () => {
+Deno.test("an agent that is stopped during a switchover does not leave the old primary running (R8)", async () => {
   // With this seed, the stop comes before the agent's step that stops PostgreSQL.
   const cluster = await createScenarioCluster(8, { data: 3, witness: false }, null);
   const primary = cluster.primary();
   const agent = present(primary.agent, "its agent");
+
   cluster.propose({ type: "switchover", epoch: cluster.openEpoch(), target: null });
-  await cluster.until("it knows of the attempt", () => appliedSimState(cluster.sim, agent).phase.kind === "sealing");
+  await cluster.until(
+    "the agent knows of the switchover",
+    () => appliedSimState(cluster.sim, agent).phase.kind === "sealing",
+  );
 
   const stopped = present(agent.running, "a running agent").stop("keep");
   await cluster.wait(3000);
@@ -36,6 +49,8 @@ Deno.test("an operator's stop is not confirmed while PostgreSQL is about to star
   const cluster = await createScenarioCluster(1, { data: 3, witness: false }, null);
   const standby = present(cluster.standbys()[0], "a standby");
   const { reports } = present(cluster.primary().agent, "the primary's agent");
+
+  // The agent restarts the killed server, whose process takes three seconds to appear.
   standby.spawnDelayMs = 3000;
   killServer(cluster.sim, standby);
   await cluster.wait(1500);
@@ -44,6 +59,7 @@ Deno.test("an operator's stop is not confirmed while PostgreSQL is about to star
   const isConfirmed = (): boolean => reports.observations().get(standby.id)?.report?.trouble?.kind === "kept_stopped";
   await cluster.until("the stop is confirmed", isConfirmed, 10_000);
 
+  // No postmaster may appear after the confirmation.
   const endMs = cluster.sim.world.nowMs + standby.spawnDelayMs;
   await cluster.until("a postmaster appears", () => standby.proc !== null || cluster.sim.world.nowMs >= endMs, 10_000);
   assertEquals(standby.proc === null, true);

@@ -1,3 +1,10 @@
+/**
+ * Tests the linearizability checker that judges the Raft simulator's client histories. A history is a list of
+ * `op(calledAt, returnedAt, input, output)`. An operation that never returned is "unknown": it may take effect at any
+ * later time, or never.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import type { CompletedOperation, HistoryOperation, SequentialModel } from "./history.ts";
@@ -26,7 +33,7 @@ function cas(expected: string | null, value: string): KvInput {
   return { type: "compare_and_set", key: "k", expected, value };
 }
 
-function is(value: string | null): KvOutput {
+function returned(value: string | null): KvOutput {
   return { type: "value", value };
 }
 
@@ -42,7 +49,7 @@ function read(position: number): LogModelInput {
   return { type: "read", position };
 }
 
-function at(position: number): LogModelOutput {
+function appendedAt(position: number): LogModelOutput {
   return { type: "appended", position };
 }
 
@@ -50,7 +57,7 @@ function entry(value: string | null): LogModelOutput {
   return { type: "entry", value };
 }
 
-/** An operation from `calledAt` to `returnedAt`, or one whose outcome nobody knows. */
+/** An operation from `calledAt` to `returnedAt`, or one with an unknown outcome if that is null. */
 function op<I, O>(calledAt: number, returnedAt: number | null, input: I, output?: O): HistoryOperation<I, O> {
   if (returnedAt === null || output === undefined) {
     return { type: "unknown", client: calledAt, input, calledAt };
@@ -59,62 +66,62 @@ function op<I, O>(calledAt: number, returnedAt: number | null, input: I, output?
 }
 
 const KV_CASES: [string, "linearizable" | "illegal", KvOperation[]][] = [
-  ["nothing happened", "linearizable", []],
-  ["a read of nothing", "linearizable", [op(1, 2, GET, is(null))]],
-  ["a read sees a put that ran beside it", "linearizable", [
+  ["an empty history", "linearizable", []],
+  ["a read of a missing key", "linearizable", [op(1, 2, GET, returned(null))]],
+  ["a read sees a concurrent put", "linearizable", [
     op(1, 9, put("a"), DONE),
-    op(2, 3, GET, is("a")),
-    op(4, 5, GET, is("a")),
+    op(2, 3, GET, returned("a")),
+    op(4, 5, GET, returned("a")),
   ]],
-  ["a read goes back behind another read", "illegal", [
+  ["a read returns an older value than an earlier read", "illegal", [
     op(1, 9, put("a"), DONE),
-    op(2, 3, GET, is("a")),
-    op(4, 5, GET, is(null)),
+    op(2, 3, GET, returned("a")),
+    op(4, 5, GET, returned(null)),
   ]],
-  ["a stale read", "illegal", [op(1, 2, put("a"), DONE), op(3, 4, put("b"), DONE), op(5, 6, GET, is("a"))]],
-  ["a put that touches a read in time may come later", "linearizable", [
+  ["a stale read", "illegal", [op(1, 2, put("a"), DONE), op(3, 4, put("b"), DONE), op(5, 6, GET, returned("a"))]],
+  ["a put that returns as a read begins may be ordered after it", "linearizable", [
     op(1, 2, put("a"), DONE),
-    op(2, 3, GET, is(null)),
+    op(2, 3, GET, returned(null)),
   ]],
   ["a lost update: two compare-and-sets of one value succeed", "illegal", [
     op(1, 2, put("0"), DONE),
     op(3, 8, cas("0", "1"), changed(true)),
     op(4, 7, cas("0", "2"), changed(true)),
   ]],
-  ["an aborted read: of what nobody wrote", "illegal", [op(1, 2, put("a"), DONE), op(3, 4, GET, is("z"))]],
+  ["a read of a value that nobody wrote", "illegal", [op(1, 2, put("a"), DONE), op(3, 4, GET, returned("z"))]],
   ["a compare-and-set that failed took effect", "illegal", [
     op(1, 2, put("a"), DONE),
     op(3, 4, cas("b", "c"), changed(false)),
-    op(5, 6, GET, is("c")),
+    op(5, 6, GET, returned("c")),
   ]],
   ["a put took effect twice", "illegal", [
     op(1, 2, put("a"), DONE),
     op(3, 4, put("b"), DONE),
-    op(5, 6, GET, is("b")),
-    op(7, 8, GET, is("a")),
+    op(5, 6, GET, returned("b")),
+    op(7, 8, GET, returned("a")),
   ]],
   ["an unknown put took effect late", "linearizable", [
     op(1, null, put("a")),
     op(2, 3, put("b"), DONE),
-    op(4, 5, GET, is("b")),
-    op(6, 7, GET, is("a")),
+    op(4, 5, GET, returned("b")),
+    op(6, 7, GET, returned("a")),
   ]],
   ["an unknown put never took effect", "linearizable", [
     op(1, null, put("a")),
-    op(2, 3, GET, is(null)),
-    op(4, 5, GET, is(null)),
+    op(2, 3, GET, returned(null)),
+    op(4, 5, GET, returned(null)),
   ]],
   ["an unknown put took effect twice", "illegal", [
     op(1, null, put("a")),
-    op(2, 3, GET, is("a")),
+    op(2, 3, GET, returned("a")),
     op(4, 5, put("b"), DONE),
-    op(6, 7, GET, is("a")),
+    op(6, 7, GET, returned("a")),
   ]],
-  ["an unknown put took effect before its call", "illegal", [op(1, 2, GET, is("a")), op(3, null, put("a"))]],
+  ["an unknown put took effect before its call", "illegal", [op(1, 2, GET, returned("a")), op(3, null, put("a"))]],
   ["two unknown operations build on each other", "linearizable", [
     op(1, null, put("a")),
     op(2, null, cas("a", "b")),
-    op(3, 4, GET, is("b")),
+    op(3, 4, GET, returned("b")),
   ]],
   [
     "which of two unknown operations took effect shows only later",
@@ -122,30 +129,30 @@ const KV_CASES: [string, "linearizable" | "illegal", KvOperation[]][] = [
     [
       op(1, null, put("a")),
       op(2, null, cas(null, "a")),
-      op(3, 4, GET, is("a")),
+      op(3, 4, GET, returned("a")),
       op(5, 6, put("b"), DONE),
-      op(7, 8, GET, is("a")),
+      op(7, 8, GET, returned("a")),
     ],
   ],
   ["a write that changes nothing now is needed later", "linearizable", [
     op(1, 2, put("a"), DONE),
     op(3, 9, put("a"), DONE),
     op(4, 8, put("b"), DONE),
-    op(5, 6, GET, is("b")),
-    op(10, 11, GET, is("a")),
+    op(5, 6, GET, returned("b")),
+    op(10, 11, GET, returned("a")),
   ]],
-  ["a delete that found something where nothing was", "illegal", [
+  ["a delete reports a change although the key was missing", "illegal", [
     op(1, 2, put("a"), DONE),
     op(3, 4, DELETE, changed(true)),
     op(5, 6, DELETE, changed(true)),
   ]],
-  ["keys do not disturb each other", "linearizable", [
+  ["keys are independent", "linearizable", [
     op(1, 2, { type: "put", key: "x", value: "a" }, DONE),
-    op(3, 4, { type: "get", key: "y" }, is(null)),
+    op(3, 4, { type: "get", key: "y" }, returned(null)),
   ]],
 ];
 
-Deno.test("checkLinearizable() judges histories of a key-value store", () => {
+Deno.test("checkLinearizable() classifies histories of a key-value store", () => {
   for (const [name, expected, history] of KV_CASES) {
     const verdict = checkLinearizable(createKvModel(history), history);
     assertEquals(verdict.type, expected, name);
@@ -154,32 +161,38 @@ Deno.test("checkLinearizable() judges histories of a key-value store", () => {
 
 const LOG_CASES: [string, "linearizable" | "illegal", LogOperation[]][] = [
   ["appends and reads in turn", "linearizable", [
-    op(1, 2, append("a"), at(1)),
-    op(3, 4, append("b"), at(2)),
+    op(1, 2, append("a"), appendedAt(1)),
+    op(3, 4, append("b"), appendedAt(2)),
     op(5, 6, read(1), entry("a")),
     op(7, 8, read(2), entry("b")),
     op(9, 10, read(3), entry(null)),
   ]],
-  ["two appends got one position", "illegal", [op(1, 5, append("a"), at(1)), op(2, 6, append("b"), at(1))]],
-  ["an append was applied twice", "illegal", [op(1, 2, append("a"), at(1)), op(3, 4, read(2), entry("a"))]],
+  ["two appends got one position", "illegal", [
+    op(1, 5, append("a"), appendedAt(1)),
+    op(2, 6, append("b"), appendedAt(1)),
+  ]],
+  ["an append was applied twice", "illegal", [op(1, 2, append("a"), appendedAt(1)), op(3, 4, read(2), entry("a"))]],
   ["an unknown append was applied twice", "illegal", [
     op(1, null, append("a")),
-    op(2, 3, append("b"), at(2)),
-    op(4, 5, append("c"), at(4)),
+    op(2, 3, append("b"), appendedAt(2)),
+    op(4, 5, append("c"), appendedAt(4)),
   ]],
   [
-    "unknown appends fill the gaps, in the order that a read tells",
+    "unknown appends fill the gaps, in the order that a read shows",
     "linearizable",
     [
       op(1, null, append("a")),
       op(2, null, append("b")),
-      op(3, 4, append("c"), at(2)),
-      op(5, 6, append("d"), at(4)),
+      op(3, 4, append("c"), appendedAt(2)),
+      op(5, 6, append("d"), appendedAt(4)),
       op(7, 8, read(1), entry("b")),
     ],
   ],
-  ["positions go against time", "illegal", [op(1, 2, append("a"), at(2)), op(3, 4, append("b"), at(1))]],
-  ["an acknowledged entry is gone", "illegal", [op(1, 2, append("a"), at(1)), op(3, 4, read(1), entry(null))]],
+  ["positions contradict real-time order", "illegal", [
+    op(1, 2, append("a"), appendedAt(2)),
+    op(3, 4, append("b"), appendedAt(1)),
+  ]],
+  ["an acknowledged entry is lost", "illegal", [op(1, 2, append("a"), appendedAt(1)), op(3, 4, read(1), entry(null))]],
   ["an entry changed", "illegal", [
     op(1, null, append("a")),
     op(2, null, append("b")),
@@ -188,40 +201,40 @@ const LOG_CASES: [string, "linearizable" | "illegal", LogOperation[]][] = [
   ]],
 ];
 
-Deno.test("checkLinearizable() judges histories of a log", () => {
+Deno.test("checkLinearizable() classifies histories of a log", () => {
   for (const [name, expected, history] of LOG_CASES) {
     const verdict = checkLinearizable(createLogModel(history), history);
     assertEquals(verdict.type, expected, name);
   }
 });
 
-/** Tries every order: right by its simplicity, for a handful of operations. */
+/** The reference checker. It tries every order, which is feasible only for a few operations. */
 function hasOrder<S, I, O>(
   step: SequentialModel<S, I, O>["step"],
   state: S,
   rest: readonly HistoryOperation<I, O>[],
 ): boolean {
-  const completed = rest.filter((it) => it.type === "completed");
+  const completed = rest.filter((item) => item.type === "completed");
   if (completed.length === 0) return true;
-  const latest = Math.min(...completed.map((it) => it.returnedAt));
+  const latest = Math.min(...completed.map((item) => item.returnedAt));
   return rest.some((operation) => {
     if (operation.calledAt > latest) return false;
     const { type, input } = operation;
     const output = type === "completed" ? operation.output : undefined;
     const next = step(state, input, output);
-    const others = rest.filter((it) => it !== operation);
+    const others = rest.filter((item) => item !== operation);
     return next !== null && hasOrder(step, next.state, others);
   });
 }
 
-/** A log as plain as can be, against the model's that knows the whole history. */
+/** A naive log, as the reference for the optimized model. */
 function stepPlainLog(
   state: readonly string[],
   input: LogModelInput,
   output: LogModelOutput | undefined,
 ): { readonly state: readonly string[] } | null {
-  const right = input.type === "append" ? at(state.length + 1) : entry(state[input.position - 1] ?? null);
-  if (output && JSON.stringify(output) !== JSON.stringify(right)) return null;
+  const correct = input.type === "append" ? appendedAt(state.length + 1) : entry(state[input.position - 1] ?? null);
+  if (output && JSON.stringify(output) !== JSON.stringify(correct)) return null;
   return { state: input.type === "append" ? [...state, input.value] : state };
 }
 
@@ -230,17 +243,18 @@ function stepPlainKv(
   input: KvInput,
   output: KvOutput | undefined,
 ): { readonly state: string | null } | null {
-  const fits = (right: KvOutput): boolean => output === undefined || JSON.stringify(output) === JSON.stringify(right);
+  const matches = (correct: KvOutput): boolean =>
+    output === undefined || JSON.stringify(output) === JSON.stringify(correct);
   switch (input.type) {
     case "get":
-      return fits(is(state)) ? { state } : null;
+      return matches(returned(state)) ? { state } : null;
     case "put":
-      return fits(DONE) ? { state: input.value } : null;
+      return matches(DONE) ? { state: input.value } : null;
     case "delete":
-      return fits(DONE) || fits(changed(state !== null)) ? { state: null } : null;
+      return matches(DONE) || matches(changed(state !== null)) ? { state: null } : null;
     case "compare_and_set": {
       const equal = state === input.expected;
-      if (!fits(changed(equal))) return null;
+      if (!matches(changed(equal))) return null;
       return { state: equal ? input.value : state };
     }
   }
@@ -252,8 +266,8 @@ function pick<T>(random: Random, values: readonly T[]): T {
   return value;
 }
 
-/** Makes a few operations, with answers that may or may not fit together. */
-function anyHistory<I, O>(random: Random, operations: readonly (readonly [I, O])[]): HistoryOperation<I, O>[] {
+/** Two to seven random operations, whose results may or may not be consistent. */
+function randomHistory<I, O>(random: Random, operations: readonly (readonly [I, O])[]): HistoryOperation<I, O>[] {
   return Array.from({ length: 2 + randomBelow(random, 6) }, () => {
     const [input, output] = pick(random, operations);
     const calledAt = randomBelow(random, 12);
@@ -262,9 +276,9 @@ function anyHistory<I, O>(random: Random, operations: readonly (readonly [I, O])
   });
 }
 
-const KV_ANSWERS: (readonly [KvInput, KvOutput])[] = [
+const KV_OPERATIONS: (readonly [KvInput, KvOutput])[] = [
   ...["a", "b"].flatMap((value) => [[put(value), DONE] as const]),
-  ...["a", "b", "a", "b", null].map((value) => [GET, is(value)] as const),
+  ...["a", "b", "a", "b", null].map((value) => [GET, returned(value)] as const),
   [cas("a", "b"), changed(true)],
   [cas("b", "a"), changed(true)],
   [cas("a", "b"), changed(false)],
@@ -274,38 +288,42 @@ const KV_ANSWERS: (readonly [KvInput, KvOutput])[] = [
   [DELETE, changed(false)],
 ];
 
-const LOG_ANSWERS: (readonly [LogModelInput, LogModelOutput])[] = [
+const LOG_OPERATIONS: (readonly [LogModelInput, LogModelOutput])[] = [
   ...["a", "b", "c"].flatMap((value) => [
-    [append(value), at(1)] as const,
-    [append(value), at(2)] as const,
-    [append(value), at(3)] as const,
+    [append(value), appendedAt(1)] as const,
+    [append(value), appendedAt(2)] as const,
+    [append(value), appendedAt(3)] as const,
     [read(1), entry(value)] as const,
   ]),
   [read(2), entry("a")],
   [read(2), entry(null)],
 ];
 
-Deno.test("checkLinearizable() agrees with trying every order, on small histories", () => {
+Deno.test("checkLinearizable() agrees with a brute-force search on small histories", () => {
   const random = seededRandom(11);
-  const found = { linearizable: 0, illegal: 0 };
+  const verdictCounts = { linearizable: 0, illegal: 0 };
+
   for (let round = 0; round < 6000; round++) {
-    const history = anyHistory(random, KV_ANSWERS);
+    const history = randomHistory(random, KV_OPERATIONS);
     const expected = hasOrder(stepPlainKv, null, history) ? "linearizable" : "illegal";
     const verdict = checkLinearizable(createKvModel(history), history);
     assertEquals(verdict.type, expected, JSON.stringify(history));
-    found[expected] += 1;
+    verdictCounts[expected] += 1;
   }
+
   for (let round = 0; round < 6000; round++) {
-    const history = anyHistory(random, LOG_ANSWERS);
+    const history = randomHistory(random, LOG_OPERATIONS);
     const expected = hasOrder(stepPlainLog, [], history) ? "linearizable" : "illegal";
     const verdict = checkLinearizable(createLogModel(history), history);
     assertEquals(verdict.type, expected, JSON.stringify(history));
-    found[expected] += 1;
+    verdictCounts[expected] += 1;
   }
-  assert(found.linearizable > 1000 && found.illegal > 1000);
+
+  // The random histories cover both verdicts well.
+  assert(verdictCounts.linearizable > 1000 && verdictCounts.illegal > 1000);
 });
 
-/** How a made-up run of clients looks. */
+/** The shape of a generated history. */
 interface RunOptions {
   readonly operations: number;
   readonly clients: number;
@@ -313,12 +331,12 @@ interface RunOptions {
   readonly unknownEvery: number;
 }
 
-/** Lets clients call an object that is right, each operation taking effect at a random moment. */
-function run<I, O>(
+/** Simulates clients of a correct object. Each operation takes effect at a random moment while it runs. */
+function simulateClients<I, O>(
   random: Random,
   options: RunOptions,
-  draw: (count: number) => I,
-  carryOut: (input: I) => O,
+  nextInput: (count: number) => I,
+  execute: (input: I) => O,
 ): HistoryOperation<I, O>[] {
   const { operations, clients, unknownEvery } = options;
   const calls = Array.from({ length: operations }, (_, count) => {
@@ -335,10 +353,10 @@ function run<I, O>(
     return { ...call, calledAt, effectAt, returnedAt };
   });
   return timed.sort((a, b) => a.effectAt - b.effectAt).map(({ client, count, isUnknown, calledAt, returnedAt }) => {
-    const input = draw(count);
+    const input = nextInput(count);
     const isLost = isUnknown && randomBelow(random, 2) === 0;
     if (isLost) return { type: "unknown", client, input, calledAt };
-    const output = carryOut(input);
+    const output = execute(input);
     if (isUnknown) return { type: "unknown", client, input, calledAt };
     return { type: "completed", client, input, output, calledAt, returnedAt };
   });
@@ -347,20 +365,20 @@ function run<I, O>(
 function kvRun(seed: number, keys: number, options: RunOptions): KvOperation[] {
   const random = seededRandom(seed);
   const values = new Map<string, string>();
-  const draw = (count: number): KvInput => {
+  const nextInput = (count: number): KvInput => {
     const key = `k${randomBelow(random, keys)}`;
     const value = `v${count}`;
-    const dice = randomBelow(random, 10);
-    if (dice < 4) return { type: "get", key };
-    if (dice < 8) return { type: "put", key, value };
-    if (dice < 9) return { type: "delete", key };
+    const roll = randomBelow(random, 10);
+    if (roll < 4) return { type: "get", key };
+    if (roll < 8) return { type: "put", key, value };
+    if (roll < 9) return { type: "delete", key };
     const expected = values.get(key) ?? null;
     return { type: "compare_and_set", key, expected, value };
   };
-  return run(random, options, draw, (input): KvOutput => {
+  return simulateClients(random, options, nextInput, (input): KvOutput => {
     const { key } = input;
     const before = values.get(key) ?? null;
-    if (input.type === "get") return is(before);
+    if (input.type === "get") return returned(before);
     if (input.type === "delete") return changed(values.delete(key));
     if (input.type === "compare_and_set" && before !== input.expected) {
       return changed(false);
@@ -373,43 +391,44 @@ function kvRun(seed: number, keys: number, options: RunOptions): KvOperation[] {
 function logRun(seed: number, options: RunOptions): LogOperation[] {
   const random = seededRandom(seed);
   const values: string[] = [];
-  const draw = (count: number): LogModelInput =>
+  const nextInput = (count: number): LogModelInput =>
     randomBelow(random, 2) === 0 ? append(`v${count}`) : read(1 + randomBelow(random, values.length + 2));
-  return run(random, options, draw, (input): LogModelOutput => {
+  return simulateClients(random, options, nextInput, (input): LogModelOutput => {
     if (input.type === "read") return entry(values[input.position - 1] ?? null);
     values.push(input.value);
-    return at(values.length);
+    return appendedAt(values.length);
   });
 }
 
 const LONG: RunOptions = { operations: 10_000, clients: 20, unknownEvery: 25 };
 
-Deno.test("checkLinearizable() passes long histories of a right object", () => {
+Deno.test("checkLinearizable() accepts long histories of a correct store and log", () => {
   for (const keys of [2, 10]) {
     const history = kvRun(keys, keys, LONG);
     const verdict = checkLinearizable(createKvModel(history), history);
     assertEquals(verdict.type, "linearizable");
   }
+
   const history = logRun(3, LONG);
   const verdict = checkLinearizable(createLogModel(history), history);
   assertEquals(verdict.type, "linearizable");
 });
 
-/** Makes one read of a history answer what was replaced long before it began. */
+/** Makes a late read return the value that the first read of its key saw. */
 function withStaleRead(
   history: readonly KvOperation[],
 ): { readonly history: KvOperation[]; readonly stale: CompletedOperation<KvInput, KvOutput> } {
-  const reads = history.filter((it) => it.type === "completed").filter((it) =>
-    it.output.type === "value" && it.output.value !== null
+  const reads = history.filter((item) => item.type === "completed").filter((item) =>
+    item.output.type === "value" && item.output.value !== null
   );
   const late = reads.at(-20);
-  const old = reads.find((it) => it.input.key === late?.input.key);
+  const old = reads.find((item) => item.input.key === late?.input.key);
   assert(late !== undefined && old !== undefined);
   const stale = { ...late, output: old.output };
-  return { history: history.map((it) => it === late ? stale : it), stale };
+  return { history: history.map((item) => item === late ? stale : item), stale };
 }
 
-Deno.test("checkLinearizable() finds one stale read in a long history and says where", () => {
+Deno.test("checkLinearizable() finds and reports one stale read in a long history", () => {
   for (const keys of [3, 10]) {
     const { history, stale } = withStaleRead(kvRun(keys, keys, LONG));
     const verdict = checkLinearizable(createKvModel(history), history);
@@ -421,30 +440,33 @@ Deno.test("checkLinearizable() finds one stale read in a long history and says w
 
 Deno.test("checkLinearizable() finds one acknowledged append missing in a long history", () => {
   const history = logRun(4, LONG);
-  const broken = history.map((it): LogOperation =>
-    it.type === "completed" && it.output.type === "appended" && it.output.position >= 2000
-      ? { ...it, output: at(it.output.position + 1000) }
-      : it
+  // Positions jump by 1000, which is more than the unknown appends could fill.
+  const broken = history.map((item): LogOperation =>
+    item.type === "completed" && item.output.type === "appended" && item.output.position >= 2000
+      ? { ...item, output: appendedAt(item.output.position + 1000) }
+      : item
   );
+
   const verdict = checkLinearizable(createLogModel(broken), broken);
   assertEquals(verdict.type, "illegal");
 });
 
-Deno.test("checkLinearizable() says 'unknown' when the search is longer than its bound", () => {
+Deno.test("checkLinearizable() returns unknown if the search exceeds its limit", () => {
   const history = kvRun(1, 2, { ...LONG, operations: 500 });
   const options = { maxConfigurations: 20 };
   const verdict = checkLinearizable(createKvModel(history), history, options);
   assertEquals(verdict, { type: "unknown", partitions: ["k0", "k1"] });
 });
 
-Deno.test("checkLinearizable() reports the shortest illegal beginning, readably", () => {
+Deno.test("checkLinearizable() reports the shortest illegal prefix", () => {
   const history: KvOperation[] = [
     op(1, 2, put("a"), DONE),
     op(3, 4, put("b"), DONE),
-    op(5, 6, GET, is("a")),
+    op(5, 6, GET, returned("a")),
     op(7, null, put("c")),
-    op(8, 9, GET, is("z")),
+    op(8, 9, GET, returned("z")),
   ];
+
   const verdict = checkLinearizable(createKvModel(history), history);
   assert(verdict.type === "illegal");
   assertEquals(

@@ -1,3 +1,9 @@
+/**
+ * A superuser's session in a user's database can be tricked into running the owner's code. So every source file and
+ * documentation block that opens one must be listed in docs/internals/database-owners.md, and must have a test.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { docBlocks } from "../../kits/docs/mod.ts";
@@ -62,7 +68,7 @@ function* filesIn(folder: string): Iterable<string> {
 }
 
 /** The code spans in the first column of the list's tables. */
-function listedPlaces(kind: RegExp): string[] {
+function listedEntries(kind: RegExp): string[] {
   const names = read(LIST).matchAll(/^\| `([^`]+)` +\|/gm).map(([, name = ""]) => name);
   return names.filter((name) => kind.test(name)).toArray().toSorted();
 }
@@ -71,18 +77,18 @@ Deno.test("every file that logs in to a user's database is listed, and tested ag
   const shipped = ["cli", "pg", "server"].flatMap((folder) => [...filesIn(folder)])
     .filter((path) => /(?<!_test)\.ts$/.test(path));
   const exempt = [...FORWARDING_FILES, ...SCRATCH_FILES];
-  const test = read("tests/postgres/hostile_sessions_test.ts");
+  const testSource = read("tests/postgres/hostile_sessions_test.ts");
 
   const found = shipped.filter((path) => LOGIN.test(read(path)) && !exempt.includes(path));
 
-  assertEquals(found.toSorted(), listedPlaces(/\.ts$/), `See ${LIST}`);
-  assertEquals(found.filter((path) => !test.includes(`"${path}":`)), []);
+  assertEquals(found.toSorted(), listedEntries(/\.ts$/), `See ${LIST}`);
+  assertEquals(found.filter((path) => !testSource.includes(`"${path}":`)), []);
 });
 
-Deno.test("every block that a superuser runs in a user's database is listed, and tested against the hostile one", () => {
+Deno.test("every documentation block that a superuser runs in a user's database is listed and tested", () => {
   const pages = ["README.md", ...filesIn("docs")].filter((path) => path.endsWith(".md"));
   const exempt = [...UNPRIVILEGED_BLOCKS, ...LIMITATION_BLOCKS];
-  const test = read("tests/postgres/hostile_guides_test.ts") + read("tests/postgres/hostile_migration_test.ts");
+  const testSource = read("tests/postgres/hostile_guides_test.ts") + read("tests/postgres/hostile_migration_test.ts");
 
   const found = pages.flatMap((page) =>
     docBlocks(page)
@@ -91,6 +97,6 @@ Deno.test("every block that a superuser runs in a user's database is listed, and
       .filter((block) => !exempt.includes(block))
   );
 
-  assertEquals(found.toSorted(), listedPlaces(/\.md#/), `See ${LIST}`);
-  assertEquals(found.filter((block) => !test.includes(`docBlock("${block}"`)), []);
+  assertEquals(found.toSorted(), listedEntries(/\.md#/), `See ${LIST}`);
+  assertEquals(found.filter((block) => !testSource.includes(`docBlock("${block}"`)), []);
 });

@@ -1,9 +1,14 @@
+/**
+ * Each dangerous operation has one safe entry point. These tests search the shipped source for code that bypasses it.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
-/** For each dangerous thing: how code does it, and the only shipped files that may. */
-const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readonly string[]])[] = [
+/** For each rule: a pattern that finds the operation, and the only shipped files that may contain it. */
+const ENTRY_POINTS: readonly (readonly [rule: string, pattern: RegExp, files: readonly string[]])[] = [
   ["an HTTP port gets its limits from HttpListener", /Deno\.serve\(|\bhttp2?\.create\w*Server\(/, [
     // On loopback, and only in the demo.
     "cli/demo/browser.ts",
@@ -19,14 +24,18 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     "server/platform/token_auth.ts",
     "server/platform/tokens.ts",
   ]],
-  ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
-    "server/members/credentials/join_token.ts",
-    "server/members/admission.ts",
-    "server/web_ui/links.ts",
-    "server/web_ui/sign_in.ts",
-  ]],
   [
-    "a backup target is opened only behind withOwnObjects()",
+    "a sign-in link or join token is verified only where LocalNode.verifyCredential() follows",
+    /\b(?:verifyPageLink|joinTokenKey)\(/,
+    [
+      "server/members/credentials/join_token.ts",
+      "server/members/admission.ts",
+      "server/web_ui/links.ts",
+      "server/web_ui/sign_in.ts",
+    ],
+  ],
+  [
+    "a backup repository is opened only behind withOwnObjects()",
     /\b(?:createDirectoryStore|openS3Repository|new RcloneStore)\(/,
     [
       "server/backup/storage/directory.ts",
@@ -69,9 +78,10 @@ function* shippedFiles(folder: string): Iterable<string> {
 const SOURCES = ["base", "cli", "pg", "raft", "server"].flatMap((folder) => [...shippedFiles(folder)]).toSorted()
   .map((path) => ({ path, text: Deno.readTextFileSync(join(REPOSITORY_ROOT, path)) }));
 
-for (const [what, use, files] of ENTRY_POINTS) {
-  Deno.test(
-    what,
-    () => assertEquals(SOURCES.filter(({ text }) => use.test(text)).map(({ path }) => path), files.toSorted()),
-  );
+for (const [rule, pattern, files] of ENTRY_POINTS) {
+  Deno.test(rule, () => {
+    const matchingFiles = SOURCES.filter(({ text }) => pattern.test(text)).map(({ path }) => path);
+
+    assertEquals(matchingFiles, files.toSorted());
+  });
 }

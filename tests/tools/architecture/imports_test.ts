@@ -1,3 +1,8 @@
+/**
+ * Checks the repository's import graph: no cycles, and only the dependencies that each folder declares.
+ *
+ * @module
+ */
 import { assertEquals, assertGreater } from "@std/assert";
 import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -12,6 +17,7 @@ function read(path: string): string {
   return Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
 }
 
+/** The repository paths that a file imports, found with the linter's parser. */
 function importsOf(path: string, text: string): string[] {
   const targets: string[] = [];
   const create = (): Deno.lint.LintVisitor => visitImports(path, ({ target }) => target && targets.push(target));
@@ -57,15 +63,17 @@ function allowedImports(folder: string): string[] {
   return list.split(/[\s,*]+/);
 }
 
-Deno.test("a cycle is found, also through an import of types", () => {
+Deno.test("findCycles() finds a cycle, even through a type import", () => {
   const graph = new Map([
     ["a.ts", importsOf("a.ts", `import "./b.ts";`)],
     ["b.ts", importsOf("b.ts", `import type { A } from "./a.ts";`)],
   ]);
+
   assertEquals(findCycles(graph), ["a.ts -> b.ts -> a.ts"]);
 });
 
 Deno.test("there is no import cycle between files", () => {
+  // An empty graph would pass trivially.
   assertGreater(FILES.size, 20);
   assertEquals(findCycles(FILES), []);
 });
@@ -83,6 +91,7 @@ Deno.test("a folder imports only what its mod.ts allows", () => {
       .filter((other) => !allowed.includes(other) && !trees.some((tree) => other.startsWith(`${tree}/`)))
       .map((other) => `${folder} -> ${other}`);
   });
+
   assertEquals(violations, []);
 });
 
@@ -91,5 +100,6 @@ Deno.test("no two exported types of the shipped code share a name", () => {
     Array.from(read(path).matchAll(/^export (?:interface|type|class) (\w+)/gm), ([, name]) => ({ name, path }))
   );
   const shared = Map.groupBy(declarations, ({ name }) => name).values().filter((group) => group.length > 1);
+
   assertEquals([...shared], []);
 });

@@ -1,17 +1,23 @@
+/**
+ * Tests the project's own lint rules, by running the plugin on snippets under made-up paths.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import plugin from "./lint.ts";
 
+/** An expression that spans `count + 1` lines. */
 const calls = (count: number): string => "a(),\n".repeat(count) + "a()";
-const UNGATED = "may destroy the only good copy: call it in destroy(), or use destroyPath()";
-const ONLY = "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
-const HIDES = "This hides every error: handle the expected one, or log it";
-const DETACHED = "Nobody waits for this: await it, or spawn it in a Scope";
-const BROKEN = "This placeholder is broken across lines: name the value first, or split the sentence";
+const UNGUARDED_DELETION = "may destroy the only good copy: call it in destroy(), or use destroyPath()";
+const ONLY_PRIVILEGED_FILES = "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
+const HIDES_ERRORS = "This hides every error: handle the expected one, or log it";
+const NOT_AWAITED = "Nobody waits for this: await it, or spawn it in a Scope";
+const BROKEN_PLACEHOLDER = "This placeholder is broken across lines: name the value first, or split the sentence";
 
-/** By rule: a file, its text, and the violations in it. */
-const CASES: Readonly<Record<string, readonly (readonly [string, string, ...string[]])[]>> = {
+/** For each rule, snippets with the messages that they must cause. A row without a message is valid code. */
+const CASES: Readonly<Record<string, readonly (readonly [path: string, text: string, ...messages: string[]])[]>> = {
   layout: [
     ["lib/a.ts", "", "lib is not listed in ARROWS"],
     ["server/misc/a.ts", "", "server/misc is not listed in SERVER_FOLDERS"],
@@ -43,15 +49,15 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["server/platform/a.ts", `import "../ha/settings.ts";`, "server/platform may not import server/ha"],
   ],
   "destroy-gate": [
-    // A planted mistake: a clone that makes room for itself by deleting the copy that it replaces.
-    ["pg/instance/clone/rejoin.ts", "await removeIfExists(data.path);", `removeIfExists ${UNGATED}`],
-    ["pg/instance/wal/wal.ts", "Deno.truncate(segment, 0);", `Deno.truncate ${UNGATED}`],
-    ["pg/backup/archive/audit.ts", "store.remove(key);", `store.remove ${UNGATED}`],
-    ["server/ha/a.ts", "node.raft.removeMember(id);", `node.raft.removeMember ${UNGATED}`],
-    ["server/adopt/member/steps.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],
-    ["cli/container/volume.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],
-    ["base/a.ts", "rm(dataDir, { recursive: true });", `rm ${UNGATED}`],
-    ["pg/agent/a.ts", "destroy(what, reason, act); Deno.remove(path);", `Deno.remove ${UNGATED}`],
+    // A clone that frees disk space by deleting the data directory that it replaces.
+    ["pg/instance/clone/rejoin.ts", "await removeIfExists(data.path);", `removeIfExists ${UNGUARDED_DELETION}`],
+    ["pg/instance/wal/wal.ts", "Deno.truncate(segment, 0);", `Deno.truncate ${UNGUARDED_DELETION}`],
+    ["pg/backup/archive/audit.ts", "store.remove(key);", `store.remove ${UNGUARDED_DELETION}`],
+    ["server/ha/a.ts", "node.raft.removeMember(id);", `node.raft.removeMember ${UNGUARDED_DELETION}`],
+    ["server/adopt/member/steps.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGUARDED_DELETION}`],
+    ["cli/container/volume.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGUARDED_DELETION}`],
+    ["base/a.ts", "rm(dataDir, { recursive: true });", `rm ${UNGUARDED_DELETION}`],
+    ["pg/agent/a.ts", "destroy(what, reason, act); Deno.remove(path);", `Deno.remove ${UNGUARDED_DELETION}`],
     ["pg/agent/a.ts", "destroy(what, reason, () => Deno.remove(path));"],
     ["pg/instance/a.ts", `removeIfExists(data.file("standby.signal")); Deno.remove(draft);`],
   ],
@@ -65,10 +71,10 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["raft/core/a_test.ts", "Date.now();"],
   ],
   "privileged-calls": [
-    ["pg/a.ts", "Deno.chown(a, 1, 1);", `${ONLY} chown`],
+    ["pg/a.ts", "Deno.chown(a, 1, 1);", `${ONLY_PRIVILEGED_FILES} chown`],
     ["pg/a.ts", "Deno.chown(a, null, 1);"],
-    ["server/platform/os/a.ts", "libc.setresuid(1);", `${ONLY} setresuid`],
-    ["pg/a.ts", "run({ uid: a?.b.uid });", `${ONLY} a child's uid`],
+    ["server/platform/os/a.ts", "libc.setresuid(1);", `${ONLY_PRIVILEGED_FILES} setresuid`],
+    ["pg/a.ts", "run({ uid: a?.b.uid });", `${ONLY_PRIVILEGED_FILES} a child's uid`],
     ["server/platform/os/user.ts", "Deno.chown(a, 1, 1);"],
   ],
   "files-as-root": [
@@ -111,23 +117,23 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
       "await Promise.allSettled([a()]);",
       "await endOf(a());",
       "try { await a(); } catch { /* It does not matter. */ }",
-    ].map((text) => ["pg/a.ts", text, HIDES] as const),
+    ].map((text) => ["pg/a.ts", text, HIDES_ERRORS] as const),
     ...[
       "void store.append(batch);",
       "store.append(batch).catch(warn);",
       "store.append(batch).then(b).finally(c);",
       "after(1, () => void store.append(batch).catch(warn));",
       "[class { #a() { after(1, () => void this.#a()); } }];",
-    ].map((text) => ["raft/a.ts", text, DETACHED] as const),
-    ["server/a.ts", "store.append(batch).catch(() => {});", DETACHED, HIDES],
+    ].map((text) => ["raft/a.ts", text, NOT_AWAITED] as const),
+    ["server/a.ts", "store.append(batch).catch(() => {});", NOT_AWAITED, HIDES_ERRORS],
     ["pg/a.ts", "const size = await a().catch(() => null); await a().catch(warn); await endOf(work);"],
     ["pg/a.ts", "scope.spawn(() => a().catch(warn)); ended.then(b); a(() => void list.push(b));"],
     ["pg/a_test.ts", "a().catch(() => {});"],
   ],
   "whole-placeholders": [
-    ["pg/a.ts", "`Node ${a} has ${\n  b(c)\n} left`;", BROKEN],
-    ["pg/a.ts", "`Nöde … ${\n  (a ?? b).c\n} of ${d}`;", BROKEN],
-    ["pg/a.ts", "`${\n  `${a}`\n}`;", BROKEN],
+    ["pg/a.ts", "`Node ${a} has ${\n  b(c)\n} left`;", BROKEN_PLACEHOLDER],
+    ["pg/a.ts", "`Nöde … ${\n  (a ?? b).c\n} of ${d}`;", BROKEN_PLACEHOLDER],
+    ["pg/a.ts", "`${\n  `${a}`\n}`;", BROKEN_PLACEHOLDER],
     ["pg/a.ts", "`select ${a}\n  from ${b(c)}` +\n  `${d}`;"],
     ["pg/a_test.ts", "`${\n  a\n}`;"],
   ],
@@ -151,11 +157,11 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
 
 for (const [rule, cases] of Object.entries(CASES)) {
   Deno.test(`the lint rule house/${rule} finds its violations, and nothing else`, () => {
-    for (const [path, text, ...wanted] of cases) {
-      const found = Deno.lint.runPlugin(plugin, join(REPOSITORY_ROOT, path), text);
+    for (const [path, text, ...expected] of cases) {
+      const diagnostics = Deno.lint.runPlugin(plugin, join(REPOSITORY_ROOT, path), text);
       assertEquals(
-        found.map(({ id, message }) => `${id}: ${message}`),
-        wanted.map((message) => `house/${rule}: ${message}`),
+        diagnostics.map(({ id, message }) => `${id}: ${message}`),
+        expected.map((message) => `house/${rule}: ${message}`),
         `${path}: ${text.slice(0, 80)}`,
       );
     }

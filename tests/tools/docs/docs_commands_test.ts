@@ -1,3 +1,9 @@
+/**
+ * Keeps the documentation's commands tested. A code block has a name after its language, and a test runs it by the
+ * reference "page#name".
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -29,6 +35,7 @@ function testSources(): string[] {
   return sources;
 }
 
+/** Reports a page's shell blocks that have no name, a duplicate name, or no test. */
 function blockProblems(page: string): string[] {
   const names = docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
   const named = names.filter((name) => name !== "");
@@ -37,9 +44,9 @@ function blockProblems(page: string): string[] {
   const unnamed = names.length - named.length - recorded;
   return [
     ...unnamed > 0 ? [`${page}: blocks without a name: ${unnamed}`] : [],
-    ...named.flatMap((name, at) => {
+    ...named.flatMap((name, index) => {
       const reference = `${page}#${name}`;
-      if (named.indexOf(name) < at) return [`${reference}: the name is taken`];
+      if (named.indexOf(name) < index) return [`${reference}: the name is taken`];
       return TESTS.includes(`"${reference}"`) ? [] : [`${reference}: no test`];
     }),
   ];
@@ -47,42 +54,45 @@ function blockProblems(page: string): string[] {
 
 /** Checks the code spans that start with `pgraft`, and such commands in shell blocks. */
 function usageProblems(markdown: string): string[] {
+  // Splitting at fences or backticks leaves the code at the odd indexes.
   const parts = markdown.split(/^ *```/m);
-  const spans = parts.filter((_, at) => at % 2 === 0).join("").split("`").filter((_, at) => at % 2 === 1);
+  const spans = parts.filter((_, index) => index % 2 === 0).join("").split("`").filter((_, index) => index % 2 === 1);
   const lines = parts.filter((part) => /^sh\b/.test(part)).join("").replaceAll("\\\n", "").split("\n");
   return [...spans, ...lines].flatMap((text) => {
     const command = /^ *(?:sudo )?pgraft\s+([a-z-][^|<>&;#…]*)/.exec(text)?.[1];
     if (command === undefined) return [];
-    const words = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT").match(/[^\s[\]]+/g);
-    const problem = findUnknownUsage(words ?? []);
+    const args = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT").match(/[^\s[\]]+/g);
+    const problem = findUnknownUsage(args ?? []);
     return problem === null ? [] : [`${text}: ${problem}`];
   });
 }
 
-Deno.test("every shell block of the documentation has a name by which a test runs it", () => {
+Deno.test("every shell block of the documentation has a name, and a test that refers to it", () => {
   assertEquals(PAGES.flatMap(blockProblems), []);
 });
 
-Deno.test("every block that a test names exists, also if that test is a long one", () => {
+Deno.test("every documentation block that a test refers to exists", () => {
   const references = [...TESTS.matchAll(/"((?:docs\/[\w/-]+|README)\.md)#([\w-]+)"/g)];
   const missing = references.filter(([, page = "", name]) =>
     !PAGES.includes(page) || !docBlocks(page).some((block) => block.name === name)
   );
+
   assertEquals(missing.map(([reference]) => reference), []);
 });
 
-Deno.test("every shell block about backups is in the walk that runs after init and on compose", () => {
-  const walk = read("tests/cluster/backup/guide.ts");
+Deno.test("the backup guide's test runs every shell block of the backup pages", () => {
+  const guideTest = read("tests/cluster/backup/guide.ts");
   const pages = ["operate/backups", "runbooks/point-in-time-recovery"];
-  const left = pages.map((page) => `docs/${page}.md`).flatMap((page) =>
+  const uncovered = pages.map((page) => `docs/${page}.md`).flatMap((page) =>
     docBlocks(page).filter(({ language, name }) =>
-      SHELLS.includes(language) && !walk.includes(`docBlock("${page}#${name}"`)
+      SHELLS.includes(language) && !guideTest.includes(`docBlock("${page}#${name}"`)
     )
   );
-  // The first needs a second cluster, and the router's need systemd. The last is compose's own way back, which its test
-  // adds.
+
+  // The exceptions: read-only needs a second cluster, the router's blocks need systemd, and the test of Docker Compose
+  // adds restore-compose itself.
   const routerBlocks = ["router-token", "router-restart", "router-revoke"];
-  assertEquals(left.map(({ name }) => name), ["read-only", ...routerBlocks, "restore-compose"]);
+  assertEquals(uncovered.map(({ name }) => name), ["read-only", ...routerBlocks, "restore-compose"]);
 });
 
 Deno.test("every pgraft command and flag that the documentation names exists", () => {

@@ -3,6 +3,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
+/** Runs a script with Deno, asserts that it succeeds, and returns its output. */
 async function runExample(...args: string[]): Promise<string> {
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", ...args],
@@ -15,19 +16,21 @@ async function runExample(...args: string[]): Promise<string> {
   return decoder.decode(stdout);
 }
 
-Deno.test("docs/examples/counter.ts counts on one node and on three", async () => {
+Deno.test("docs/examples/counter.ts reaches the same count on one node and on three", async () => {
   assertMatch(await runExample("docs/examples/counter.ts"), /: 15\n$/);
+
   const three = await runExample("docs/examples/counter.ts", "--nodes", "3");
   assertMatch(three, /: 15, 15, 15\n$/);
 });
 
-Deno.test("docs/examples/distributed.ts loses two leaders and no write, in memory", async () => {
+Deno.test("docs/examples/distributed.ts loses no write when two leaders fail, with logs in memory", async () => {
   const text = await runExample("docs/examples/distributed.ts");
+
   assertMatch(text, / 0 lost/);
   assertMatch(text, /\nConsistent\.\n$/);
 });
 
-Deno.test("docs/examples/distributed.ts does so over files, and again on what it left", async () => {
+Deno.test("docs/examples/distributed.ts loses no write with logs in files, also on a second run", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
   try {
     for (let run = 0; run < 2; run++) {
@@ -39,7 +42,7 @@ Deno.test("docs/examples/distributed.ts does so over files, and again on what it
   }
 });
 
-Deno.test("the first Raft example increments the counter", async () => {
+Deno.test("the first example of the Raft library's reference increments its counter", async () => {
   const command = ["env", "NO_COLOR=1", Deno.execPath(), "eval", docBlock("docs/reference/raft-library.md#raft")];
   assertEquals(await runTool(command, { cwd: REPOSITORY_ROOT }), "5");
 });
@@ -55,5 +58,6 @@ Deno.test("the README and the quick start repeat the commands that the installat
     "docs/start/quick-start.md#deb": "docs/releasing.md#deb",
     "docs/start/quick-start.md#demo": "README.md#demo",
   };
+
   for (const [copy, original] of Object.entries(originals)) assertEquals(docBlock(copy), docBlock(original), copy);
 });

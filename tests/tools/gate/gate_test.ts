@@ -1,3 +1,9 @@
+/**
+ * Tests the release gate, which runs all tests as jobs and records each result with three hashes: of the shipped code
+ * ("product"), of the job's own files, and of the harness. A job is repeated only if its result no longer applies.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertNotEquals, assertThrows } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { needing } from "../../kits/programs.ts";
@@ -21,12 +27,14 @@ Deno.test("every test file belongs to a job, and job names are unique", async ()
 
 const INPUTS: Inputs = { product: "p", files: "f", harness: "h" };
 
+/** A recorded run of the job "j" with `INPUTS`. */
 function run(result: Run["result"], fields: Partial<Run> = {}): Run {
   return { job: "j", result, seconds: 1, cpus: 1, load: 1, seed: null, started: "", ...INPUTS, ...fields };
 }
 
-Deno.test("a failure stays until the product, the job's files or the harness change", () => {
-  const cases: [Run["result"][], Partial<Inputs>, Run["result"] | undefined][] = [
+Deno.test("decidingRun() keeps a failure until the product, the job's files or the harness change", () => {
+  // Undefined means that the job must run again.
+  const cases: [results: Run["result"][], change: Partial<Inputs>, expected: Run["result"] | undefined][] = [
     [["passed"], {}, "passed"],
     [["failed", "passed"], {}, "failed"],
     [["passed", "failed"], {}, "failed"],
@@ -37,6 +45,7 @@ Deno.test("a failure stays until the product, the job's files or the harness cha
     [["failed"], { files: "new" }, undefined],
     [["failed"], { harness: "new" }, undefined],
   ];
+
   for (const [results, change, expected] of cases) {
     const record = results.map((result) => run(result));
     assertEquals(
@@ -47,7 +56,7 @@ Deno.test("a failure stays until the product, the job's files or the harness cha
   }
 });
 
-Deno.test("the record keeps each job's latest run, and the failures of the newest product", () => {
+Deno.test("withRun() keeps each job's latest run, and the failures of the newest product", () => {
   const [other, failure, fixed] = [run("passed", { job: "k" }), run("failed"), run("passed", { files: "fixed" })];
   assertEquals(withRun([run("passed", { product: "old" }), other, failure], fixed), [other, failure, fixed]);
 
@@ -55,7 +64,7 @@ Deno.test("the record keeps each job's latest run, and the failures of the newes
   assertEquals(withRun([other, failure, fixed], next), [other, next]);
 });
 
-Deno.test("the elapsed time counts concurrent jobs once, and omits the pauses between passes", () => {
+Deno.test("elapsedMs() counts concurrent jobs once, and omits the pauses between passes", () => {
   const between = (startSeconds: number, endSeconds: number): Run =>
     run("passed", { started: new Date(startSeconds * 1000).toISOString(), seconds: endSeconds - startSeconds });
   const cases: [name: string, runs: Run[], seconds: number][] = [
@@ -64,24 +73,29 @@ Deno.test("the elapsed time counts concurrent jobs once, and omits the pauses be
     ["short jobs beside a long one", [between(0, 30), between(5, 10), between(20, 25)], 30],
     ["two passes", [between(0, 10), between(100, 110)], 20],
   ];
+
   for (const [name, runs, seconds] of cases) assertEquals(elapsedMs(runs), seconds * 1000, name);
 });
 
-Deno.test("lines of the old format are ignored with one warning, and a damaged line is an error", () => {
+Deno.test("parseRecord() ignores lines of the old format with one warning", () => {
   const old = JSON.stringify({ hash: "a", job: "j", result: "passed" });
   const warnings: string[] = [];
+
   const record = parseRecord([old, JSON.stringify(run("passed")), old].join("\n"), (text) => warnings.push(text));
   assertEquals([record, warnings.length], [[run("passed")], 1]);
+});
+
+Deno.test("parseRecord() rejects a damaged line", () => {
   assertThrows(() => parseRecord("{}", () => {}), Error, "Line 1");
 });
 
-Deno.test("a job passes only if all of its tests ran, and a missing program hides no other failure", () => {
+Deno.test("judge() passes a job only if all of its tests ran, and a missing program hides no other failure", () => {
   const job = present(JOBS.find(({ work }) => work.kind === "tests"), "a job with tests");
   const passed: TestCase = { file: "", name: "test", outcome: "passed", seconds: 1, error: "", command: "" };
   const skipped: TestCase = { ...passed, outcome: "skipped" };
   const failed: TestCase = { ...passed, outcome: "failed" };
   const missing: TestCase = { ...failed, error: "NotFound: Failed to spawn 'java': entity not found" };
-  const cases: [isSuccess: boolean, TestCase[], Outcome["result"]][] = [
+  const cases: [isSuccess: boolean, tests: TestCase[], result: Outcome["result"]][] = [
     [true, [passed], "passed"],
     [true, [], "failed"],
     [true, [passed, skipped], "skipped"],
@@ -89,10 +103,11 @@ Deno.test("a job passes only if all of its tests ran, and a missing program hide
     [false, [failed, missing], "failed"],
     [false, [skipped], "failed"],
   ];
+
   for (const [isSuccess, tests, result] of cases) assertEquals(judge(job, isSuccess, tests).result, result);
 });
 
-Deno.test("the record has the first failure in one line, without a stack or this machine's paths", () => {
+Deno.test("firstFailure() returns one line, without a stack or local paths", () => {
   const assertion = `Failed: a test\n    AssertionError: 1 is not 2 in ${REPOSITORY_ROOT}/a.ts\n      at b.ts:1`;
   const cases: [details: string[], log: string, expected: string][] = [
     [["Skipped: b", assertion, "Failed: c"], "", "Failed: a test AssertionError: 1 is not 2 in a.ts"],
@@ -100,10 +115,11 @@ Deno.test("the record has the first failure in one line, without a stack or this
     [[], "seed 61586233: Violation: no leader\n    at y\n90 seeds", "seed 61586233: Violation: no leader"],
     [[], "seed 1\nseed 2 lost a commit\n", "seed 2 lost a commit"],
   ];
+
   for (const [details, log, expected] of cases) assertEquals(firstFailure(details, log), expected);
 });
 
-Deno.test("a job starts only if the CPUs, the locks and the time allow it", () => {
+Deno.test("nextJob() starts a job only if the CPUs, the locks and the remaining time allow it", () => {
   const job = (cpus: number, lock: Demand["lock"] = null, seconds = 60): Demand => ({
     cpus,
     lock,
@@ -122,14 +138,15 @@ Deno.test("a job starts only if the CPUs, the locks and the time allow it", () =
     ["a job beside an exclusive one", job(0.1), [job(0.1, "machine")], 0, false],
     ["a job that would miss the deadline", job(0.1, null, 601), [], 0, false],
   ];
+
   for (const [name, next, running, busy, starts] of cases) {
     assertEquals(nextJob([next], running, { cpus: 2, busy, seconds: 600 }) !== undefined, starts, name);
   }
 });
 
-Deno.test("nodes of normal priority never run beside nodes of raised priority, which would starve them", () => {
+Deno.test("nextJob() never runs nodes of normal priority beside nodes of raised priority, which would starve them", () => {
   const demandOf = (name: string): Demand => {
-    const job = present(JOBS.find((one) => one.name === name), name);
+    const job = present(JOBS.find((candidate) => candidate.name === name), name);
     return { cpus: 0.1, lock: null, seconds: 1, priority: priorityOf(job) };
   };
   const cases: [next: string, running: string, starts: boolean][] = [
@@ -141,6 +158,7 @@ Deno.test("nodes of normal priority never run beside nodes of raised priority, w
     ["install/compose", "sim/search", true],
     ["install/s3", "cluster/faults/stalls", true],
   ];
+
   for (const [next, running, starts] of cases) {
     const started = nextJob([demandOf(next)], [demandOf(running)], { cpus: 2, busy: 0, seconds: 600 });
     assertEquals(started !== undefined, starts, `${next} beside ${running}`);
@@ -155,6 +173,7 @@ Deno.test(needing("an edit repeats exactly the jobs that depend on it", "git"), 
   };
   const before = new Sources(tree);
   const keys = new Map(JOBS.map((job) => [job, keyOf(before, job)]));
+  /** The sources after an edit of one file, which by default appends a space. */
   const edit = (path: string, text: string | RegExp = /$/, replacement = "$& "): Sources => {
     const edited = present(tree.get(path), path).replace(text, replacement);
     assertNotEquals(edited, tree.get(path));
@@ -165,35 +184,35 @@ Deno.test(needing("an edit repeats exactly the jobs that depend on it", "git"), 
   // These paths are assembled, so that this test does not depend on the files that it edits.
   const inTests = (path: string): string => ["tests", path].join("/");
 
-  await t.step("shipped code: every job, with new seeds", () => {
+  await t.step("an edit of shipped code repeats every job, with new seeds", () => {
     const after = edit("raft/mod.ts");
     assertEquals(repeatedBy(after).length, JOBS.length);
     assert(JOBS.some((job) => seedOf(job, after.product) !== seedOf(job, before.product)));
   });
-  await t.step("a test: its job, with the same product", () => {
+  await t.step("an edit of a test repeats only its job", () => {
     assertEquals(repeatedBy(edit(inTests("cluster/failover/failover_test.ts"))), ["cluster/failover/failover"]);
     assertEquals(repeatedBy(edit("base/bytes_test.ts")).length, 1);
   });
-  await t.step("a script or a snapshot: the job that reads it", () => {
+  await t.step("an edit of a script or a snapshot repeats the job that reads it", () => {
     assertEquals(repeatedBy(edit(inTests("cluster/setup/timer_spy.ts"))), ["cluster/setup/idle"]);
     assertEquals(repeatedBy(edit(inTests("wording/snapshots/cli/patronictl.snap"))).length, 1);
   });
-  await t.step("an incident's replay or expected outcome: that incident", () => {
+  await t.step("an edit of an incident's replay or expected outcome repeats that incident", () => {
     const replay = edit(inTests("incidents/replays/network.ts"), '"network/packet-loss": {');
     assertEquals(repeatedBy(replay), ["incidents/network/packet-loss"]);
     const outcome = edit(inTests("incidents/catalog/hosts.ts"), 'id: "hosts/frozen-manager",');
     assertEquals(repeatedBy(outcome), ["incidents/hosts/frozen-manager"]);
   });
-  await t.step("a kit: the jobs that import it", () => {
+  await t.step("an edit of a kit repeats the jobs that import it", () => {
     const repeated = repeatedBy(edit(inTests("kits/postgres/session_kit.ts")));
     assertEquals(["cluster/router/full", "sim/search"].map((name) => repeated.includes(name)), [true, false]);
   });
-  await t.step("a page: the jobs that run its blocks, unless only its prose changes", () => {
+  await t.step("an edit of a page repeats the jobs that run its blocks, unless only its prose changes", () => {
     const page = ["docs", "start", "docker.md"].join("/");
     assert(repeatedBy(edit(page, "```sh up\n")).includes("install/compose"));
     assert(!repeatedBy(edit(page)).includes("install/compose"));
   });
-  await t.step("the version: no job", () => {
+  await t.step("a new version number repeats no job", () => {
     const { version } = JSON.parse(tree.get("deno.json") ?? "{}");
     const released = new Map(tree);
     for (const [path, text] of tree) {

@@ -5,11 +5,12 @@ import { API_ROUTE_TABLE, routeOfRequest } from "../../../kits/server/api/sample
 import { schemaViolations } from "../../../kits/server/api/schema_kit.ts";
 import { API_DOC_MARKER, API_DOC_URL, formatApiReference, parseApiExamples } from "./markdown.ts";
 
+/** The generated part of the page, which follows the marker. */
 const [, REFERENCE = ""] = (await Deno.readTextFile(API_DOC_URL)).split(API_DOC_MARKER);
 const EXAMPLES = parseApiExamples(REFERENCE);
 
 /** Forbids undescribed fields at every level, except in an object that describes none. */
-function closed(schema: JsonSchema): JsonSchema {
+function strictSchema(schema: JsonSchema): JsonSchema {
   return JSON.parse(
     JSON.stringify(schema),
     (_key, value) =>
@@ -18,8 +19,9 @@ function closed(schema: JsonSchema): JsonSchema {
 }
 
 Deno.test("docs/reference/http-api.md has an example for every route", () => {
-  const shown = EXAMPLES.map(({ method, path }) => routeOfRequest(method, path));
-  const missing = API_ROUTE_TABLE.filter((route) => !shown.includes(route));
+  const documentedRoutes = EXAMPLES.map(({ method, path }) => routeOfRequest(method, path));
+  const missing = API_ROUTE_TABLE.filter((route) => !documentedRoutes.includes(route));
+
   assertEquals(
     missing.map(({ method, path }) => `${method} ${path}`),
     [],
@@ -32,13 +34,15 @@ Deno.test("each response in docs/reference/http-api.md fits its schema and has n
     const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
     assert(spec, `${method} ${path} has no described response`);
     return spec.schema
-      ? schemaViolations(closed(jsonSchemaOf(spec.schema)), JSON.parse(response), `${method} ${path}`)
+      ? schemaViolations(strictSchema(jsonSchemaOf(spec.schema)), JSON.parse(response), `${method} ${path}`)
       : [];
   });
+
   assertEquals(violations, []);
 });
 
 Deno.test("docs/reference/http-api.md shows the current permissions and fields", () => {
   const sections = (text: string): string[] => text.replaceAll(/\s+/g, " ").trim().split("### ");
+
   assertEquals(sections(REFERENCE), sections(formatApiReference(EXAMPLES)), "run deno task docs api");
 });

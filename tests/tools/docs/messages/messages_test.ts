@@ -1,3 +1,8 @@
+/**
+ * Compares the log messages in the shipped source with docs/reference/messages.md, which quotes and explains each.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
@@ -26,6 +31,7 @@ function isCode(quote: string): boolean {
   return /^[a-z][a-z\d]*(?:_[a-z\d]+)*$/.test(quote);
 }
 
+/** Whether an entry's quote covers a message of the source. */
 function explains(quote: string, text: string): boolean {
   return isCode(text) || quote.length < MIN_QUOTE_CHARS ? text === quote : text.includes(quote);
 }
@@ -57,11 +63,11 @@ Deno.test("every log code that a test matches exists", () => {
   assertEquals(matched.filter((code) => !codes.has(code)), []);
 });
 
-Deno.test("docs/reference/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
+Deno.test("docs/reference/messages.md explains every logged warning, error and code, and has no stale entry", () => {
   const quotes = quotesOf(read("docs/reference/messages.md"));
 
   const missing = files.flatMap(({ path, reported, indirect }) => [
-    ...reported.filter((text) => !quotes.some((one) => explains(one, text))).map((text) =>
+    ...reported.filter((text) => !quotes.some((quote) => explains(quote, text))).map((text) =>
       `Add for ${path}: - \`${text}\`: what to do`
     ),
     ...indirect.filter((code) => !PASSED_ON.has(code)).map((code) =>

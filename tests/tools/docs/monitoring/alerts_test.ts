@@ -1,3 +1,8 @@
+/**
+ * Tests the generated Prometheus alert rules and Grafana dashboard.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { docBlock } from "../../../kits/docs/mod.ts";
@@ -17,15 +22,17 @@ Deno.test("the rules, the dashboard and their reference are current (deno task d
 Deno.test("alerts and panels use only metrics that a node defines", () => {
   const known = new Set(definedMetrics().map(({ name }) => name));
   const used = [...ALERT_RULES, ...Object.values(DASHBOARD_ROWS).flat()].flatMap(({ expr }) => metricsOf(expr));
+
   assertEquals(used.filter((name) => !known.has(name)), []);
 });
 
-Deno.test("alerts name only findings that a rule makes", () => {
+Deno.test("alerts refer only to finding codes that a health rule produces", () => {
   const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
   const folder = "server/health/rules/status";
   const rules = [...Deno.readDirSync(join(REPOSITORY_ROOT, folder))].map(({ name }) => `${folder}/${name}`);
   const source = [...rules, "pg/backup/archive/health.ts"].map(read).join("");
   const codes = ALERT_RULES.flatMap(({ expr }) => findingCodesOf(expr));
+
   assertEquals(codes.filter((code) => !source.includes(`"${code}"`)), []);
 });
 
@@ -33,6 +40,7 @@ Deno.test("every alert has a test case", () => {
   assertEquals(new Set(ALERT_CASES.map(({ alert }) => alert)), new Set(ALERT_RULES.map(({ name }) => name)));
 });
 
+/** Converts a case's series to promtool's notation, in which "5+0x60" repeats the value 5 for 60 more steps. */
 function inputSeries(job: string, series: CaseSeries): object[] {
   return Object.entries(series).map(([selector, values]) => {
     const [name, labels = ""] = selector.split(/[{}]/);
@@ -44,15 +52,16 @@ function inputSeries(job: string, series: CaseSeries): object[] {
 
 /** Each case is a cluster of its own in one database, which also shows that the rules keep clusters apart. */
 function promtoolTests(): object[] {
-  const cases = ALERT_CASES.flatMap(({ alert, fires, quiet }, at) =>
+  const cases = ALERT_CASES.flatMap(({ alert, fires, quiet }, index) =>
+    // Variant 0 must fire. Each of the others changes it so that it must not.
     [{}, ...quiet].map((change, variant) => ({
       alert,
-      job: `pgraft_${at}_${variant}`,
+      job: `pgraft_${index}_${variant}`,
       series: { ...fires, ...change },
       value: variant === 0 ? 1 : 0,
     }))
   );
-  // That alert is about all jobs.
+  // PgraftNotScraped considers all jobs, so each of its cases needs its own database.
   const groups = Map.groupBy(cases, ({ alert, job }) => alert === "PgraftNotScraped" ? job : "");
   return [...groups.values()].map((group) => ({
     interval: "1m",
@@ -66,7 +75,7 @@ function promtoolTests(): object[] {
 }
 
 Deno.test({
-  name: "each alert fires on its condition, and not next to it (needs promtool)",
+  name: "each alert fires on its condition, and not on a near miss (needs promtool)",
   ignore: !hasPrometheus(),
   async fn(): Promise<void> {
     await outputOfScript(docBlock("docs/operate/monitoring.md#check"));
