@@ -1,3 +1,9 @@
+/**
+ * Tests that a user's own `archive_command` receives every WAL file across failovers and switchovers. The command first
+ * sources a file named `mode`, through which a test makes it fail or hang. A ledger writes rows throughout.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, numbersBetween, pathExists, present, removeIfExists } from "../../../base/mod.ts";
@@ -29,7 +35,7 @@ import { findProgram, hasProgram } from "../../kits/programs.ts";
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 const ROWS = 5;
 const HANG = "sleep 86400";
-/** What the shell does before and after the real command. */
+/** Shell code that runs before the real command, for each way in which it can behave. */
 const MODES = {
   works: "",
   fails: "exit 1",
@@ -62,7 +68,7 @@ function currentSegment(cluster: PgCluster): Promise<string> {
   return onPrimary(cluster, "select pg_walfile_name(pg_current_wal_insert_lsn())");
 }
 
-/** Finishes segments that have acknowledged rows, and lets all members recycle what they can. */
+/** Completes segments that contain acknowledged rows, and lets all nodes recycle what they can. */
 async function writeSegments({ cluster, ledger }: Scene, count = 2): Promise<void> {
   for (let done = 0; done < count; done++) {
     await ledger.untilAcknowledged(ROWS);
@@ -76,7 +82,7 @@ async function writeSegments({ cluster, ledger }: Scene, count = 2): Promise<voi
   }
 }
 
-/** Writes on until these members have a segment only in their backlog. */
+/** Keeps writing until these nodes have the segment in their backlog, and no longer in `pg_wal`. */
 async function untilRecycled(scene: Scene, name: string, nodes: () => Promise<readonly PgNode[]>): Promise<void> {
   await writeSegments(scene, 1);
   await untilSaved(name, nodes);
@@ -93,13 +99,13 @@ async function untilSaved(name: string, nodes: () => Promise<readonly PgNode[]>)
   await until(async () => {
     for (const { agent, id } of await nodes()) {
       const saved = await listNames(join(agent.directory, "wal_backlog"));
-      assert(saved.some((one) => one.endsWith(name)), `node ${id} has ${saved}`);
+      assert(saved.some((file) => file.endsWith(name)), `node ${id} has ${saved}`);
     }
   }, { what: `${name} is in the backlogs` });
 }
 
-/** Makes a backlog of which the standbys' PostgreSQL has dropped a segment, and returns its name. */
-async function pileUp(scene: Scene): Promise<string> {
+/** Makes the command fail until the standbys have recycled an unarchived segment. Returns that segment's name. */
+async function buildBacklog(scene: Scene): Promise<string> {
   await setMode(scene.root, "fails");
   const name = await currentSegment(scene.cluster);
   await untilRecycled(scene, name, scene.cluster.standbys);
@@ -107,11 +113,12 @@ async function pileUp(scene: Scene): Promise<string> {
 }
 
 /** Lets the command work, and waits until it has each segment and history file up to now. */
-async function untilWhole({ cluster, root, first }: Scene): Promise<void> {
+async function untilFullyArchived({ cluster, root, first }: Scene): Promise<void> {
   await setMode(root, "works");
   const last = segmentOfName(await currentSegment(cluster), SEGMENT_BYTES);
   await onPrimary(cluster, "select pg_logical_emit_message(true, 'test', '')");
   await finishSegments(cluster, 1);
+  // A segment's name starts with its timeline, in eight hexadecimal digits.
   const timelineOf = (name: string): number => parseInt(name.slice(0, 8), 16);
   await until(async () => {
     const timeline = timelineOf(await currentSegment(cluster));
@@ -119,14 +126,16 @@ async function untilWhole({ cluster, root, first }: Scene): Promise<void> {
       timeline,
       await onPrimary(cluster, `select pg_read_file('pg_wal/${historyFileName(timeline)}')`),
     );
-    const wanted = [
+
+    const expected = [
       ...numbersBetween(timelineOf(first) + 1, timeline + 1).map(historyFileName),
-      ...numbersBetween(segmentOfName(first, SEGMENT_BYTES), last + 1).map((one) =>
-        walSegmentName(timelineOfSegment(history, one, SEGMENT_BYTES), one, SEGMENT_BYTES)
+      ...numbersBetween(segmentOfName(first, SEGMENT_BYTES), last + 1).map((segment) =>
+        walSegmentName(timelineOfSegment(history, segment, SEGMENT_BYTES), segment, SEGMENT_BYTES)
       ),
     ];
-    const found = await runAsNodeUser("find", join(root, "repo"), "-type", "f");
-    assertEquals(wanted.filter((name) => !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(found)), []);
+
+    const archived = await runAsNodeUser("find", join(root, "repo"), "-type", "f");
+    assertEquals(expected.filter((name) => !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(archived)), []);
   }, { what: "the command has all files", timeoutMs: 120_000, longestPauseMs: 500 });
 }
 
@@ -161,7 +170,7 @@ async function untilHanging(scene: Scene, mode: keyof typeof MODES): Promise<[Pg
 }
 
 /** Prints the longest time without an acknowledged row during a change. */
-async function printGap({ ledger }: Scene, what: string, change: () => Promise<unknown>): Promise<void> {
+async function printDowntime({ ledger }: Scene, what: string, change: () => Promise<unknown>): Promise<void> {
   const from = ledger.rows().length;
   await ledger.untilAcknowledged(ROWS);
   await change();
@@ -174,15 +183,16 @@ async function printGap({ ledger }: Scene, what: string, change: () => Promise<u
 
 async function assertHasLedger({ ledger }: Scene, session: WireConnection): Promise<void> {
   const { rows } = await session.query("select writer || '.' || number from ledger", BACKUP_WAIT_MS);
-  const there = new Set(rows.flat());
+  const restored = new Set(rows.flat());
   assertEquals(
     ledger.rows().filter(({ outcome, writer, number }) =>
-      outcome === "acknowledged" && !there.has(`${writer}.${number}`)
+      outcome === "acknowledged" && !restored.has(`${writer}.${number}`)
     ),
     [],
   );
 }
 
+/** Starts a cluster with `command` as its `archive_command`, and runs the steps until one fails. */
 async function runSteps(
   t: Deno.TestContext,
   { root, flags }: Pick<TestTarget, "root" | "flags">,
@@ -197,81 +207,90 @@ async function runSteps(
     for (const [name, run] of steps) {
       assert(await t.step(name, async () => void await run(scene)), `Not tried: what follows "${name}"`);
     }
+
     assert(!/code=archive_command_wal_missing|code=archive_wal_missing/.test(cluster.output()));
   });
 }
 
-const CHANGES: readonly Step[] = [
-  ["gets the backlog of a primary that is killed", async (scene) => {
-    await pileUp(scene);
-    await printGap(scene, "Failover, command fails", () => killPrimary(scene));
-    await untilWhole(scene);
+const PRIMARY_CHANGES: readonly Step[] = [
+  ["archives the backlog after a failover", async (scene) => {
+    await buildBacklog(scene);
+    await printDowntime(scene, "Failover, command fails", () => killPrimary(scene));
+    await untilFullyArchived(scene);
   }],
-  ["gets the backlog of a switchover", async (scene) => {
-    await pileUp(scene);
-    await printGap(scene, "Switchover, command fails", () => switchOver(scene));
-    await untilWhole(scene);
+  ["archives the backlog after a switchover", async (scene) => {
+    await buildBacklog(scene);
+    await printDowntime(scene, "Switchover, command fails", () => switchOver(scene));
+    await untilFullyArchived(scene);
   }],
-  ["gets the backlog of two changes in a row", async (scene) => {
-    await pileUp(scene);
+  ["archives the backlog after a switchover and a failover in a row", async (scene) => {
+    await buildBacklog(scene);
     await switchOver(scene);
     await writeSegments(scene);
     await killPrimary(scene);
-    await untilWhole(scene);
+    await untilFullyArchived(scene);
   }],
-  ["gets the backlog from a member that was cloned after it", async (scene) => {
-    await pileUp(scene);
-    const [fresh] = await scene.cluster.standbys();
-    assert(fresh);
-    await fresh.kill();
-    await removeIfExists(fresh.dataDir);
-    await removeIfExists(join(fresh.agent.directory, "wal_backlog"));
-    fresh.restart();
-    await until(() => fresh.query("select"), { what: "it is cloned", timeoutMs: BACKUP_WAIT_MS });
-    await switchOver(scene, fresh);
-    await untilWhole(scene);
+  ["archives the backlog after a switchover to a node that was cloned since", async (scene) => {
+    await buildBacklog(scene);
+    const [clone] = await scene.cluster.standbys();
+    assert(clone);
+
+    await clone.kill();
+    await removeIfExists(clone.dataDir);
+    await removeIfExists(join(clone.agent.directory, "wal_backlog"));
+    clone.restart();
+    await until(() => clone.query("select"), { what: "the standby is cloned", timeoutMs: BACKUP_WAIT_MS });
+
+    await switchOver(scene, clone);
+    await untilFullyArchived(scene);
   }],
-  ["does not hold up a switchover when it hangs", async (scene) => {
+  ["a hanging command does not delay a switchover", async (scene) => {
     const [primary, pid] = await untilHanging(scene, "hangs");
     const archiver = await onPrimary(scene.cluster, "select pid from pg_stat_activity where backend_type = 'archiver'");
-    await printGap(scene, "Switchover, command hangs", () => switchOver(scene));
+
+    await printDowntime(scene, "Switchover, command hangs", () => switchOver(scene));
+
     assert(!primary.processes().includes(pid));
     // A stop that runs into its deadline kills the postmaster, which then logs nothing.
     assertMatch(
       await runAsNodeUser("sh", "-c", `cat ${primary.agent.directory}/run/server.log*`),
       new RegExp(`archiver process \\(PID ${archiver}\\) was terminated`),
     );
-    await untilWhole(scene);
+    await untilFullyArchived(scene);
   }],
-  ["does not hold up a failover when it hangs", async (scene) => {
+  ["a hanging command does not delay a failover", async (scene) => {
     const [primary, pid] = await untilHanging(scene, "hangs");
     const { epoch } = await scene.cluster.opened();
-    await printGap(scene, "Crash of the postmaster, command hangs", () => {
+
+    await printDowntime(scene, "Crash of the postmaster, command hangs", () => {
       primary.killPostmaster();
       return scene.cluster.opened(epoch);
     });
     await scene.cluster.settled();
+
     assert(!primary.processes().includes(pid));
-    await untilWhole(scene);
+    await untilFullyArchived(scene);
   }],
 ];
 
 Deno.test({
-  name: `pgBackRest, without a backup target${HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)"}`,
+  name: `archive_command with pgBackRest, and no pgraft repository${
+    HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)"
+  }`,
   ignore: !HAS_PGBACKREST,
 }, async (t) => {
-  await using target = await makeTestTarget();
-  const { root } = target;
+  await using repository = await makeTestTarget();
+  const { root } = repository;
   const tool = await configurePgBackRest(root);
   await runSteps(t, { root, flags: {} }, tool.archiveCommand, [
-    ["makes a backup", ({ cluster }) =>
+    ["takes a base backup", ({ cluster }) =>
       until(async () => {
         const { primary } = await cluster.settled();
         await tool.runOn(primary, "stanza-create");
         await tool.runOn(primary, "backup");
       }, { what: "pgBackRest makes a backup", longestPauseMs: 1000 })],
-    ...CHANGES,
-    ["leaves no backlog on the members", ({ cluster }) =>
+    ...PRIMARY_CHANGES,
+    ["leaves no backlog on the nodes", ({ cluster }) =>
       until(async () => {
         for (const { agent } of cluster.nodes) {
           assertEquals(await listNames(join(agent.directory, "wal_backlog")), []);
@@ -281,8 +300,10 @@ Deno.test({
       "verifies its archive, and restores each acknowledged row",
       async (scene) => {
         await scene.ledger.stop();
-        await untilWhole(scene);
+        await untilFullyArchived(scene);
+
         assertMatch(await tool.run("verify", "--output=text", "--verbose"), /^status: ok/m);
+
         const copy = join(root, "copy");
         await tool.run("restore", `--pg1-path=${copy}`);
         await withRecoveredCopy(copy, (session) => assertHasLedger(scene, session));
@@ -291,42 +312,50 @@ Deno.test({
   ]);
 });
 
-async function passesADuplicate(scene: Scene): Promise<void> {
+async function skipsRejectedDuplicate(scene: Scene): Promise<void> {
+  // The command stores a file but never reports success, so the next primary offers that file again.
   await untilHanging(scene, "hangsAfterwards");
   await switchOver(scene);
-  await untilWhole(scene);
+  await untilFullyArchived(scene);
+
   await until(async () => {
-    await untilWhole(scene);
+    await untilFullyArchived(scene);
+    // pgraft logs this when it stops retrying the file.
     return /code=archive_command_file_rejected/.exec(scene.cluster.output());
   }, { what: "the duplicate is given up", timeoutMs: BACKUP_WAIT_MS });
 }
 
-async function blocksTheCommand(scene: Scene): Promise<void> {
-  await pileUp(scene);
+async function keepsWalWhileCommandFails(scene: Scene): Promise<void> {
+  await buildBacklog(scene);
   await untilRestorable(scene.cluster);
+
   await writeSegments(scene);
   await killPrimary(scene);
-  await untilWhole(scene);
+
+  await untilFullyArchived(scene);
 }
 
-async function blocksTheTarget(scene: Scene, target: TestTarget): Promise<void> {
+async function keepsWalWhileRepositoryIsBlocked(scene: Scene, repository: TestTarget): Promise<void> {
   const { cluster } = scene;
-  await target.setBlocked(true);
+  await repository.setBlocked(true);
   await untilRecycled(scene, await currentSegment(cluster), () => Promise.resolve(cluster.nodes));
+
   await switchOver(scene);
   await scene.ledger.stop();
-  await untilWhole(scene);
-  await target.setBlocked(false);
+  await untilFullyArchived(scene);
+
+  await repository.setBlocked(false);
   assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
 }
 
-Deno.test("a command that refuses duplicates, beside a backup target", async (t) => {
-  await using target = await makeTestTarget();
-  const [repo, copy] = [join(target.root, "repo"), join(target.root, "copy")];
+Deno.test("an archive_command that rejects duplicates, alongside a pgraft repository", async (t) => {
+  await using repository = await makeTestTarget();
+  const [repo, copy] = [join(repository.root, "repo"), join(repository.root, "copy")];
   await runAsNodeUser("mkdir", repo);
   const command = `test ! -f ${repo}/%f && cp %p ${repo}/$$ && mv ${repo}/$$ ${repo}/%f`;
-  await runSteps(t, target, command, [
-    ["begins with a base backup in each archive", async ({ cluster }) => {
+
+  await runSteps(t, repository, command, [
+    ["takes a base backup for each archive", async ({ cluster }) => {
       await untilRestorable(cluster);
       const { primary } = await cluster.settled();
       await runAsNodeUser(
@@ -337,18 +366,22 @@ Deno.test("a command that refuses duplicates, beside a backup target", async (t)
         "--checkpoint=fast",
       );
     }],
-    ["gets the segments after one that it has already", passesADuplicate],
-    ["loses nothing to checkpoints while it fails", blocksTheCommand],
-    ["lets no checkpoint take what the target lacks", (scene) => blocksTheTarget(scene, target)],
-    ["has each acknowledged row", async (scene) => {
+    ["archiving continues after the command rejects a duplicate", skipsRejectedDuplicate],
+    ["checkpoints remove no WAL while the command fails", keepsWalWhileCommandFails],
+    [
+      "checkpoints remove no WAL while the repository is blocked",
+      (scene) => keepsWalWhileRepositoryIsBlocked(scene, repository),
+    ],
+    ["the command's archive restores every acknowledged row", async (scene) => {
       await Deno.writeTextFile(join(copy, "postgresql.auto.conf"), `restore_command = 'cp ${repo}/%f %p'\n`, {
         append: true,
       });
       await runAsNodeUser("touch", join(copy, "recovery.signal"));
+
       await withRecoveredCopy(copy, (session) => assertHasLedger(scene, session));
     }],
     [
-      "and so has the target",
+      "the repository restores every acknowledged row",
       (scene) =>
         withPreview(
           scene.cluster.node(1),

@@ -16,22 +16,26 @@ Deno.test("an archive_command that is not found counts as failing, though pg_sta
     await instance.files.render(STANDALONE);
     await instance.start();
     await instance.promote({ timeoutMs: LIMIT_MS });
+
     const isFailing = (): Promise<boolean> =>
       withInspectQuery(
         instance,
         { timeoutMs: LIMIT_MS },
         async (query) => (await queryServer(query, PROGRAMS.major)).isArchiveFailing,
       );
+
+    // Complete a segment. It has not waited long enough yet to count as a failure.
     await instance.query("create table public.archived ()");
     const [row] = await instance.query<{ name: string }>("select pg_walfile_name(pg_switch_wal()) as name");
-    const mark = instance.data.file(`pg_wal/archive_status/${row?.name}.ready`);
+    const readyFile = instance.data.file(`pg_wal/archive_status/${row?.name}.ready`);
     assertEquals(await isFailing(), false);
 
     const longAgo = new Date(Date.now() - HOUR_MS);
-    await Deno.utime(mark, longAgo, longAgo);
+    await Deno.utime(readyFile, longAgo, longAgo);
     assertEquals([...await instance.query("select failed_count::int from pg_stat_archiver")], [{ failed_count: 0 }]);
     assertEquals(await isFailing(), true);
 
+    // Installing the command ends the failure.
     await Deno.symlink("/bin/true", command);
     await untilInstance("archiving works", async () => !await isFailing());
   }));

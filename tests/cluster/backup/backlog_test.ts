@@ -9,18 +9,21 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 const SEGMENTS = 8;
 
 Deno.test("unarchived WAL survives the loss of its copies on another disk", async () => {
-  await using target = await makeTestTarget();
+  await using repository = await makeTestTarget();
   await using stack = new AsyncDisposableStack();
-  const otherDisk = await Deno.makeTempDir({ dir: target.root.startsWith("/dev/shm") ? "/var/tmp" : "/dev/shm" });
+  // A backlog on another file system holds copies of the segments, not hard links.
+  const otherDisk = await Deno.makeTempDir({ dir: repository.root.startsWith("/dev/shm") ? "/var/tmp" : "/dev/shm" });
   stack.defer(() => Deno.remove(otherDisk, { recursive: true }));
   await giveToNodes(otherDisk);
-  const flags = { ...target.flags, "backup-test-interval": "0" };
+  const flags = { ...repository.flags, "backup-test-interval": "0" };
+
   await withPgCluster({ size: 1, flags, parameters: { wal_keep_size: "0" } }, async (cluster) => {
     await untilRestorable(cluster);
     await Deno.symlink(otherDisk, join(cluster.node(1).agent.directory, BACKLOG_DIRECTORY));
+
     // The backup has just switched segments, and switching an empty one does nothing.
     await onPrimary(cluster, "create table written ()");
-    await target.setBlocked(true);
+    await repository.setBlocked(true);
     // The slot moves one round after a segment is saved.
     for (const count of [SEGMENTS / 2, SEGMENTS]) {
       await finishSegments(cluster, SEGMENTS / 2);
@@ -29,7 +32,7 @@ Deno.test("unarchived WAL survives the loss of its copies on another disk", asyn
     await onPrimary(cluster, "checkpoint");
 
     await Deno.remove(join(otherDisk, present((await listNames(otherDisk)).sort()[0], "a segment")));
-    await target.setBlocked(false);
+    await repository.setBlocked(false);
 
     assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
   });

@@ -1,3 +1,9 @@
+/**
+ * Tests that a cloned cluster, such as a booted disk snapshot, cannot damage the archive of the original. A cluster
+ * owns an archive through a claim in the repository, which it renews periodically.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -32,7 +38,7 @@ const claimMessage = (archive: string | undefined): string => `ownership of arch
 const ROWS = "3000";
 const COUNT = "select count(*) from real";
 
-/** Copies of the disks of some nodes, on a machine without a network that has the repository mounted. */
+/** A snapshot of some nodes' disks, booted in namespaces that have the repository but no network. */
 class Copy implements AsyncDisposable {
   #serving: ManagedProcess | null = null;
 
@@ -51,22 +57,23 @@ class Copy implements AsyncDisposable {
   }
 
   /** Runs a command on each node, with the copies mounted over the originals. */
-  start(...words: string[]): ManagedProcess {
+  start(...args: string[]): ManagedProcess {
     const script = [
       "ip link set lo up",
       this.setup,
       ...this.nodes.map(({ agent: { directory } }) => `mount --bind ${directory}c ${directory}`),
       ...this.nodes.map((node) =>
-        `${NODE_LAUNCHER} ${PGRAFT_IN_SHELL} ${[...words, ...flagsOfNode(node)].map(quoteShellWord).join(" ")} &`
+        `${NODE_LAUNCHER} ${PGRAFT_IN_SHELL} ${[...args, ...flagsOfNode(node)].map(quoteShellWord).join(" ")} &`
       ),
       "wait $!",
     ].join("\n");
-    const args = ["-nimp", "--kill-child", "--mount-proc", "sh", "-ec", script];
-    return startProcess({ name: "the copy", command: "unshare", args });
+    const unshareArgs = ["-nimp", "--kill-child", "--mount-proc", "sh", "-ec", script];
+    return startProcess({ name: "the copy", command: "unshare", args: unshareArgs });
   }
 
-  async recover(...words: string[]): Promise<string> {
-    await using process = this.start("recover", ...words);
+  /** Runs `pgraft recover`, and returns "EXIT_CODE: OUTPUT". */
+  async recover(...args: string[]): Promise<string> {
+    await using process = this.start("recover", ...args);
     return `${(await process.ended).code}: ${process.output()}`;
   }
 
@@ -83,14 +90,14 @@ class Copy implements AsyncDisposable {
     }));
   }
 
-  async ctl(...words: string[]): Promise<string> {
-    const { code, out, err } = await runMain(["ctl", "--api", `${this.nodes[0]?.agent.directory}c/api.sock`, ...words]);
+  async ctl(...args: string[]): Promise<string> {
+    const { code, out, err } = await runMain(["ctl", "--api", `${this.nodes[0]?.agent.directory}c/api.sock`, ...args]);
     assertEquals(code, 0, `${out}${err}${this.#serving?.output()}`);
     return out;
   }
 
-  until<T>(what: string, look: () => Promise<T | null>): Promise<T> {
-    return until(look, { what: `on the copy, ${what}`, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 500 });
+  until<T>(what: string, probe: () => Promise<T | null>): Promise<T> {
+    return until(probe, { what: `on the copy, ${what}`, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 500 });
   }
 
   untilBackups(what: string, holds: (backups: BackupsJson) => unknown): Promise<BackupsJson> {
@@ -107,20 +114,22 @@ class Copy implements AsyncDisposable {
   }
 }
 
-function withRealCluster(
-  run: (cluster: PgCluster, target: TestTarget) => Promise<void>,
+/** Returns a test body that runs with a live cluster, which has a first backup and the empty table `real`. */
+function withLiveCluster(
+  run: (cluster: PgCluster, repository: TestTarget) => Promise<void>,
 ): () => Promise<void> {
   return async () => {
-    await using target = await makeTestTarget();
-    const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+    await using repository = await makeTestTarget();
+    const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
     await withPgCluster({ flags, parameters: { dynamic_shared_memory_type: "sysv" } }, async (cluster) => {
       await onPrimary(cluster, "create table real (n int)");
       await untilRestorable(cluster);
-      await run(cluster, target);
+      await run(cluster, repository);
     });
   };
 }
 
+/** Snapshots a standby and recovers it as a cluster of its own, while the original keeps writing. */
 async function recoverOnCopy(cluster: PgCluster, setup?: string): Promise<Copy> {
   const standby = present((await cluster.standbys())[0], "a standby");
   const copy = await Copy.of([standby], setup);
@@ -138,8 +147,9 @@ async function writeRows(cluster: PgCluster): Promise<void> {
   await untilBackups(cluster, "the rows are archived", ({ archive }) => (archive?.archived_at_ms ?? 0) > nowMs);
 }
 
-function restored(cluster: PgCluster, words: string, sql = COUNT): Promise<string | null | undefined> {
-  const line = `pgraft restore --preview --to latest ${words}`;
+/** Restores the latest state as a preview, and returns the first value of the query. */
+function queryRestored(cluster: PgCluster, options: string, sql = COUNT): Promise<string | null | undefined> {
+  const line = `pgraft restore --preview --to latest ${options}`;
   return withPreview(cluster.node(1), line, async (session) => (await session.query(sql)).rows[0]?.[0]);
 }
 
@@ -162,52 +172,64 @@ async function assertSeparate(cluster: PgCluster, copy: Copy): Promise<void> {
     "it is restorable",
     ({ archive }) => archive?.restorable_from_ms && (archive.archived_at_ms ?? 0) > nowMs,
   );
+
   for (const to of ["latest", new Date(nowMs).toISOString()]) {
-    const said = await runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft restore --preview --to ${to}`, 1);
-    for (const id of [own, other?.id]) assertMatch(said, chooseArchiveMessage(id));
+    const refusal = await runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft restore --preview --to ${to}`, 1);
+    for (const id of [own, other?.id]) assertMatch(refusal, chooseArchiveMessage(id));
   }
+
   const sql = `select count(*) || ' ' || (to_regclass('rehearsed') is not null) from real`;
-  assertEquals(await restored(cluster, `--archive ${own}`, sql), `${ROWS} false`);
-  assertEquals(await restored(cluster, `--archive ${other?.id}`, sql), "0 true");
+  assertEquals(await queryRestored(cluster, `--archive ${own}`, sql), `${ROWS} false`);
+  assertEquals(await queryRestored(cluster, `--archive ${other?.id}`, sql), "0 true");
+
   await runBackupCtl(cluster, "verify");
   assertEquals((await untilRestorable(cluster)).health?.problems, []);
 }
 
 Deno.test(
   needing("a rehearsed recovery starts its own archive, and the live cluster keeps the original", "unshare", "ip"),
-  withRealCluster(async (cluster) => {
+  withLiveCluster(async (cluster) => {
     const original = await archiveId(cluster);
+
     await using copy = await recoverOnCopy(cluster);
     await copy.serve();
+
     await assertSeparate(cluster, copy);
     assertEquals(await archiveId(cluster), original);
   }),
 );
 
 Deno.test(
-  needing("a booted snapshot of all nodes leaves the archive, deletes nothing, and warns", "unshare", "ip"),
-  withRealCluster(async (cluster, target) => {
+  needing("a booted snapshot of all nodes gives up the archive, deletes nothing, and warns", "unshare", "ip"),
+  withLiveCluster(async (cluster, repository) => {
     const original = await archiveId(cluster);
     await using copy = await Copy.of(cluster.nodes);
-    await untilNextClaim(target, original);
-    const files = await readdir(join(target.path, original), { recursive: true });
+    // Renewing the claim makes the snapshot's own claim outdated.
+    await untilNextClaim(repository, original);
+    const files = await readdir(join(repository.path, original), { recursive: true });
+
     await copy.serve();
+
     await copy.untilBackups("it warns", ({ warnings }) => warnings.join().includes(claimMessage(original)));
     await assertSeparate(cluster, copy);
     assertEquals(await archiveId(cluster), original);
-    const left = await readdir(join(target.path, original), { recursive: true });
-    assertEquals(files.filter((file) => !left.includes(file)), []);
+    const remaining = await readdir(join(repository.path, original), { recursive: true });
+    assertEquals(files.filter((file) => !remaining.includes(file)), []);
   }),
 );
 
 Deno.test(
   needing("if a recent snapshot wins the claim, the live cluster is unhealthy until its full backup", "unshare", "ip"),
-  withRealCluster(async (cluster, target) => {
+  withLiveCluster(async (cluster, repository) => {
     const original = await archiveId(cluster);
+    // The rate limit keeps the full backup running long enough to observe.
     await runBackupCtl(cluster, "setup --max-rate 2MB");
-    await untilNextClaim(target, original);
+    await untilNextClaim(repository, original);
+
+    // This snapshot has the latest claim, and renews it before the live cluster does.
     await using copy = await Copy.of(cluster.nodes);
     await copy.serve();
+
     const { health, warnings } = await untilBackups(
       cluster,
       "a full backup runs in a new archive",
@@ -220,20 +242,23 @@ Deno.test(
 );
 
 Deno.test(
-  needing("a recovery that is rehearsed as the guide says writes nothing to the repository", "unshare", "ip"),
-  withRealCluster(async (cluster, target) => {
-    const setup = docBlock("docs/operate/backups.md#read-only", { "/mnt/backups/shop": target.path }).replace(
-      "sudo ",
-      "",
-    )
-      .trim();
+  needing("a recovery rehearsal that follows the guide writes nothing to the repository", "unshare", "ip"),
+  withLiveCluster(async (cluster, repository) => {
+    const mountReadOnly = docBlock("docs/operate/backups.md#read-only", { "/mnt/backups/shop": repository.path });
+    const setup = mountReadOnly.replace("sudo ", "").trim();
     await writeRows(cluster);
+
     await using copy = await recoverOnCopy(cluster, setup);
     await copy.serve();
+
     assertMatch(await copy.query(COUNT), new RegExp(ROWS));
-    await copy.untilBackups("it says that it can't write", ({ health }) => /Read-only/.test(`${health?.problems}`));
+    await copy.untilBackups(
+      "it reports the read-only repository",
+      ({ health }) => /Read-only/.test(`${health?.problems}`),
+    );
+
     await runBackupCtl(cluster, "verify");
     assertEquals((await untilRestorable(cluster)).health?.problems, []);
-    assertEquals(await restored(cluster, ""), ROWS);
+    assertEquals(await queryRestored(cluster, ""), ROWS);
   }),
 );

@@ -22,8 +22,9 @@ import { type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
-/** Twenty have each fault with the target there and with it blocked. Each takes some seconds. */
+/** Twenty rounds cover each fault with the repository both available and blocked. A round takes some seconds. */
 const FAILOVERS = Number(Deno.env.get("FAILOVERS") ?? 20);
+/** Ways to take the primary out of service. */
 const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
   (primary) => primary.killPostmaster(),
   (primary) => post(primary, "/v1/switchover", {}).then(({ kind }) => kind === "ok" || primary.killPostmaster()),
@@ -32,7 +33,7 @@ const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
   (primary) => primary.freezePostgres(),
 ];
 
-/** Has pg_waldump check each record's checksum and its link to the one before. Returns their number. */
+/** Has pg_waldump verify each archived record's checksum and back link. Returns the number of records. */
 async function countRecords({ root, path }: TestTarget): Promise<number> {
   using access = await accessRepository(path, {} as NodeConfig["backup"], new AbortController().signal);
   const { backup, wal, stretch: { endLsn } } = (await findRestorePlan(access, [], {
@@ -45,6 +46,7 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
   assertEquals(wal.stretches.length, 1);
   const { timeline } = headOfHistory(wal.history);
   assert(wal.history.length > FAILOVERS && backup.timeline < timeline - FAILOVERS + 1);
+
   const end = segmentOf(endLsn, wal.segmentBytes);
   // pg_waldump reads the files of one timeline.
   for (const segment of numbersBetween(segmentOf(backup.startLsn, wal.segmentBytes), end)) {
@@ -53,6 +55,7 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
       await wal.readSegment(segment, endLsn),
     );
   }
+
   const args = [
     "--stats",
     "-p",
@@ -69,9 +72,9 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
   return Number(/^Total +(\d+)/m.exec(new TextDecoder().decode(stdout))?.[1]);
 }
 
-Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 8 in 20 come while the target is blocked`, async (t) => {
-  await using target = await makeTestTarget();
-  const flags = { ...target.flags, "backup-test-interval": "0" };
+Deno.test(`the archive is complete after ${FAILOVERS} failovers, 8 in 20 of them while the repository is blocked`, async (t) => {
+  await using repository = await makeTestTarget();
+  const flags = { ...repository.flags, "backup-test-interval": "0" };
   const rows = await withPgCluster({
     flags,
     parameters: { wal_keep_size: "32MB", max_wal_size: "64MB", shared_buffers: "16MB" },
@@ -79,26 +82,34 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 8 in 20 c
     await untilRestorable(cluster);
     await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
     const times: LedgerTime[] = [];
+
     for (const round of numbersBetween(0, FAILOVERS)) {
-      await target.setBlocked(round % 20 >= 12);
+      const isRepositoryBlocked = round % 20 >= 12;
+      await repository.setBlocked(isRepositoryBlocked);
       await cluster.settled();
       if (round % 3 === 0) await finishSegments(cluster, 1).catch(() => {});
       await ledger.untilAcknowledged(5);
+
+      // Record some recovery targets just before a fault, and others during the failover.
       if (round % 7 === 6) times.push(currentLedgerTime());
       const { primary, epoch } = await cluster.settled();
       await present(FAULTS[round % FAULTS.length], "a fault")(primary);
       if (round % 7 === 2) times.push(currentLedgerTime());
       await cluster.opened(epoch);
+
       primary.thaw();
       if (primary.agent.process().status() !== null) primary.restart();
     }
+
     await ledger.untilAcknowledged(5);
     await ledger.stop();
-    await target.setBlocked(false);
+    await repository.setBlocked(false);
     await cluster.settled();
     await finishSegments(cluster, 1);
+
     const { archive, backups } = await untilRestorable(cluster);
     assertEquals([archive?.gaps, backups.length], [[], 1]);
+
     await t.step("restores to times during and between failovers match the ledger", async () => {
       for (const time of times) {
         const line = `pgraft restore --preview --to ${time.iso}`;
@@ -107,10 +118,10 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 8 in 20 c
     });
     return ledger.rows();
   });
+
+  const recordCount = await countRecords(repository);
   await t.step(
-    `pg_waldump has read ${await countRecords(
-      target,
-    )} records, and a restore has the acknowledged ones of ${rows.length} rows`,
+    `pg_waldump reads ${recordCount} records, and a restore has every acknowledged row out of ${rows.length}`,
     () =>
       withRestoredCluster(
         { flags, size: 1 },

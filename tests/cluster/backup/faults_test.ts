@@ -1,3 +1,9 @@
+/**
+ * Tests backups and restores under faults: a blocked repository, interrupted jobs, corruption, and unusual server
+ * settings.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { basename, join } from "node:path";
 import { listNames, parseLsn, present } from "../../../base/mod.ts";
@@ -24,17 +30,19 @@ const wrongChecksumMessage = (file: string): RegExp => new RegExp(`Block 0 of ${
 
 const SEGMENT_BYTES = 16 << 20;
 
-type Step = (cluster: PgCluster, target: TestTarget) => Promise<void>;
+type Step = (cluster: PgCluster, repository: TestTarget) => Promise<void>;
 
+/** Returns a path within the cluster's current archive. */
 async function folderOf(cluster: PgCluster, { path }: TestTarget, ...names: string[]): Promise<string> {
   return join(path, present((await untilRestorable(cluster)).archive, "an archive").id, ...names);
 }
 
-async function previewValue(cluster: PgCluster, words: string, query: string): Promise<unknown> {
+/** Opens a preview with `pgraft ARGS`, and returns the first value of the query. */
+async function previewValue(cluster: PgCluster, args: string, query: string): Promise<unknown> {
   await untilRestorable(cluster);
   return await withPreview(
     cluster.node(1),
-    `pgraft ${words}`,
+    `pgraft ${args}`,
     async (session) => (await session.query(query)).rows[0]?.[0],
   );
 }
@@ -42,10 +50,10 @@ async function previewValue(cluster: PgCluster, words: string, query: string): P
 /** Starts a backup, interrupts it once it has stored a part, and waits until it has failed and its parts are removed. */
 async function interruptBackup(
   cluster: PgCluster,
-  target: TestTarget,
+  repository: TestTarget,
   interrupt: () => Promise<unknown>,
 ): Promise<void> {
-  const base = await folderOf(cluster, target, "base");
+  const base = await folderOf(cluster, repository, "base");
   const { primary } = await cluster.settled();
   await post(primary, "/v1/backup-job", { kind: "full" });
   const { id, node_id } = present(
@@ -60,7 +68,7 @@ async function interruptBackup(
 }
 
 const STEPS: Readonly<Record<string, Step>> = {
-  "stop at a backup's name, a restore point and an LSN": async (cluster) => {
+  "a restore stops at a named backup, a restore point or an LSN": async (cluster) => {
     await onPrimary(cluster, "create table marks as select 1 as mark");
     await runBackupCtl(cluster, "create first");
     const lsn = await onPrimary(
@@ -72,21 +80,23 @@ const STEPS: Readonly<Record<string, Step>> = {
     );
     await onPrimary(cluster, "insert into marks values (4)");
     await runCtl(cluster, "switchover --yes");
-    const found = [];
+
+    const marks = [];
     for (
-      const words of [
+      const args of [
         "ctl backup restore first",
         "restore --preview --to 'before three'",
         `restore --preview --to ${lsn}`,
       ]
     ) {
-      found.push(await previewValue(cluster, words, "select max(mark) from marks"));
+      marks.push(await previewValue(cluster, args, "select max(mark) from marks"));
     }
-    assertEquals(found, ["1", "2", "3"]);
+    assertEquals(marks, ["1", "2", "3"]);
   },
-  "keep their backlog while all copies are replaced": async (cluster, target) => {
-    await target.setBlocked(true);
+  "the WAL backlog survives re-cloning every node": async (cluster, repository) => {
+    await repository.setBlocked(true);
     await finishSegments(cluster, 2);
+
     for (const node of cluster.nodes) {
       if ((await cluster.settled()).primary === node) {
         await runCtl(cluster, "switchover --yes");
@@ -94,12 +104,13 @@ const STEPS: Readonly<Record<string, Step>> = {
       await cluster.settled();
       await completeMemberTask(cluster, node, "reinit");
     }
-    await target.setBlocked(false);
+
+    await repository.setBlocked(false);
     assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     await runBackupCtl(cluster, "verify");
   },
-  "declare a gap beyond max_backlog, and begin again after it": async (cluster, target) => {
-    await target.setBlocked(true);
+  "exceeding max_backlog is reported as missing WAL, and archiving resumes afterwards": async (cluster, repository) => {
+    await repository.setBlocked(true);
     await finishSegments(cluster, 12);
     // The slot gives way, and checkpoints remove what it has kept.
     await until(async () => {
@@ -107,32 +118,34 @@ const STEPS: Readonly<Record<string, Step>> = {
       return (await runCtl(cluster, "backup list")).includes("Missing WAL after") || null;
     }, { what: "a gap is declared", longestPauseMs: 1000 });
     assertMatch((await tryCtl(cluster, "health")).out, /Needs attention[^]*is missing WAL .* max_backlog/);
-    await target.setBlocked(false);
+
+    await repository.setBlocked(false);
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "verify");
   },
-  "expire with their WAL": async (cluster, target) => {
+  "an expired backup is removed with its WAL, and the newest cannot be deleted": async (cluster, repository) => {
     const { backups } = await untilBackups(cluster, "one backup is left", ({ backups }) => backups.length === 1);
-    const folder = await folderOf(cluster, target);
+    const folder = await folderOf(cluster, repository);
     const startLsn = present(parseLsn(backups[0]?.start_lsn ?? ""), "the backup's start");
     await until(async () => {
       const [oldest = ""] = await listWalKeys(folder);
       assertEquals(parseInt(basename(oldest), 16), startLsn - startLsn % SEGMENT_BYTES);
     }, { what: "old WAL is removed" });
     assertEquals(await listNames(join(folder, "catalog")), backups.map(({ id }) => id));
+
     assertMatch(
       (await tryCtl(cluster, `backup delete ${backups[0]?.id} --yes`)).err,
       /Cannot delete the newest restorable backup/,
     );
   },
-  "are cleared when the primary changes": (cluster, target) =>
-    interruptBackup(cluster, target, () => runCtl(cluster, "switchover --yes")),
-  "are cleared when their node dies": async (cluster, target) => {
+  "a backup interrupted by a switchover is cleaned up": (cluster, repository) =>
+    interruptBackup(cluster, repository, () => runCtl(cluster, "switchover --yes")),
+  "a backup whose node is killed is cleaned up": async (cluster, repository) => {
     const { primary } = await cluster.settled();
-    await interruptBackup(cluster, target, () => primary.kill());
+    await interruptBackup(cluster, repository, () => primary.kill());
     primary.restart();
   },
-  "fail their test with a damaged page, and with a damaged object": async (cluster, target) => {
+  "a test restore fails on a corrupt page, and on a corrupted object": async (cluster, repository) => {
     const file = await onPrimary(
       cluster,
       "create table rotten as select 1",
@@ -140,25 +153,29 @@ const STEPS: Readonly<Record<string, Step>> = {
       "select pg_relation_filepath('rotten')",
     );
     await runBackupCtl(cluster, "create");
+    /** Overwrites eight bytes in the middle of the first page. */
     const damage = async (path: string): Promise<void> =>
       await Deno.writeFile(path, (await Deno.readFile(path)).fill(7, 4000, 4008));
     for (const node of cluster.nodes) {
       await node.queryLocally("checkpoint");
       await damage(join(node.dataDir, file));
     }
+
     const { id } = JSON.parse(await runBackupCtl(cluster, "create --full --json"));
     assertMatch((await tryCtl(cluster, "backup verify")).err, wrongChecksumMessage(file));
+
+    // Now corrupt the first part of the backup itself.
     await onPrimary(cluster, "drop table rotten");
-    await damage(await folderOf(cluster, target, "base", id, "00000000"));
+    await damage(await folderOf(cluster, repository, "base", id, "00000000"));
     assertMatch((await tryCtl(cluster, "backup verify")).err, /00000000 is corrupted/);
     assertMatch((await tryCtl(cluster, "health")).out, /A test restore has failed/);
   },
 };
 
-Deno.test("backups", async (t) => {
-  await using target = await makeTestTarget();
+Deno.test("backups under faults", async (t) => {
+  await using repository = await makeTestTarget();
   const flags = {
-    ...target.flags,
+    ...repository.flags,
     "backup-test-interval": "0",
     "backup-max-backlog": "160MB",
     "backup-max-rate": "8MB",
@@ -171,18 +188,19 @@ Deno.test("backups", async (t) => {
       for (const [name, run] of Object.entries(STEPS)) {
         await cluster.settled();
         await untilRestorable(cluster);
-        assert(await t.step(name, () => run(cluster, target)));
+        assert(await t.step(name, () => run(cluster, repository)));
       }
     },
   );
 });
 
-Deno.test("a restore keeps out of a running member's tablespace, enters no database, and repeats no operation's number", async () => {
-  await using target = await makeTestTarget();
-  const options = { size: 1, extension: true, flags: { ...target.encryptedFlags, "backup-test-interval": "0" } };
-  const space = join(target.root, "space");
+Deno.test("a restore leaves a running node's tablespace alone, and handles a database that rejects UTF-8 clients", async () => {
+  await using repository = await makeTestTarget();
+  const options = { size: 1, extension: true, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
+  const space = join(repository.root, "space");
   await Deno.mkdir(space);
   await giveToNodes(space);
+
   await withPgCluster(options, async (cluster) => {
     await untilRestorable(cluster);
     await onPrimary(
@@ -191,23 +209,30 @@ Deno.test("a restore keeps out of a running member's tablespace, enters no datab
       "create table far tablespace space as select 1 as id",
     );
     await untilRestorable(cluster);
+
+    // A preview has the tablespace's rows, but stores them inside its own data directory.
     const query = "select sum(id) || pg_relation_filepath('far') from far";
     assertEquals(
       await previewValue(cluster, "ctl backup restore --time latest", query),
       await onPrimary(cluster, query),
     );
-    const place = "select pg_tablespace_location(oid) from pg_tablespace where spcname = 'space'";
-    assertMatch(`${await previewValue(cluster, "ctl backup restore --time latest", place)}`, /^pg_tblspc\//);
+    const locationQuery = "select pg_tablespace_location(oid) from pg_tablespace where spcname = 'space'";
+    assertMatch(`${await previewValue(cluster, "ctl backup restore --time latest", locationQuery)}`, /^pg_tblspc\//);
     assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.pagesVerified);
+
+    // The same holds for an incremental backup.
     await runBackupCtl(cluster, "create");
     await onPrimary(cluster, "insert into far values (2)");
     assertEquals(await previewValue(cluster, "ctl backup restore --time latest", "select sum(id) from far"), "3");
+
     await onPrimary(
       cluster,
       // No client with UTF-8 can log in to it.
       "create database closed encoding 'MULE_INTERNAL' locale 'C' template template0",
     );
     await untilRestorable(cluster);
+
+    // Writes to a restored cluster do not reach the original's tablespace.
     await withRestoredCluster(options, "pgraft restore --to latest", async (copy) => {
       await onPrimary(copy, "checkpoint");
       await onPrimary(copy, "insert into far values (4)");
@@ -218,16 +243,20 @@ Deno.test("a restore keeps out of a running member's tablespace, enters no datab
   });
 });
 
-Deno.test("a restore replays a prepared transaction and replication origins for which the backup's settings have no room", async () => {
-  await using target = await makeTestTarget();
-  await withPgCluster({ size: 1, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
+Deno.test("a restore replays prepared transactions and replication origins that exceed the backup's settings", async () => {
+  await using repository = await makeTestTarget();
+  await withPgCluster({ size: 1, flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
     await untilRestorable(cluster);
-    const origins = await onPrimary(
+
+    // Raise both limits after the backup. PostgreSQL 18 has a separate setting for origins.
+    const originsSetting = await onPrimary(
       cluster,
       "select min(name) from pg_settings where name in ('max_active_replication_origins', 'max_replication_slots')",
     );
-    await runCtl(cluster, `config set max_prepared_transactions=5 ${origins}=20`);
+    await runCtl(cluster, `config set max_prepared_transactions=5 ${originsSetting}=20`);
     await runCtl(cluster, "restart 1 --in-place --yes");
+
+    // Eleven origins are one more than the default allows.
     await onPrimary(
       cluster,
       "begin; insert into ledger values (0, 0); prepare transaction 'one'",
@@ -235,16 +264,18 @@ Deno.test("a restore replays a prepared transaction and replication origins for 
          from generate_series(1, 11) as n, format('origin%s', n) as name`,
       "commit prepared 'one'",
     );
+
     assertEquals(await previewValue(cluster, "ctl backup restore --time latest", "select count(*) from ledger"), "1");
   });
 });
 
 Deno.test("a missing preloaded library fails the restore test and health, but marks no backup", async () => {
-  await using target = await makeTestTarget();
-  await withPgCluster({ size: 1, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
+  await using repository = await makeTestTarget();
+  await withPgCluster({ size: 1, flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
     await untilRestorable(cluster);
+
     const directory = await onPrimary(cluster, "select setting from pg_config where name = 'PKGLIBDIR'");
-    const library = join(target.root, "preloaded.so");
+    const library = join(repository.root, "preloaded.so");
     const install = (): Promise<void> => Deno.copyFile(join(directory, "auto_explain.so"), library);
     await install();
     await runCtl(cluster, `config set shared_preload_libraries=${library} --yes`);

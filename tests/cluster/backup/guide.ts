@@ -1,5 +1,5 @@
 /**
- * Follows the pages about backups from the first block to the loss of the cluster, on any way of installing.
+ * Follows the backup guide from the first setup to the loss of the cluster, for any installation method.
  *
  * @module
  */
@@ -11,19 +11,19 @@ import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 
-/** Scripts have the guide's paths and names. A site either has those, or replaces them by its own. */
+/** Scripts use the guide's paths and names. An installation either has those, or substitutes its own. */
 export interface GuideSetup {
-  /** Runs a script on a data member. The user `app` owns the database `shop`, and needs no password. */
+  /** Runs a script on a database node. The user `app` owns the database `shop`, and needs no password. */
   onMember(script: string): Promise<string>;
-  /** Runs a script as PostgreSQL's user on an empty machine that has the target and `/media/safe`. */
+  /** Runs a script as PostgreSQL's user on an empty machine that has the repository and `/media/safe`. */
   elsewhere(script: string): Promise<string>;
-  /** Where the bucket `backups` is. `/media/safe/s3-credentials` opens it. */
+  /** The server of the bucket `backups`. Its credentials are in `/media/safe/s3-credentials`. */
   readonly s3: { readonly endpoint: string; readonly region: string };
   /** Flags for a node that is set up elsewhere. */
   readonly nodeFlags: string;
   /** Removes all members, with their data and their configuration. */
   destroy(): Promise<void>;
-  /** Restores and starts the cluster. A site that has no way of its own runs the guide's line. */
+  /** Restores and starts the cluster, with the guide's command unless the installation has its own method. */
   comeBack(line: string): Promise<void>;
 }
 
@@ -31,17 +31,17 @@ const DIRECTORY = "/mnt/backups/shop";
 const IN_DIRECTORY = { "s3://backups/shop": DIRECTORY };
 const LEDGER = "select sum(n) from ledger";
 
-function eventually(what: string, look: () => Promise<unknown>): Promise<unknown> {
-  return until(look, { what, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000 });
+function eventually(what: string, probe: () => Promise<unknown>): Promise<unknown> {
+  return until(probe, { what, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000 });
 }
 
 function asApp(site: GuideSetup, ...statements: string[]): Promise<string> {
-  const commands = statements.map((one) => `-c "${one}"`).join(" ");
+  const commands = statements.map((sql) => `-c "${sql}"`).join(" ");
   return site.onMember(`psql -h db1 -p 7432 -U app shop -XAtq -v ON_ERROR_STOP=1 ${commands}`);
 }
 
-/** Waits until the present can be restored and nothing is wrong. Returns that time. */
-async function untilSound(site: GuideSetup): Promise<string> {
+/** Waits until the present is restorable and no problem is reported. Returns that time. */
+async function untilHealthy(site: GuideSetup): Promise<string> {
   const nowMs = Date.now();
   await eventually("the archive has the present", async () => {
     const { archive, health, jobs }: BackupsJson = JSON.parse(await site.onMember("pgraft ctl backup list --json"));
@@ -54,16 +54,18 @@ async function untilSound(site: GuideSetup): Promise<string> {
 async function usesABucket(site: GuideSetup): Promise<void> {
   const { endpoint, region } = site.s3;
   // The test restore of each new archive would only take time.
-  const more = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
-  await site.onMember(docBlock("docs/operate/backups.md#setup-s3", { "eu-west-1": more }));
-  await untilSound(site);
+  const regionAndFlags = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
+  await site.onMember(docBlock("docs/operate/backups.md#setup-s3", { "eu-west-1": regionAndFlags }));
+  await untilHealthy(site);
   await site.onMember(docBlock("docs/operate/backups.md#confirm"));
+
   const listed = await site.elsewhere(
     `export PGRAFT_BACKUP_S3_ENDPOINT=${endpoint} PGRAFT_BACKUP_S3_REGION=${region}
     export PGRAFT_BACKUP_S3_CREDENTIALS_FILE=/media/safe/s3-credentials
     ${docBlock("docs/operate/backups.md#archive-list")}`,
   );
   assertMatch(listed, BACKUP.fullListed);
+
   await site.onMember(docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }));
   await eventually(
     "backups are off",
@@ -73,11 +75,13 @@ async function usesABucket(site: GuideSetup): Promise<void> {
 
 async function usesADirectory(site: GuideSetup): Promise<void> {
   await site.onMember(docBlock("docs/operate/backups.md#setup"));
-  await untilSound(site);
+  await untilHealthy(site);
+
   await site.onMember(docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }));
-  await untilSound(site);
+  await untilHealthy(site);
   await site.onMember(docBlock("docs/operate/backups.md#confirm"));
   await site.onMember(docBlock("docs/operate/backups.md#keep"));
+
   assertMatch(
     await site.onMember(docBlock("docs/operate/backups.md#settings")),
     BACKUP.retentionFromCluster,
@@ -96,9 +100,11 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
       (time: string) => docBlock("docs/runbooks/point-in-time-recovery.md#rescue", { "14:05:30": time }),
     ]
   ) {
-    const before = await untilSound(site);
+    const before = await untilHealthy(site);
+
     await asApp(site, "drop table orders");
-    await untilSound(site);
+    await untilHealthy(site);
+
     await site.onMember(`said=$(mktemp)
       ${block(before).trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
@@ -108,15 +114,16 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
   }
 }
 
-async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
-  const before = await untilSound(site);
+async function exportsToStockPostgres(site: GuideSetup): Promise<void> {
+  const before = await untilHealthy(site);
   const segment = await asApp(
     site,
     "insert into ledger values (6)",
     "drop table orders",
     "select pg_walfile_name(pg_current_wal_lsn())",
   );
-  await untilSound(site);
+  await untilHealthy(site);
+
   const withArchive = (script: string): Promise<string> =>
     site.elsewhere(
       `export PGRAFT_BACKUP_REPOSITORY=${DIRECTORY} PGRAFT_BACKUP_KEY_FILE=/media/safe/backup_keys\n${script}`,
@@ -127,21 +134,27 @@ async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
       until psql -U postgres shop -XAtqc "create table probe (); select 'ledger', (${LEDGER})"; do
         pg_ctl -D /srv/copy status; sleep 0.2
       done`);
+
+  // The ledger summed to 15 before the insert, and to 21 after it.
   assertMatch(
     await ledgerAfter(docBlock("docs/operate/backups.md#archive-export", { "14:05:30": before })),
     /^ledger\|15$/m,
   );
   assertMatch(await ledgerAfter(docBlock("docs/operate/backups.md#archive-recover")), /^ledger\|21$/m);
+
   const dump = docBlock("docs/operate/backups.md#archive-waldump", { "000000020000000000000003": segment });
   assertMatch(await withArchive(dump), /COMMIT .* rels: /);
 }
 
-async function losesEverything(site: GuideSetup): Promise<void> {
+async function restoresAfterTotalLoss(site: GuideSetup): Promise<void> {
   await site.destroy();
+
   const unverified = docBlock("docs/runbooks/point-in-time-recovery.md#unverified", IN_DIRECTORY).trim();
   assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), /forged objects are not detected[^]*--join/);
+
   await site.comeBack(docBlock("docs/runbooks/point-in-time-recovery.md#restore", IN_DIRECTORY).trim());
   await eventually("the application logs in", () => asApp(site, "select"));
+
   assertEquals(await asApp(site, LEDGER), "21");
   assertEquals(await site.onMember("pgraft ctl kv get greeting"), "hello");
 }
@@ -156,20 +169,21 @@ function savingOutput(site: GuideSetup): GuideSetup {
   return { ...site, onMember: saving("onMember"), elsewhere: saving("elsewhere") };
 }
 
-/** Begins with a cluster that has no target, and leaves a restored one. */
+/** Starts with a cluster that has no backup repository, and leaves a restored one. */
 export async function followBackupGuide(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   await eventually(
     "the application writes",
     () => asApp(site, "create table if not exists ledger as select generate_series(1, 5) as n"),
   );
   await site.onMember("pgraft ctl kv put greeting hello");
+
   for (
     const [name, step] of [
       ["backups go to a bucket, and are turned off", usesABucket],
       ["backups go to a directory, with a new key", usesADirectory],
-      ["a table comes back, in both ways", rescuesATable],
-      ["stock PostgreSQL gets the data out", doesWithoutPgraft],
-      ["all is destroyed and restored, and the application finds its ledger", losesEverything],
+      ["a dropped table is recovered, by its name and by a time", rescuesATable],
+      ["stock PostgreSQL recovers the data from the archive", exportsToStockPostgres],
+      ["the destroyed cluster is restored with the application's data", restoresAfterTotalLoss],
     ] as const
   ) {
     if (!await t.step(name, () => step(savingOutput(site)))) throw new Error(`Not tried: what follows "${name}"`);

@@ -9,9 +9,9 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
-Deno.test("a restore needs no file of the former machines that postgresql.conf includes", async () => {
-  await using target = await makeTestTarget();
-  const options = { size: 1, flags: { ...target.encryptedFlags, "backup-test-interval": "0" } };
+Deno.test("a restore succeeds without the external files that postgresql.conf includes", async () => {
+  await using repository = await makeTestTarget();
+  const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster(options, async (cluster) => {
     const { dataDir } = (await cluster.settled()).primary;
     const [file, outside] = [join(dataDir, "postgresql.conf"), join(cluster.root, "tuning")];
@@ -19,17 +19,21 @@ Deno.test("a restore needs no file of the former machines that postgresql.conf i
     await Deno.writeTextFile(join(outside, "memory.conf"), "work_mem = 7MB\n");
     const lines = `include '${outside}/memory.conf'\ninclude_dir = '${outside}' # all\n`;
     await Deno.writeTextFile(file, lines + await Deno.readTextFile(file));
+
     await onPrimary(cluster, "create table notes as select 'kept'");
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "create");
     await runBackupCtl(cluster, "verify");
   });
-  let said = "";
+
+  // The included files were deleted with the first cluster.
+  let restoreOutput = "";
   const beforeStart = async (flags: readonly string[]): Promise<void> => {
-    said = await runWithNodeFlags(flags, "pgraft restore --to latest");
+    restoreOutput = await runWithNodeFlags(flags, "pgraft restore --to latest");
   };
+
   await withPgCluster({ ...options, beforeStart, settle: false }, async (restored) => {
     assertEquals(await onPrimary(restored, "table notes"), "kept");
-    assertMatch(said, /Warning: postgresql.conf includes .*memory.conf/);
+    assertMatch(restoreOutput, /Warning: postgresql.conf includes .*memory.conf/);
   });
 });

@@ -1,3 +1,10 @@
+/**
+ * Tests that objects in the repository are authenticated with the backup key, and that the key can be rotated.
+ * `forgeObject()` replaces an object with one that uses a given key, until it is disposed of. The kind "00000000" is
+ * the first part of a base backup.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import type { BackupKey } from "../../../pg/backup/archive/mod.ts";
@@ -29,49 +36,63 @@ import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.t
 
 const signedWithUnknownKeyMessage = (backup: string): RegExp => new RegExp(`${backup} uses the unknown key`);
 
-/** Returns what a test restore says to a forged object. */
-async function verifyForged(cluster: PgCluster, target: TestTarget, kind: ForgedKind, key: BackupKey): Promise<string> {
-  await using forged = await forgeObject(cluster, target, kind, key);
+/** Asserts that a test restore fails and names the forged object. Returns its error output. */
+async function verifyForged(
+  cluster: PgCluster,
+  repository: TestTarget,
+  kind: ForgedKind,
+  key: BackupKey,
+): Promise<string> {
+  await using forged = await forgeObject(cluster, repository, kind, key);
   const { code, err } = await tryCtl(cluster, "backup verify");
   assertEquals(code, 1, err);
   assertMatch(err, new RegExp(forged.name));
   return err;
 }
 
-async function refusesForgeries(cluster: PgCluster, target: TestTarget): Promise<void> {
+async function refusesForgeries(cluster: PgCluster, repository: TestTarget): Promise<void> {
   await untilRestorable(cluster);
   await finishSegments(cluster, 1);
   for (const kind of ["manifest", "00000000", "wal"] as const) {
-    assertMatch(await verifyForged(cluster, target, kind, generateBackupKey()), /unknown key \w+, so it may be forged/);
+    assertMatch(
+      await verifyForged(cluster, repository, kind, generateBackupKey()),
+      /unknown key \w+, so it may be forged/,
+    );
   }
+
+  // Even with the right key, a manifest must be the one that the catalog records.
   const [key] = await untilKeys(cluster, 1);
   assertMatch(
-    await verifyForged(cluster, target, "manifest", present(key, "a key")),
+    await verifyForged(cluster, repository, "manifest", present(key, "a key")),
     /does not match the backup catalog/,
   );
 }
 
-async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<void> {
+async function rotatesKey(cluster: PgCluster, repository: TestTarget): Promise<void> {
   await onPrimary(cluster, "create table kept as select 7 as id");
   // A backup replaces each one that was forged.
-  const { length } = (await untilRestorable(cluster)).backups;
+  const backupCount = (await untilRestorable(cluster)).backups.length;
   await runBackupCtl(cluster, "create before");
+
   await runBesideNode(
     cluster.node(1).agent,
     docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }),
   );
-  const [old] = await untilKeys(cluster, 2);
+  const [retiredKey] = await untilKeys(cluster, 2);
   await untilBackups(
     cluster,
     "a full backup follows",
-    ({ backups }) => backups.length === length + 2 && backups.at(-1)?.parent === null,
+    ({ backups }) => backups.length === backupCount + 2 && backups.at(-1)?.parent === null,
   );
+
   await finishSegments(cluster, 1);
   for (const kind of ["00000000", "wal"] as const) {
-    assertMatch(await verifyForged(cluster, target, kind, present(old, "a key")), /uses the retired key/);
+    assertMatch(await verifyForged(cluster, repository, kind, present(retiredKey, "a key")), /uses the retired key/);
   }
   await untilRestorable(cluster);
   await runBackupCtl(cluster, "verify");
+
+  // A backup from before the rotation is restored only on request.
   const line = "pgraft ctl backup restore before";
   assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), /add --old-keys/);
   await withPreview(cluster.node(1), `${line} --old-keys`, async (session) => {
@@ -79,52 +100,58 @@ async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<vo
   });
 }
 
-async function warnsUntilConfirmed(cluster: PgCluster, target: TestTarget): Promise<void> {
+async function warnsUntilConfirmed(cluster: PgCluster, repository: TestTarget): Promise<void> {
   assertEquals(await onPrimary(cluster, "select id from kept"), "7");
   await untilRestorable(cluster);
   assertMatch((await tryCtl(cluster, "health")).out, /backup key confirm/);
+
   assertMatch(
-    await runBesideNode(cluster.node(1).agent, `! pgraft ctl backup key confirm ${target.keyFile} 2>&1`),
+    await runBesideNode(cluster.node(1).agent, `! pgraft ctl backup key confirm ${repository.keyFile} 2>&1`),
     /is missing from the copy/,
   );
+
   const [key] = await untilKeys(cluster, 1);
   await runBesideNode(
     cluster.node(1).agent,
     docBlock("docs/operate/backups.md#confirm", {
       "/var/lib/pgraft": cluster.node(1).agent.directory,
-      "/media/safe": target.root,
+      "/media/safe": repository.root,
     }),
   );
+
   assertNotMatch((await tryCtl(cluster, "health")).out, /backup key/);
   assertNotMatch(await runCtl(cluster, "backup list --json"), new RegExp(present(key, "a key").secret));
 }
 
-Deno.test("an archive without any set-up", async (t) => {
-  await using target = await makeTestTarget();
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+Deno.test("a backup repository with an automatically generated key", async (t) => {
+  await using repository = await makeTestTarget();
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, (cluster) =>
     runSteps(t, cluster, [
-      ["names a forged object, and does not restore it", (cluster) => refusesForgeries(cluster, target)],
-      ["no longer trusts a replaced key, unless told to", (cluster) => changesItsKey(cluster, target)],
+      ["a test restore rejects a forged object and names it", (cluster) => refusesForgeries(cluster, repository)],
+      ["a retired key is trusted only with --old-keys", (cluster) => rotatesKey(cluster, repository)],
     ]));
   await t.step(
-    "is restored without its key on request, and warns of encryption until a copy is confirmed",
+    "--unverified restores without the key, and health warns until a copy of the new key is confirmed",
     () =>
       withRestoredCluster(
         { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
-        docBlock("docs/runbooks/point-in-time-recovery.md#unverified", { "s3://backups/shop": target.path }),
-        (cluster) => warnsUntilConfirmed(cluster, target),
+        docBlock("docs/runbooks/point-in-time-recovery.md#unverified", { "s3://backups/shop": repository.path }),
+        (cluster) => warnsUntilConfirmed(cluster, repository),
       ),
   );
 });
 
-async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Promise<void> {
+async function replaysNothingForged(cluster: PgCluster, repository: TestTarget): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   await standby.kill();
   await finishSegments(cluster, 3);
-  await using forged = await forgeObject(cluster, target, "wal", generateBackupKey());
+
+  await using forged = await forgeObject(cluster, repository, "wal", generateBackupKey());
   const segment = await onPrimary(cluster, "select pg_walfile_name(pg_current_wal_lsn())");
   await finishSegments(cluster, 1);
+
+  // Once the primary has removed that WAL, the standby can get it only from the archive.
   await onPrimary(cluster, "checkpoint", `select pg_drop_replication_slot('${slotName(standby.id)}')`);
   await until(
     async () =>
@@ -136,6 +163,7 @@ async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Pro
         ) >= segment || null,
     { what: "the primary has removed that WAL" },
   );
+
   standby.restart();
   await untilLogged(standby, signedWithUnknownKeyMessage(forged.name));
   await cluster.settled(BACKUP_WAIT_MS);
@@ -144,6 +172,7 @@ async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Pro
 async function keepsItsKey(cluster: PgCluster): Promise<void> {
   const { backup_key: key } = await untilRestorable(cluster);
   await runCtl(cluster, "token secret rotate");
+
   const survivor = cluster.node(1);
   const { epoch } = await cluster.settled();
   const lost = [cluster.node(2), cluster.node(3)];
@@ -152,23 +181,25 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
   await until(async () => await survivor.agent.client.leaderId() === 0 || null, {
     what: "the survivor knows no leader",
   });
+
   const { code, text } = await (await localCommandOf(survivor.agent))("recover --lost 2,3 --skip-archive");
   assertEquals(code, 0, text);
   await cluster.opened(epoch);
+
   assertEquals((await untilRestorable(cluster)).backup_key, key);
   assertEquals((await tryCtl(cluster, "backup verify")).code, 0);
 }
 
-Deno.test("three members with an archive", async (t) => {
-  await using target = await makeTestTarget();
+Deno.test("a three-node cluster with a backup repository", async (t) => {
+  await using repository = await makeTestTarget();
   const flags = {
     ...LONG_TIMEOUT_FLAGS,
-    ...target.flags,
+    ...repository.flags,
     "backup-test-interval": "0",
   };
   await withPgCluster({ flags, parameters: { wal_keep_size: "0" } }, (cluster) =>
     runSteps(t, cluster, [
-      ["replay no forged WAL", (cluster) => replaysNothingForged(cluster, target)],
-      ["keep the key through a new secret and a recovery", keepsItsKey],
+      ["a standby does not replay forged WAL from the archive", (cluster) => replaysNothingForged(cluster, repository)],
+      ["the backup key survives a rotation of the cluster secret and a recovery", keepsItsKey],
     ]));
 });

@@ -15,13 +15,12 @@ import { runTool } from "../../kits/programs.ts";
 
 const WAIT = `-t ${BACKUP_WAIT_MS / 1000}`;
 
-/** The findings of one code, as JSON text. The doctor takes new measurements. */
+/** Returns the findings of `health doctor` with this code, each as JSON text. */
 async function findingsOf(cluster: PgCluster, code: string): Promise<string[]> {
   const { out } = await tryCtl(cluster, "health doctor --json");
   const { checks }: { checks: { findings: { code: string }[] }[] } = JSON.parse(out);
-  return checks.flatMap(({ findings }) => findings).filter((one) => one.code === code).map((one) =>
-    JSON.stringify(one)
-  );
+  const findings = checks.flatMap((check) => check.findings);
+  return findings.filter((finding) => finding.code === code).map((finding) => JSON.stringify(finding));
 }
 
 /** Creates a database with one row, and returns its directory. */
@@ -35,42 +34,49 @@ async function createDatabase(cluster: PgCluster, name: string): Promise<string>
 }
 
 Deno.test("backups follow symbolic links, and a test restore opens every database", async (t) => {
-  await using target = await makeTestTarget();
-  const options = { size: 1, flags: { ...target.encryptedFlags, "backup-test-interval": "0" } };
+  await using repository = await makeTestTarget();
+  const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster(options, async (cluster) => {
     const { primary } = await cluster.settled();
     await untilRestorable(cluster);
     const shop = await createDatabase(cluster, "shop");
     const configuration = join(primary.dataDir, "postgresql.conf");
 
-    await t.step("full and incremental backups have a linked database and configuration file", async () => {
+    await t.step("full and incremental backups include a symlinked database and configuration file", async () => {
       for (const path of [shop, configuration]) {
-        await runTool(["cp", "-a", path, target.root]);
+        await runTool(["cp", "-a", path, repository.root]);
         await Deno.rename(path, join(cluster.root, basename(path)));
-        await Deno.symlink(join(target.root, basename(path)), path);
+        await Deno.symlink(join(repository.root, basename(path)), path);
       }
+
       await runBackupCtl(cluster, "create --full");
       using session = await primary.connect("shop");
       await session.query("insert into notes values ('second')");
       await runBackupCtl(cluster, "create");
       await runBackupCtl(cluster, "verify");
+
       assertEquals(await findingsOf(cluster, "uncopyable_file"), []);
     });
 
-    await t.step("a link to a missing file or to the backup key is reported, and fails a backup by name", async () => {
-      const link = join(primary.dataDir, "base", "99999");
-      for (const linked of [join(target.root, "missing"), target.keyFile]) {
-        await Deno.symlink(linked, link);
-        assertStringIncludes((await findingsOf(cluster, "uncopyable_file")).join(), link);
-        const { code, err } = await tryCtl(cluster, `backup create ${WAIT}`);
-        assertNotEquals(code, 0);
-        assertStringIncludes(err, link);
-        await Deno.remove(link);
-      }
-      assertEquals(await findingsOf(cluster, "uncopyable_file"), []);
-      await runBackupCtl(cluster, "verify");
-    });
+    await t.step(
+      "a link to a missing file or to the backup key is reported, and fails a backup with its path",
+      async () => {
+        const link = join(primary.dataDir, "base", "99999");
+        for (const linked of [join(repository.root, "missing"), repository.keyFile]) {
+          await Deno.symlink(linked, link);
+          assertStringIncludes((await findingsOf(cluster, "uncopyable_file")).join(), link);
+          const { code, err } = await tryCtl(cluster, `backup create ${WAIT}`);
+          assertNotEquals(code, 0);
+          assertStringIncludes(err, link);
+          await Deno.remove(link);
+        }
 
+        assertEquals(await findingsOf(cluster, "uncopyable_file"), []);
+        await runBackupCtl(cluster, "verify");
+      },
+    );
+
+    /** Asserts that a test restore fails, and that the health finding mentions `culprit`. */
     const assertTestFails = async (culprit: string): Promise<void> => {
       assertNotEquals((await tryCtl(cluster, `backup verify ${WAIT}`)).code, 0);
       await until(async () => assertStringIncludes((await findingsOf(cluster, "backup_test_failed")).join(), culprit), {
@@ -78,7 +84,7 @@ Deno.test("backups follow symbolic links, and a test restore opens every databas
       });
     };
 
-    await t.step("an intact database that cannot be opened over UTF-8 does not fail a test", async () => {
+    await t.step("an intact database that rejects UTF-8 clients does not fail a test restore", async () => {
       await onPrimary(cluster, "create database mule template template0 locale 'C' encoding 'MULE_INTERNAL'");
       await onPrimary(cluster, "create database latin template template0 locale 'C' encoding 'LATIN1'");
       {
@@ -86,27 +92,31 @@ Deno.test("backups follow symbolic links, and a test restore opens every databas
         await session.query("set client_encoding = 'UTF8'");
         await session.query("create database café");
       }
+
       await runBackupCtl(cluster, "create --full");
       await runBackupCtl(cluster, "verify");
     });
 
-    await t.step("a backup with a database that cannot be opened fails its test", async () => {
+    await t.step("a test restore fails if a database cannot be opened", async () => {
       const directory = await createDatabase(cluster, "emptied");
       await Deno.remove(directory, { recursive: true });
       await Deno.mkdir(directory);
       await giveToNodes(directory);
+
       await runBackupCtl(cluster, "create --full");
       await assertTestFails("emptied");
       await onPrimary(cluster, "drop database emptied");
     });
 
-    await t.step("an unforeseen error fails a test, and does not make it inconclusive", async () => {
+    await t.step("an unexpected error fails a test restore rather than making it inconclusive", async () => {
       await runBackupCtl(cluster, "create --full");
       await runBackupCtl(cluster, "verify");
       const { archive, backups } = await untilRestorable(cluster);
-      const part = join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}/00000000`);
+
+      // Make the first part of the backup unreadable.
+      const part = join(repository.path, `${archive?.id}/base/${backups.at(-1)?.id}/00000000`);
       await Deno.chmod(part, 0);
-      await assertTestFails(target.path);
+      await assertTestFails(repository.path);
       await Deno.chmod(part, 0o600);
     });
 

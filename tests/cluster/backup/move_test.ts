@@ -1,3 +1,9 @@
+/**
+ * Tests moving an archive to another location, with the commands of docs/operate/backup-copies.md. The steps commit
+ * words to the table `notes`, so that a restore shows which WAL it had.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
@@ -45,7 +51,7 @@ async function switchTo(cluster: PgCluster, path: string): Promise<void> {
 }
 
 /** Commits a word, and waits until it is archived. */
-async function note(cluster: PgCluster, word: string): Promise<BackupsJson> {
+async function commitNote(cluster: PgCluster, word: string): Promise<BackupsJson> {
   await onPrimary(cluster, `insert into notes values ('${word}')`);
   return await untilRestorable(cluster);
 }
@@ -55,6 +61,7 @@ function restoredNotes(cluster: PgCluster, options: string): Promise<unknown> {
   return withPreview(cluster.node(1), line, async (session) => (await session.query(NOTES)).rows[0]?.[0]);
 }
 
+/** Asserts that the archive is now at `path`, and waits until its contents have been audited. */
 async function untilAudited(cluster: PgCluster, path: string): Promise<BackupsJson> {
   const { archive }: BackupsJson = JSON.parse(await runCtl(cluster, "backup list --json"));
   assertEquals(archive?.repository, path);
@@ -62,17 +69,19 @@ async function untilAudited(cluster: PgCluster, path: string): Promise<BackupsJs
 }
 
 async function repairsRecentWal(cluster: PgCluster, from: string, to: string): Promise<void> {
-  const before = await note(cluster, "copied");
+  const before = await commitNote(cluster, "copied");
   await copy(from, to);
-  await note(cluster, "between");
+  await commitNote(cluster, "between");
+
   await switchTo(cluster, to);
+
   const { archive, backups } = await untilAudited(cluster, to);
   assertEquals([archive?.id, backups], [before.archive?.id, before.backups]);
-  assertEquals((await note(cluster, "moved")).health?.problems, []);
+  assertEquals((await commitNote(cluster, "moved")).health?.problems, []);
   assertEquals(await restoredNotes(cluster, `--to latest --repository ${to}`), "copied between moved");
 }
 
-async function endsOldLocation(cluster: PgCluster, old: string): Promise<void> {
+async function refusesLatestFromOldLocation(cluster: PgCluster, old: string): Promise<void> {
   const line = `pgraft restore --preview --to latest --repository ${old}`;
   assertMatch(
     await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1),
@@ -82,8 +91,9 @@ async function endsOldLocation(cluster: PgCluster, old: string): Promise<void> {
 
 async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: string): Promise<void> {
   await copy(from, to);
-  const { archive: before } = await note(cluster, "late");
+  const { archive: before } = await commitNote(cluster, "late");
   await runBackupCtl(cluster, "create between");
+
   // Each new primary commits a claim, so the copy lacks several.
   for (let round = 0; round < 2; round++) {
     await runCtl(cluster, "switchover --yes");
@@ -91,6 +101,7 @@ async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: s
     await finishSegments(cluster, 1);
     await untilRestorable(cluster);
   }
+
   await switchTo(cluster, to);
   const { archive, health, warnings } = await untilAudited(cluster, to);
   assertEquals(archive?.id, before?.id);
@@ -99,7 +110,8 @@ async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: s
   await copyAsInGuide("docs/operate/backup-copies.md#move-rest", from, to);
   await untilRestorable(cluster);
   await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backup-copies.md#move-verify"));
-  const after = await note(cluster, "back");
+
+  const after = await commitNote(cluster, "back");
   assertEquals([after.health?.problems, after.warnings, after.backups.filter(({ damage }) => damage)], [[], [], []]);
   assertEquals(await restoredNotes(cluster, `--to between --repository ${to}`), "copied between moved late");
   assertEquals(await restoredNotes(cluster, `--to latest --repository ${to}`), "copied between moved late back");
@@ -107,9 +119,11 @@ async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: s
 
 async function refusesEmptyMountPoint(cluster: PgCluster, path: string): Promise<void> {
   const { archive: before } = await untilRestorable(cluster);
+
   await Deno.rename(path, `${path}.unmounted`);
   await Deno.mkdir(path);
   await giveToNodes(path);
+
   await untilBackups(
     cluster,
     "both nodes report the empty directory",
@@ -117,6 +131,7 @@ async function refusesEmptyMountPoint(cluster: PgCluster, path: string): Promise
       health?.problems.filter((text) => /^node\d/.test(text) && REPOSITORY.markerLost.test(text)).length === 2,
   );
   assertEquals((await listNames(path)).filter((name) => name !== ".drafts"), []);
+
   await Deno.remove(path, { recursive: true });
   await Deno.rename(`${path}.unmounted`, path);
   assertEquals((await untilRestorable(cluster)).archive?.id, before?.id);
@@ -126,7 +141,9 @@ async function beginsBesideIncompleteCopy(cluster: PgCluster, from: string, to: 
   const { id } = present((await untilRestorable(cluster)).archive, "an archive");
   await copy(from, to);
   await Deno.remove(join(to, id, "wal"), { recursive: true });
+  // Without WAL, no backup in the copy is restorable.
   await switchTo(cluster, to);
+
   const { archive, backups } = await untilRestorable(cluster);
   assertNotEquals(archive?.id, id);
   assert(archive?.repository === to && backups.length === 1);
@@ -134,9 +151,9 @@ async function beginsBesideIncompleteCopy(cluster: PgCluster, from: string, to: 
 }
 
 Deno.test(needing("the archive moves to a copy of its repository", "rclone"), async (t) => {
-  await using target = await makeTestTarget();
-  const [first, second, third] = [target.path, join(target.root, "second"), join(target.root, "third")];
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await using repository = await makeTestTarget();
+  const [first, second, third] = [repository.path, join(repository.root, "second"), join(repository.root, "third")];
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 2, flags }, async (cluster) => {
     await onPrimary(cluster, "create table notes (word text)");
     await runSteps(t, cluster, [
@@ -144,12 +161,15 @@ Deno.test(needing("the archive moves to a copy of its repository", "rclone"), as
         "the location is recorded, and the WAL since the copy is uploaded again",
         () => repairsRecentWal(cluster, first, second),
       ],
-      ["the old location no longer passes for the latest state", () => endsOldLocation(cluster, first)],
+      ["a restore to latest from the old location is refused", () => refusesLatestFromOldLocation(cluster, first)],
       [
-        "what an older copy lacks is reported until it is copied too",
+        "objects missing from an outdated copy are reported until they are copied too",
         () => reportsWhatAnOldCopyLacks(cluster, second, first),
       ],
-      ["the location that was left for the earlier one has ended too", () => endsOldLocation(cluster, second)],
+      [
+        "after moving back, a restore to latest from the second location is refused",
+        () => refusesLatestFromOldLocation(cluster, second),
+      ],
       ["nothing is written to an empty mount point at the new location", () => refusesEmptyMountPoint(cluster, first)],
       [
         "a copy without a restorable backup gets a new archive",
@@ -160,13 +180,14 @@ Deno.test(needing("the archive moves to a copy of its repository", "rclone"), as
 });
 
 Deno.test(needing("a move warns if the old location cannot be marked as ended", "rclone"), async () => {
-  await using target = await makeTestTarget();
-  const to = join(target.root, "second");
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await using repository = await makeTestTarget();
+  const to = join(repository.root, "second");
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     await untilRestorable(cluster);
-    await copy(target.path, to);
-    await target.setBlocked(true);
+    await copy(repository.path, to);
+
+    await repository.setBlocked(true);
     assertMatch(await runCtl(cluster, `backup setup ${to} --yes`), /could not be marked as ended/);
   });
 });

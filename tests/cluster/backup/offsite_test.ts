@@ -1,3 +1,9 @@
+/**
+ * Tests off-site copies of a repository, made with the rclone command of docs/operate/backup-copies.md while a ledger
+ * keeps writing.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
@@ -29,7 +35,7 @@ const CLOCK_SLACK_MS = 5;
 interface Scene {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
-  readonly target: TestTarget;
+  readonly repository: TestTarget;
   /** The directory behind the remote `vault`. */
   readonly vault: string;
 }
@@ -40,7 +46,7 @@ function remoteOf({ vault }: Scene): string {
 }
 
 /** Runs the guide's command. `variables` are further options of rclone. */
-function copy(scene: Scene, variables = "", source = scene.target.path): Promise<string> {
+function copyOffsite(scene: Scene, variables = "", source = scene.repository.path): Promise<string> {
   const script = docBlock("docs/operate/backup-copies.md#offsite-copy", {
     "sudo -u postgres ": "",
     "/mnt/backups/shop": source,
@@ -48,38 +54,48 @@ function copy(scene: Scene, variables = "", source = scene.target.path): Promise
   return runAsNodeUser("sh", "-ec", `${remoteOf(scene)} ${variables}\n${script}`);
 }
 
-/** Restores from the copy, and checks the rows against the time that it prints. Returns that time, or the refusal. */
+/**
+ * Restores from the copy, and asserts that it has every row acknowledged before the time that the restore prints.
+ * `atMs` is that time, or null if the restore was refused.
+ */
 async function restore(
   { cluster, ledger, vault }: Scene,
   options = "",
-): Promise<{ readonly atMs: number | null; readonly said: string }> {
+): Promise<{ readonly atMs: number | null; readonly output: string }> {
   const line = `pgraft restore --preview --to latest --repository ${vault}/backups/shop ${options}`;
   await using process = startWithNodeFlags(flagsOfNode(cluster.node(1)), line);
   const address = (): RegExpExecArray | null => /psql -h (\S+) -p (\d+) /.exec(process.output());
   await until(() => address() ?? process.status(), { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
-  const [said, [, socketDir, port] = []] = [process.output(), address() ?? []];
+  const output = process.output();
+  const [, socketDir, port] = address() ?? [];
   if (socketDir === undefined) {
-    assertMatch(said, /is missing|is corrupted|no completed backup|contains no pgraft archive/);
-    return { atMs: null, said };
+    assertMatch(output, /is missing|is corrupted|no completed backup|contains no pgraft archive/);
+    return { atMs: null, output };
   }
 
   using session = await connectPostgres({ place: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
-  const found = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
+  const restored = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
   const pattern = OFFERS_ALLOW_SHORT.test(options)
     ? /with (?:the last commit at|all commits up to) (\S+Z)/
     : /with WAL up to (\S+Z)/;
-  const atMs = Date.parse(present(pattern.exec(said)?.[1], "the restored time"));
+  const atMs = Date.parse(present(pattern.exec(output)?.[1], "the restored time"));
+
+  // The ledger's times are on the clock of `performance.now()`.
   const limitMs = atMs - (Date.now() - performance.now()) - CLOCK_SLACK_MS;
   const promised = ledger.rows().filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs < limitMs);
   assert(promised.length > 0);
-  assertEquals(promised.filter(({ writer, number }) => !found.has(`${writer}.${number}`)), []);
+  assertEquals(promised.filter(({ writer, number }) => !restored.has(`${writer}.${number}`)), []);
+
   process.signal("SIGINT");
   await process.ended;
-  return { atMs, said };
+  return { atMs, output };
 }
 
+/** Options that make rclone give up after one megabyte. */
+const INTERRUPTED = "RCLONE_MAX_TRANSFER=1M RCLONE_RETRIES=1";
+
 async function refusesInterruptedFirstCopy(scene: Scene): Promise<void> {
-  await assertRejects(() => copy(scene, "RCLONE_MAX_TRANSFER=1M RCLONE_RETRIES=1"));
+  await assertRejects(() => copyOffsite(scene, INTERRUPTED));
   assertEquals((await restore(scene)).atMs, null);
 }
 
@@ -87,22 +103,25 @@ async function restoresCompleteCopy(scene: Scene): Promise<void> {
   const startedAtMs = Date.now();
   await scene.ledger.untilAcknowledged(1);
   await untilRestorable(scene.cluster);
-  await copy(scene);
-  const { atMs, said } = await restore(scene);
-  assert(atMs !== null && atMs >= startedAtMs, said);
+
+  await copyOffsite(scene);
+  const { atMs, output } = await restore(scene);
+  assert(atMs !== null && atMs >= startedAtMs, output);
+
   const list = docBlock("docs/operate/backup-copies.md#offsite-list", {
     "pgraft": `${remoteOf(scene)}; exec "$@"`,
-    "/media/safe/backup_keys": scene.target.keyFile,
+    "/media/safe/backup_keys": scene.repository.keyFile,
   });
   assertMatch(await runWithNodeFlags(flagsOfNode(scene.cluster.node(1)), list), BACKUP.fullListed);
 }
 
+/** Asserts that the copy restores, if necessary with `--allow-short` and from an older backup. */
 async function assertRestoresAtLeastShort(scene: Scene): Promise<void> {
   const first = await restore(scene);
   if (first.atMs !== null) return;
-  const older = /--from [\d-]+/.exec(first.said)?.[0] ?? "";
-  const { atMs, said } = await restore(scene, `--allow-short ${older}`);
-  assert(atMs !== null, said);
+  const older = /--from [\d-]+/.exec(first.output)?.[0] ?? "";
+  const { atMs, output } = await restore(scene, `--allow-short ${older}`);
+  assert(atMs !== null, output);
 }
 
 async function restoresCopiesTakenDuringChanges(scene: Scene): Promise<void> {
@@ -110,7 +129,7 @@ async function restoresCopiesTakenDuringChanges(scene: Scene): Promise<void> {
   for (const change of ["backup create --full", "switchover --yes", "backup create --full"]) {
     // A single attempt may fail on an object that has just expired.
     const copying = Promise.allSettled([
-      copy(scene, "RCLONE_BWLIMIT=2M RCLONE_CHECKERS=1 RCLONE_TRANSFERS=1 RCLONE_RETRIES=1"),
+      copyOffsite(scene, "RCLONE_BWLIMIT=2M RCLONE_CHECKERS=1 RCLONE_TRANSFERS=1 RCLONE_RETRIES=1"),
     ]);
     await untilRestorable(cluster);
     await runCtl(cluster, change);
@@ -120,55 +139,62 @@ async function restoresCopiesTakenDuringChanges(scene: Scene): Promise<void> {
 }
 
 async function restoresInterruptedUpdate(scene: Scene): Promise<void> {
-  await copy(scene);
+  await copyOffsite(scene);
   await untilRestorable(scene.cluster);
   await runBackupCtl(scene.cluster, "create --full");
-  await assertRejects(() => copy(scene, "RCLONE_MAX_TRANSFER=1M RCLONE_RETRIES=1"));
+
+  await assertRejects(() => copyOffsite(scene, INTERRUPTED));
   await assertRestoresAtLeastShort(scene);
 }
 
 async function namesTruncatedWal(scene: Scene): Promise<void> {
   const { id } = present((await untilRestorable(scene.cluster)).archive, "an archive");
   await untilRestorable(scene.cluster);
-  await copy(scene);
+  await copyOffsite(scene);
+
   const folder = join(scene.vault, "backups/shop", id);
   await Deno.truncate(join(folder, present((await listWalKeys(folder)).at(-1), "a WAL object")), 10);
-  assertMatch((await restore(scene)).said, OFFERS_ALLOW_SHORT);
+
+  assertMatch((await restore(scene)).output, OFFERS_ALLOW_SHORT);
   assert((await restore(scene, "--allow-short")).atMs !== null);
-  await copy(scene);
+
+  await copyOffsite(scene);
   assert((await restore(scene)).atMs !== null);
 }
 
 async function keepsCopyOfUnmountedDirectory(scene: Scene): Promise<void> {
-  const empty = join(scene.target.root, "unmounted");
+  const empty = join(scene.repository.root, "unmounted");
   await Deno.mkdir(empty);
-  await assertRejects(() => copy(scene, "", empty));
+  await assertRejects(() => copyOffsite(scene, "", empty));
   assert((await listNames(join(scene.vault, "backups/shop/archives"))).length > 0);
 }
 
 Deno.test(
-  needing("an off-site copy restores to the time that it prints, or says what it lacks", "rclone"),
+  needing("an off-site copy restores to the time that it prints, or reports what is missing", "rclone"),
   async (t) => {
-    await using target = await makeTestTarget();
-    const vault = join(target.root, "vault");
+    await using repository = await makeTestTarget();
+    const vault = join(repository.root, "vault");
     await Deno.mkdir(vault);
     await giveToNodes(vault);
     const flags = {
       ...LONG_TIMEOUT_FLAGS,
-      ...target.encryptedFlags,
+      ...repository.encryptedFlags,
       "backup-test-interval": "0",
       "backup-keep-for": "0",
     };
     await withPgCluster({ size: 2, flags }, async (cluster) => {
       await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 100 });
       await untilRestorable(cluster);
-      const scene = { cluster, ledger, target, vault };
+      const scene = { cluster, ledger, repository, vault };
       await runSteps(t, cluster, [
-        ["an interrupted first copy says what it lacks", () => refusesInterruptedFirstCopy(scene)],
-        ["a complete copy has all that was archived before it began", () => restoresCompleteCopy(scene)],
-        ["copies taken during backups, expiry and a switchover restore", () => restoresCopiesTakenDuringChanges(scene)],
-        ["an interrupted update of the copy restores", () => restoresInterruptedUpdate(scene)],
-        ["a partly copied WAL object is named, and the next run replaces it", () => namesTruncatedWal(scene)],
+        ["a restore from an interrupted first copy is refused", () => refusesInterruptedFirstCopy(scene)],
+        ["a complete copy has everything archived before it began", () => restoresCompleteCopy(scene)],
+        [
+          "copies taken during backups, expiry and a switchover are restorable",
+          () => restoresCopiesTakenDuringChanges(scene),
+        ],
+        ["a copy is restorable after an interrupted update", () => restoresInterruptedUpdate(scene)],
+        ["a truncated WAL object is reported, and the next copy replaces it", () => namesTruncatedWal(scene)],
         ["an unmounted directory does not empty the copy", () => keepsCopyOfUnmountedDirectory(scene)],
       ]);
     });

@@ -1,3 +1,8 @@
+/**
+ * Tests that backups and restores outlast an outage of the repository, and that a failed restore can be resumed.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pause, systemClock } from "../../../base/mod.ts";
@@ -21,7 +26,7 @@ import { BACKUP } from "../../wording/patterns/backup.ts";
 const UNPACKING = /Unpacking/;
 const WAITING_FOR_REPOSITORY = /Waiting up to 15 minutes for the backup repository/;
 
-const AWAY_MS = 60_000;
+const OUTAGE_MS = 60_000;
 const FLAGS = { "backup-interval": "0", "backup-test-interval": "0" };
 const FILL = "create table filled as select generate_series(1, 300000) as id";
 const RESTORE_COMMAND = "pgraft restore --to latest";
@@ -30,12 +35,12 @@ async function assertFilled(cluster: PgCluster): Promise<void> {
   assertEquals(await onPrimary(cluster, "select count(*) from filled"), "300000");
 }
 
-Deno.test("a backup and a restore wait out a minute without S3", async () => {
-  await using target = await makeTestTarget();
+Deno.test("a backup and a restore both survive a one-minute S3 outage", async () => {
+  await using repository = await makeTestTarget();
   await using s3 = await startS3Server();
-  const credentials = await writeS3Credentials(s3, target.root);
+  const credentials = await writeS3Credentials(s3, repository.root);
   const flags = {
-    ...target.encryptedFlags,
+    ...repository.encryptedFlags,
     ...FLAGS,
     "backup-repository": `s3://${s3.bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
@@ -43,87 +48,112 @@ Deno.test("a backup and a restore wait out a minute without S3", async () => {
     "backup-s3-credentials-file": credentials,
     "backup-max-rate": "4MB",
   };
-  const stayAway = async (untilNoticed: () => Promise<unknown>): Promise<void> => {
+
+  /** Makes S3 unreachable for a minute, and at least until the outage has been noticed. */
+  const interruptS3 = async (untilNoticed: () => Promise<unknown>): Promise<void> => {
     s3.setFault("away");
-    await Promise.all([untilNoticed(), pause(systemClock(), AWAY_MS)]);
+    await Promise.all([untilNoticed(), pause(systemClock(), OUTAGE_MS)]);
     s3.setFault("none");
   };
   const options = { size: 1, flags, readyTimeoutMs: BACKUP_WAIT_MS };
+
+  // The outage starts while the backup is copying files.
   await withPgCluster(options, async (cluster) => {
     await onPrimary(cluster, FILL);
     await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
-    const untilJobSays = (pattern: RegExp): Promise<unknown> =>
-      untilBackups(cluster, `the job says ${pattern}`, ({ jobs }) => pattern.test(jobs.at(-1)?.text ?? ""));
+    const untilJobReports = (pattern: RegExp): Promise<unknown> =>
+      untilBackups(cluster, `the job reports ${pattern}`, ({ jobs }) => pattern.test(jobs.at(-1)?.text ?? ""));
+
     await Promise.all([
       runBackupCtl(cluster, "create"),
-      untilJobSays(/Copying/).then(() => stayAway(() => untilJobSays(WAITING_FOR_REPOSITORY))),
+      untilJobReports(/Copying/).then(() => interruptS3(() => untilJobReports(WAITING_FOR_REPOSITORY))),
     ]);
     await untilRestorable(cluster);
   });
+
+  // A second outage starts while the restore is unpacking them.
   const beforeStart = async (nodeFlags: readonly string[]): Promise<void> => {
     await using restore = startWithNodeFlags(nodeFlags, RESTORE_COMMAND);
-    const untilSaid = (pattern: RegExp): Promise<unknown> =>
+    const untilPrinted = (pattern: RegExp): Promise<unknown> =>
       until(() => pattern.exec(restore.output()), {
-        what: `the restore says ${pattern}`,
+        what: `the restore prints ${pattern}`,
         timeoutMs: BACKUP_WAIT_MS,
         vain: () => restore.status() && new Error(restore.output()),
       });
-    await untilSaid(UNPACKING);
-    await stayAway(() => untilSaid(WAITING_FOR_REPOSITORY));
+
+    await untilPrinted(UNPACKING);
+    await interruptS3(() => untilPrinted(WAITING_FOR_REPOSITORY));
     await until(restore.status, { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
     assertEquals((await restore.ended).code, 0, restore.output());
   };
   await withPgCluster({ ...options, beforeStart, settle: false }, assertFilled);
 });
 
-Deno.test("a restore that has failed goes on where it stopped, in the backup and in the WAL", async () => {
-  await using target = await makeTestTarget();
-  const options = { size: 1, flags: { ...target.encryptedFlags, ...FLAGS }, readyTimeoutMs: BACKUP_WAIT_MS };
-  const space = join(target.root, "space");
+Deno.test("a failed restore resumes where it stopped, both in the base backup and in the WAL", async () => {
+  await using repository = await makeTestTarget();
+  const options = { size: 1, flags: { ...repository.encryptedFlags, ...FLAGS }, readyTimeoutMs: BACKUP_WAIT_MS };
+  const space = join(repository.root, "space");
   await Deno.mkdir(space, { mode: 0o700 });
   await giveToNodes(space);
-  const { folder, archiveDir } = await withPgCluster(options, async (cluster) => {
+
+  // Archive a base backup, followed by WAL that creates a tablespace and ends with the table `late`.
+  const { backupDir, archiveDir } = await withPgCluster(options, async (cluster) => {
     await onPrimary(cluster, FILL);
     await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
     await runBackupCtl(cluster, "create");
     assertMatch(await runBackupCtl(cluster, "verify"), BACKUP.pagesVerified);
+
     await finishSegments(cluster, 1);
     await onPrimary(cluster, `create tablespace space location '${space}'`, "alter table filled set tablespace space");
-    // So much WAL makes the replay save the checkpoint. It reads ahead by half a megabyte of records.
+    // This much WAL makes the replay save the checkpoint. It reads ahead by half a megabyte of records.
     await onPrimary(cluster, "checkpoint", "create table more as select generate_series(1, 30000)");
     await finishSegments(cluster, 20);
     await onPrimary(cluster, "create table late as select 1 as id");
     await finishSegments(cluster, 1);
+
     const { archive, backups } = await untilRestorable(cluster);
     return {
-      folder: join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}`),
-      archiveDir: join(target.path, `${archive?.id}`),
+      backupDir: join(repository.path, `${archive?.id}/base/${backups.at(-1)?.id}`),
+      archiveDir: join(repository.path, `${archive?.id}`),
     };
   });
   await Deno.remove(space, { recursive: true });
+
+  // A base backup is stored as numbered parts, which a restore unpacks in order.
+  const firstPart = join(backupDir, "00000000");
+  const thirdPart = join(backupDir, "00000002");
+  const corrupt = (part: string): Promise<void> => Deno.truncate(part, 100);
+  const failureCode = 1;
+
   const beforeStart = async (nodeFlags: readonly string[]): Promise<void> => {
-    const [first, third] = [join(folder, "00000000"), join(folder, "00000002")];
-    const intact = await Deno.readFile(third);
-    await Deno.truncate(third, 100);
+    // The first attempt fails while unpacking, at the third part.
+    const intactThirdPart = await Deno.readFile(thirdPart);
+    await corrupt(thirdPart);
+    const firstOutput = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, failureCode);
+    assertMatch(firstOutput, /The unpacked files were kept in[^]*00000002 is corrupted/);
+
+    // Repair that part and corrupt the first, so that only a resumed restore can finish unpacking.
+    await Deno.writeFile(thirdPart, intactThirdPart);
+    await corrupt(firstPart);
+
+    // The second attempt fails late in the WAL, at the last object but one. The last is read during planning.
+    const lateSegment = join(archiveDir, (await listWalKeys(archiveDir)).at(-2) ?? "");
+    await Deno.chmod(lateSegment, 0);
+    const secondOutput = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, failureCode);
     assertMatch(
-      await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1),
-      /The unpacked files were kept in[^]*00000002 is corrupted/,
+      secondOutput,
+      /Resuming the interrupted restore[^]*Replaying WAL[^]*files were kept in[^]*Permission denied/,
     );
-    await Deno.writeFile(third, intact);
-    // A restore that began anew would fail at it.
-    await Deno.truncate(first, 100);
-    // The last object is already read when the restore is planned.
-    const segment = join(archiveDir, (await listWalKeys(archiveDir)).at(-2) ?? "");
-    await Deno.chmod(segment, 0);
-    const output = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND, 1);
-    assertMatch(output, /Resuming the interrupted restore[^]*Replaying WAL[^]*files were kept in[^]*Permission denied/);
     assertEquals((await listNames(space)).length, 1);
-    await Deno.chmod(segment, 0o600);
-    await Deno.truncate(third, 100);
-    const last = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND);
-    assertMatch(last, /Resuming the interrupted restore/);
-    assertNotMatch(last, UNPACKING);
+
+    // The third attempt only continues the replay, so it succeeds although both parts are now corrupted.
+    await Deno.chmod(lateSegment, 0o600);
+    await corrupt(thirdPart);
+    const thirdOutput = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND);
+    assertMatch(thirdOutput, /Resuming the interrupted restore/);
+    assertNotMatch(thirdOutput, UNPACKING);
   };
+
   await withPgCluster({ ...options, beforeStart, settle: false }, async (cluster) => {
     await assertFilled(cluster);
     assertEquals(await onPrimary(cluster, "select id from late"), "1");

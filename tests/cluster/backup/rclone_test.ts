@@ -1,3 +1,8 @@
+/**
+ * Tests backup repositories that are reached through rclone, against real SFTP and S3 servers.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -63,47 +68,56 @@ async function serveSftp({ root, path }: TestTarget, port: number): Promise<Asyn
   return stack.move();
 }
 
+/** Returns the PIDs of the `rclone rcd` daemons that a process has started. */
 function findDaemons(parent = Deno.pid): number[] {
   return listPids().filter((pid) => readProcessStat(pid)?.parent === parent && readCommandLine(pid)[1] === "rcd");
 }
 
-Deno.test("an SFTP server is a backup target", async (t) => {
-  await using target = await makeTestTarget();
+Deno.test("an SFTP server works as a backup repository", async (t) => {
+  await using repository = await makeTestTarget();
   const [port = 0] = allocatePorts(1);
-  const drafts = join(target.path, "shop/.drafts");
+
+  // Leave a draft of an upload that was abandoned long ago.
+  const drafts = join(repository.path, "shop/.drafts");
   await Deno.mkdir(drafts, { recursive: true });
   await Deno.writeTextFile(join(drafts, `1000000000000-${crypto.randomUUID()}`), "");
   await using store = new RcloneStore("vault:shop", signal, createSkippingClock());
+
   {
-    await using _server = await serveSftp(target, port);
+    await using _server = await serveSftp(repository, port);
     await checkStoreContract(t, { ...store }, async (key) => {
-      await Deno.writeTextFile(join(target.path, "shop", key), "");
+      await Deno.writeTextFile(join(repository.path, "shop", key), "");
+      // The contract writes many keys directly to the directory, and this is the last of them.
       if (key !== "many/1000") return;
       await until(async () => (await store.list("many")).length > 1000 || null, {
         what: "the server's cache sees the files",
       });
     });
-    await t.step("no draft stays, and another process does not replace an object", async () => {
+
+    await t.step("drafts are cleaned up, and another process cannot overwrite an object", async () => {
       assertEquals(await listNames(drafts), []);
       await using other = new RcloneStore("vault:shop", signal, createSkippingClock());
       assertEquals(await other.create("top", randomObject(5)), "exists");
     });
   }
-  await t.step("a server that is away is not an empty one", async () => {
+
+  await t.step("calls fail while the server is unreachable, instead of finding nothing", async () => {
     for (const call of ["read", "list", "remove", "create"] as const) {
       using _remote = defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}` });
       await assertRejects(() => store[call]("top", randomObject(1)), Error, "rclone failed");
     }
   });
+
   await t.step("calls work again when the server is back, and after rclone was killed", async () => {
-    await using _server = await serveSftp(target, port);
+    await using _server = await serveSftp(repository, port);
     assertEquals(await store.list(""), ["top"]);
+
     for (const pid of findDaemons()) sendSignal(pid, "SIGKILL");
     assertEquals(await until(() => store.list(""), { what: "a new rclone answers" }), ["top"]);
   });
 });
 
-Deno.test("a bucket that rclone reaches is a backup target", async (t) => {
+Deno.test("an S3 bucket works as a backup repository through rclone", async (t) => {
   await using s3 = await startS3Server();
   using _remote = defineRemote({
     type: "s3",
@@ -113,61 +127,73 @@ Deno.test("a bucket that rclone reaches is a backup target", async (t) => {
     access_key_id: s3.accessKeyId,
     secret_access_key: s3.secretAccessKey,
   });
+
   await using store = new RcloneStore(`vault:${s3.bucket}/shop`, signal, createSkippingClock());
   await checkStoreContract(t, store, (key) => s3.request("PUT", `${s3.bucket}/shop/${key}`, {}, "x"));
 });
 
-Deno.test("an unknown remote and a missing rclone are named", async () => {
+Deno.test("`RcloneStore` reports an unknown remote and a missing rclone", async () => {
   await using store = new RcloneStore("nowhere:shop", signal, createSkippingClock());
   await assertRejects(() => store.read("x"), Error, "didn't find section in config file");
+
+  // Use a PATH that has the helper programs, but not rclone.
   const path = Deno.env.get("PATH") ?? "";
-  await using target = await makeTestTarget();
-  for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(target.path, name));
-  Deno.env.set("PATH", target.path);
+  await using repository = await makeTestTarget();
+  for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(repository.path, name));
+  Deno.env.set("PATH", repository.path);
   await assertRejects(() => store.read("x"), Error, "is not installed").finally(() => Deno.env.set("PATH", path));
 });
 
-Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a node that is killed", async () => {
-  await using target = await makeTestTarget();
-  await using _server = await serveSftp(target, allocatePorts(1)[0] ?? 0);
-  const flags = { ...target.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
-  const command = ["env", `TMPDIR=${target.root}`, Deno.execPath(), ...RUN_PGRAFT];
+Deno.test("a cluster backs up over SFTP, and rclone exits when its node is killed", async () => {
+  await using repository = await makeTestTarget();
+  await using _server = await serveSftp(repository, allocatePorts(1)[0] ?? 0);
+  const flags = { ...repository.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
+  const command = ["env", `TMPDIR=${repository.root}`, Deno.execPath(), ...RUN_PGRAFT];
   await withPgCluster({ size: 1, flags, command }, async (cluster) => {
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "verify");
+
     const { pid } = (await cluster.opened()).primary.agent.process();
     const daemons = findDaemons(pid);
-    const folders = listPids().filter((one) => daemons.includes(readProcessStat(one)?.parent ?? 0))
-      .map((one) => readCommandLine(one)[4] ?? "");
+    // Each daemon has a child that removes its temporary folder, which is that child's fifth argument.
+    const folders = listPids().filter((child) => daemons.includes(readProcessStat(child)?.parent ?? 0))
+      .map((child) => readCommandLine(child)[4] ?? "");
     assert(folders.length > 0 && folders.every(existsSync));
+
     sendSignal(pid, "SIGKILL");
-    await until(() => !daemons.some((one) => readCommandLine(one)[0]) && !folders.some(existsSync) || null, {
-      what: "rclone ends",
+    await until(() => !daemons.some((daemon) => readCommandLine(daemon)[0]) && !folders.some(existsSync) || null, {
+      what: "rclone exits and its folder is removed",
     });
   });
 });
 
-Deno.test("a writer of the storage runs no program by a name, and fills no memory by a size", async () => {
-  await using target = await makeTestTarget();
-  await using _server = await serveSftp(target, allocatePorts(1)[0] ?? 0);
-  const flags = { ...target.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
+Deno.test("a hostile repository can neither run a program through a file name nor exhaust memory through a file size", async () => {
+  await using repository = await makeTestTarget();
+  await using _server = await serveSftp(repository, allocatePorts(1)[0] ?? 0);
+  const flags = { ...repository.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { archive } = await untilRestorable(cluster);
     const { agent } = (await cluster.opened()).primary;
     const residentBytes = async (): Promise<number> =>
       (await readUsage([agent.process().pid]))[0]?.residentBytes ?? NaN;
     const before = await residentBytes();
-    const [shop, id = ""] = [join(target.path, "shop"), archive?.id];
+
+    // rclone could take this name for a remote with an ssh command.
+    const shop = join(repository.path, "shop");
+    const id = archive?.id ?? "";
     const name = "..\\..\\..\\..\\[:sftp,host=x,ssh='touch ran':]x";
     await Deno.writeTextFile(join(shop, id, "history", name), "");
     await Deno.remove(join(shop, "archives", id));
     await Deno.remove(join(shop, "pgraft-target.json"));
+
     await until(() => agent.process().output().includes(REPOSITORY.foreignObject) || null, {
       what: "the node reports the name",
       timeoutMs: BACKUP_WAIT_MS,
     });
     await untilRestorable(cluster);
     assert(existsSync(join(shop, id, "history", name)));
+
+    // Grow the marker to 600 MB. The node must refuse it without reading it all.
     await Deno.truncate(join(shop, "pgraft-target.json"), 600 << 20);
     await untilBackups(
       cluster,

@@ -1,3 +1,9 @@
+/**
+ * Tests that `recover` and a forced failover refuse to discard commits that the archive has and the survivor lacks,
+ * unless `--skip-archive` is given.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { numbersBetween, present } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
@@ -33,11 +39,12 @@ interface Disaster {
   readonly committedAt: string;
 }
 
-/** One standby is down while the others commit, change their primary so many times, and are lost. */
-async function strike(cluster: PgCluster, failovers: number): Promise<Disaster> {
+/** Kills a standby. The other nodes then commit rows, fail over `failovers` times, and are all lost. */
+async function loseAllButLaggingStandby(cluster: PgCluster, failovers: number): Promise<Disaster> {
   await onPrimary(cluster, "create table kept (n int)");
   const { archive } = await untilRestorable(cluster);
   const survivor = present((await cluster.standbys())[0], "a standby");
+
   await survivor.kill();
   await onPrimary(cluster, `insert into kept select generate_series(1, ${ROWS / 2})`);
   for (const _ of numbersBetween(0, failovers)) {
@@ -49,13 +56,14 @@ async function strike(cluster: PgCluster, failovers: number): Promise<Disaster> 
   const committedAt = new Date().toISOString();
   await onPrimary(cluster, "create table later ()");
   await untilRestorable(cluster);
+
   const lost = cluster.nodes.filter((node) => node !== survivor);
   for (const { agent } of lost) agent.freeze();
   await Promise.all(lost.map((node) => node.kill()));
   return { survivor, lost, archive: archive?.id, committedAt };
 }
 
-/** The cluster lacks the skipped commits and says so, but a point-in-time recovery still finds them. */
+/** Asserts that the cluster lacks the skipped commits and records that, and that the archive still has them. */
 async function assertSkipped(
   cluster: PgCluster,
   { survivor, committedAt, ...disaster }: Disaster,
@@ -66,7 +74,12 @@ async function assertSkipped(
   assert(record?.possible_loss);
   const listed = await untilRestorable(cluster);
   assertEquals(listed.archive?.gaps, []);
-  for (const [time, archive, rows] of [[committedAt, disaster.archive, ROWS], ["latest", listed.archive?.id, 0]]) {
+
+  const restores = [
+    { time: committedAt, archive: disaster.archive, rows: ROWS },
+    { time: "latest", archive: listed.archive?.id, rows: 0 },
+  ];
+  for (const { time, archive, rows } of restores) {
     const restored = await withPreview(
       survivor,
       `pgraft restore --preview --to ${time} --archive ${archive}`,
@@ -88,30 +101,36 @@ async function ctlOn(cluster: PgCluster, id: number, line: string): Promise<stri
   return out;
 }
 
-function flagsOf(target: TestTarget): Record<string, string> {
-  return { ...target.flags, "backup-test-interval": "0" };
+function flagsOf(repository: TestTarget): Record<string, string> {
+  return { ...repository.flags, "backup-test-interval": "0" };
 }
 
 for (const failovers of [0, 2]) {
-  Deno.test(`recover refuses while the archive is ahead, with ${failovers} failovers between`, async () => {
-    await using target = await makeTestTarget();
-    await withPgCluster({ flags: flagsOf(target) }, async (cluster) => {
+  Deno.test(`recover refuses while the archive is ahead, with ${failovers} failovers in between`, async () => {
+    await using repository = await makeTestTarget();
+    await withPgCluster({ flags: flagsOf(repository) }, async (cluster) => {
       const commands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
-      const disaster = await strike(cluster, failovers);
+      const disaster = await loseAllButLaggingStandby(cluster, failovers);
       const { survivor, lost } = disaster;
       const command = present(commands[survivor.id - 1], "the survivor");
       const line = `recover --lost ${lost.map(({ id }) => id)}`;
-      await target.setBlocked(true);
+
+      // An unreadable archive might be ahead, so it is refused too.
+      await repository.setBlocked(true);
       const refused = await command(line);
       assertEquals(refused.code, 1, refused.text);
       assertMatch(refused.text, /could not be read .*--skip-archive/);
-      await target.setBlocked(false);
+
+      await repository.setBlocked(false);
       const ahead = await command(line);
       assertEquals(ahead.code, 1, ahead.text);
       assertMatch(ahead.text, AHEAD_OF_SURVIVOR);
-      const done = await command(`${line} --skip-archive`);
-      assertEquals(done.code, 0, done.text);
+
+      // Skipping the archive recovers the survivor into a new one.
+      const recovery = await command(`${line} --skip-archive`);
+      assertEquals(recovery.code, 0, recovery.text);
       survivor.restart();
+
       const { archive, backups } = await assertSkipped(cluster, disaster);
       assertNotEquals(archive?.id, disaster.archive);
       assertEquals(backups.map(({ parent }) => parent), [null]);
@@ -131,23 +150,29 @@ for (const failovers of [0, 2]) {
     });
   });
 
-  Deno.test(`a forced failover refuses while the archive is ahead, with ${failovers} failovers between`, async () => {
-    await using target = await makeTestTarget();
-    await withPgCluster({ flags: flagsOf(target), size: 2, witness: true }, async (cluster) => {
-      const disaster = await strike(cluster, failovers);
+  Deno.test(`a forced failover refuses while the archive is ahead, with ${failovers} failovers in between`, async () => {
+    await using repository = await makeTestTarget();
+    await withPgCluster({ flags: flagsOf(repository), size: 2, witness: true }, async (cluster) => {
+      const disaster = await loseAllButLaggingStandby(cluster, failovers);
       const { survivor, lost } = disaster;
       survivor.restart();
+
       const line = `failover ${survivor.id} --allow-data-loss --yes`;
       await until(async () => {
         const { message } = await assertRejects(() => ctlOn(cluster, WITNESS, line), Error);
         return assertMatch(message, AHEAD_OF_SURVIVOR) ?? true;
-      }, { what: "the survivor reports", timeoutMs: BACKUP_WAIT_MS });
-      await target.setBlocked(true);
+      }, { what: "the survivor reports that the archive is ahead", timeoutMs: BACKUP_WAIT_MS });
+
+      await repository.setBlocked(true);
       await assertRejects(() => ctlOn(cluster, WITNESS, line), Error, "add --skip-archive");
       assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), /continues without/);
-      await target.setBlocked(false);
+      await repository.setBlocked(false);
+
+      // Unlike recover, a failover keeps the same archive.
       await ctlOn(cluster, WITNESS, `${line} --skip-archive`);
       assertEquals((await assertSkipped(cluster, disaster)).archive?.id, disaster.archive);
+
+      // The former primary rejoins and drops the skipped rows.
       for (const node of lost) node.restart();
       await cluster.settled();
       for (const node of lost) {

@@ -1,3 +1,8 @@
+/**
+ * Tests `ctl backup restore`, which opens a read-only copy of a past state beside a running cluster.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present, quoteShellWord } from "../../../base/mod.ts";
@@ -18,18 +23,21 @@ import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../
 import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
 
-const ODD = `"Odd ""Schema"""."Größe.*'\\ x"`;
+/** A table name that needs every kind of quoting. */
+const ODD_TABLE = `"Odd ""Schema"""."Größe.*'\\ x"`;
+const PREVIEW_SOCKET = ".s.PGSQL.3";
 const SHOP = `
 create table customers (id int primary key);
 insert into customers values (1), (2);
 create table orders (id serial primary key, customer int references customers);
 insert into orders (customer) values (1), (2), (2);
 create schema "Odd ""Schema""";
-create table ${ODD} (id int primary key, day int) partition by range (id);
-create table low partition of ${ODD} for values from (0) to (99);
-insert into ${ODD} select generate_series(1, 20);
+create table ${ODD_TABLE} (id int primary key, day int) partition by range (id);
+create table low partition of ${ODD_TABLE} for values from (0) to (99);
+insert into ${ODD_TABLE} select generate_series(1, 20);
 create schema attic; create table attic.orders (id int primary key)`;
 
+/** Runs the statements in the database `shop`, and returns the first value of the last one. */
 async function inShop(cluster: PgCluster, ...statements: string[]): Promise<string> {
   using session = await (await cluster.settled()).primary.connect("shop");
   let value = "";
@@ -42,16 +50,19 @@ async function standbyOf(cluster: PgCluster): Promise<PgNode> {
   return present(cluster.nodes.find((node) => node !== primary), "a standby");
 }
 
-async function rescue(cluster: PgCluster, words: string, code = 0): Promise<string> {
+async function rescue(cluster: PgCluster, args: string, code = 0): Promise<string> {
   await untilRestorable(cluster);
-  return await runWithNodeFlags(flagsOfNode(await standbyOf(cluster)), `pgraft ctl backup restore ${words}`, code);
+  return await runWithNodeFlags(flagsOfNode(await standbyOf(cluster)), `pgraft ctl backup restore ${args}`, code);
 }
 
 async function findsDropsInWal(cluster: PgCluster): Promise<void> {
+  // Names of these lengths in bytes cover the alignments in a catalog row, up to the longest identifier.
   const names = [1, 3, 4, 8, 11, 12, 13, 23, 24, 35, 62, 63].map((length) =>
     "é".repeat(length >> 1) + "x".repeat(length & 1)
   );
   const startLsn = requireLsn(await inShop(cluster, "select pg_switch_wal()", "select pg_current_wal_lsn()"));
+
+  // Only the drop of the permanent table counts. TRUNCATE, VACUUM FULL and a temporary table are decoys.
   for (const name of names) {
     await inShop(
       cluster,
@@ -62,6 +73,7 @@ async function findsDropsInWal(cluster: PgCluster): Promise<void> {
     );
     await inShop(cluster, `create temp table ${name} (a text)`, `drop table ${name}`);
   }
+
   const { primary } = await cluster.settled();
   const [file = "", end, major] = (await inShop(
     cluster,
@@ -69,6 +81,7 @@ async function findsDropsInWal(cluster: PgCluster): Promise<void> {
   )).split(" ");
   const bytes = await Deno.readFile(join(primary.dataDir, "pg_wal", file));
   const firstLsn = startLsn - startLsn % bytes.length;
+
   // With a page for a segment, many commits end in a later segment than they begin in.
   for (const segmentBytes of [bytes.length, 8192]) {
     const wal = {
@@ -86,21 +99,22 @@ async function findsDropsInWal(cluster: PgCluster): Promise<void> {
 async function findsAnOddName(cluster: PgCluster): Promise<void> {
   await inShop(cluster, `drop schema "Odd ""Schema""" cascade`);
   await untilRestorable(cluster);
-  const line = `pgraft ctl backup restore --before-drop ${quoteShellWord(ODD)}`;
+
+  const line = `pgraft ctl backup restore --before-drop ${quoteShellWord(ODD_TABLE)}`;
   await withPreview(await standbyOf(cluster), line, async (_session, socketDir) => {
-    using shop = await connectPostgres({ place: { socket: join(socketDir, ".s.PGSQL.3") }, database: "shop" });
-    assertEquals((await shop.query(`select count(*) from ${ODD}`)).rows, [["20"]]);
+    using shop = await connectPostgres({ place: { socket: join(socketDir, PREVIEW_SOCKET) }, database: "shop" });
+    assertEquals((await shop.query(`select count(*) from ${ODD_TABLE}`)).rows, [["20"]]);
   });
 }
 
-async function saysWhyItFails(cluster: PgCluster): Promise<void> {
+async function explainsFailures(cluster: PgCluster): Promise<void> {
   for (
-    const [words, said] of [
+    const [args, expectedError] of [
       ["--time latest --database shpo", /Database shpo did not exist/],
       ["--before-drop never --database shop", /no commit that dropped never in shop/],
       ["--time latest --dir /nowhere", /cannot write to \/nowhere/],
     ] as const
-  ) assertMatch(await rescue(cluster, words, 1), said);
+  ) assertMatch(await rescue(cluster, args, 1), expectedError);
 }
 
 async function worksWithoutItsNode(cluster: PgCluster): Promise<void> {
@@ -111,18 +125,22 @@ async function worksWithoutItsNode(cluster: PgCluster): Promise<void> {
 async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Promise<void> {
   const count = await inShop(cluster, "select count(*) from orders");
   await inShop(cluster, "update customers set id = id", "drop table orders", "drop table attic.orders");
+  // A later drop of a table with the same name in another database must be ignored.
   {
     using session = await (await cluster.settled()).primary.connect("other");
     await session.query("update big set id = 0 where id % 20000 = 0; create table orders (id int)");
     await session.query("drop table orders");
   }
+
   await untilRestorable(cluster);
   const line = `pgraft ctl backup restore --before-drop public.orders --database shop --dir ${dir}`;
   await withPreview(await standbyOf(cluster), line, async (session, socketDir) => {
-    const place = { socket: join(socketDir, ".s.PGSQL.3") };
+    const place = { socket: join(socketDir, PREVIEW_SOCKET) };
     using shop = await connectPostgres({ place, database: "shop" });
     assertEquals((await shop.query("select count(*) from orders")).rows, [[count]]);
     await assertRejects(() => connectPostgres({ place, database: "other" }), Error, "does not exist");
+
+    // The other database was not restored: its largest file is sparse. Blocks have 512 bytes.
     const copy = (await session.query("show data_directory")).rows[0]?.[0];
     const oid = await onPrimary(cluster, "select oid from pg_database where datname = 'other'");
     assert(copy?.startsWith(dir), String(copy));
@@ -135,11 +153,17 @@ async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Pro
 }
 
 Deno.test("ctl backup restore", async (t) => {
-  await using target = await makeTestTarget();
-  const [scratch, dir] = [join(target.root, "scratch"), join(target.root, "dir")];
+  await using repository = await makeTestTarget();
+  const [scratch, dir] = [join(repository.root, "scratch"), join(repository.root, "dir")];
   for (const path of [scratch, dir]) await Deno.mkdir(path);
-  await giveToNodes(target.root);
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0", "backup-scratch-dir": scratch };
+  await giveToNodes(repository.root);
+  const flags = {
+    ...LONG_TIMEOUT_FLAGS,
+    ...repository.flags,
+    "backup-test-interval": "0",
+    "backup-scratch-dir": scratch,
+  };
+
   await withPgCluster({ size: 2, witness: true, flags }, async (cluster) => {
     await onPrimary(cluster, "create database shop", "create database other");
     {
@@ -151,12 +175,16 @@ Deno.test("ctl backup restore", async (t) => {
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "create");
     await inShop(cluster, SHOP);
+
     await runSteps(t, cluster, [
-      ["finds each drop in the WAL, and nothing else", findsDropsInWal],
-      ["finds the drop of a partitioned table with an odd name", findsAnOddName],
-      ["says why it fails", saysWhyItFails],
-      ["works without its node", worksWithoutItsNode],
-      ["opens one database before a drop, on another disk", (cluster) => opensOneDatabaseBeforeADrop(cluster, dir)],
+      ["finds each DROP TABLE in the WAL, and nothing else", findsDropsInWal],
+      ["finds the drop of a partitioned table whose name needs quoting", findsAnOddName],
+      ["explains an unknown database, an unknown table and an unwritable directory", explainsFailures],
+      ["works when the node's API is unreachable", worksWithoutItsNode],
+      [
+        "restores a single database to just before a drop, in another directory",
+        (cluster) => opensOneDatabaseBeforeADrop(cluster, dir),
+      ],
     ]);
     assertEquals(await listNames(scratch), []);
   });

@@ -1,3 +1,8 @@
+/**
+ * Tests S3 credentials that come from an AWS role, with a fake of the services that issue them.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../../../base/mod.ts";
@@ -18,12 +23,12 @@ const ROLES = "/latest/meta-data/iam/security-credentials/";
 const SOURCES = ["instance role", "container role", "web identity"] as const;
 const TOKEN = "proof-of-identity";
 
-/** The metadata service, the container's agent and STS in one. Each wants its token. */
+/** Fakes the EC2 metadata service, the container agent and STS. Each requires its token. */
 class FakeAws implements AsyncDisposable {
   keys: S3Credentials = { accessKeyId: "first", secretAccessKey: "hunter2", sessionToken: "session" };
   lifetimeMs = 3_600_000;
   isGarbled = false;
-  given = 0;
+  issuedCount = 0;
   readonly folder = Deno.makeTempDirSync({ prefix: "pgraft-roles-" });
   readonly #server = Deno.serve(
     { hostname: "127.0.0.1", port: allocatePorts(1)[0] ?? 0, onListen: () => {} },
@@ -67,7 +72,7 @@ class FakeAws implements AsyncDisposable {
     if (pathname === ROLES) return "backups";
     const { accessKeyId: AccessKeyId, secretAccessKey: SecretAccessKey, sessionToken } = this.keys;
     if (this.isGarbled) return SecretAccessKey;
-    this.given += 1;
+    this.issuedCount += 1;
     const fields = { AccessKeyId, SecretAccessKey, Expiration: new Date(Date.now() + this.lifetimeMs).toISOString() };
     if (request.method === "GET") return JSON.stringify({ ...fields, Token: sessionToken });
     const xml = Object.entries({ ...fields, SessionToken: sessionToken }).map(([name, text]) =>
@@ -79,14 +84,17 @@ class FakeAws implements AsyncDisposable {
 }
 
 for (const source of SOURCES) {
-  Deno.test(`the credentials of the ${source} are kept until shortly before they expire`, async () => {
+  Deno.test(`the credentials of the ${source} are cached until shortly before they expire`, async () => {
     await using aws = new FakeAws();
     using stack = new DisposableStack();
+
     for (const [name, value] of Object.entries(await aws.variablesFor(source))) {
       const inherited = Deno.env.get(name);
       Deno.env.set(name, value);
       stack.defer(() => inherited === undefined ? Deno.env.delete(name) : Deno.env.set(name, inherited));
     }
+
+    // The test controls the time, in minutes.
     const { now } = Date;
     stack.defer(() => Date.now = now);
     let minutes = 0;
@@ -96,34 +104,42 @@ for (const source of SOURCES) {
       { ...createSkippingClock(), nowMs: () => minutes * 60_000 },
       new AbortController().signal,
     );
-    const at = async (minute: number): Promise<[string, number]> => {
+    /** Requests the keys twice at once at this minute. Returns their ID, and how many keys AWS has issued. */
+    const keysAt = async (minute: number): Promise<[string, number]> => {
       minutes = minute;
       const [keys] = await Promise.all([role.keys(), role.keys()]);
       assertEquals([keys.secretAccessKey, keys.sessionToken], ["hunter2", "session"]);
-      return [keys.accessKeyId, aws.given];
+      return [keys.accessKeyId, aws.issuedCount];
     };
-    assertEquals(await at(0), ["first", 1]);
+
+    // The first keys are valid for an hour.
+    assertEquals(await keysAt(0), ["first", 1]);
     aws.keys = { ...aws.keys, accessKeyId: "second" };
-    assertEquals(await at(45), ["first", 1]);
+    assertEquals(await keysAt(45), ["first", 1]);
+
+    // A failed refresh is tolerated until they expire, and its error reveals no secret.
     aws.isGarbled = true;
-    assertEquals(await at(55), ["first", 1]);
-    const { message } = await assertRejects(() => at(61), Error, noCredentialsMessage(source));
+    assertEquals(await keysAt(55), ["first", 1]);
+    const { message } = await assertRejects(() => keysAt(61), Error, noCredentialsMessage(source));
     assert(!message.includes("hunter2") && !message.includes(TOKEN), message);
+
     aws.isGarbled = false;
-    assertEquals(await at(61), ["second", 2]);
-    assertEquals(await at(62), ["second", 2]);
+    assertEquals(await keysAt(61), ["second", 2]);
+    assertEquals(await keysAt(62), ["second", 2]);
   });
 }
 
 for (const [form, source] of [["source", "web identity"], ["bundle", "instance role"]] as const) {
-  Deno.test(`a node that runs from its ${form} archives with the ${source}, also after it has dropped root`, async () => {
+  Deno.test(`a node that runs from its ${form} archives with the ${source}, even after dropping root`, async () => {
     await using s3 = await startS3Server();
     await using aws = new FakeAws();
     aws.keys = await s3.credentialsFor(["s3:PutObject", "s3:GetObject", "s3:ListBucket", "s3:DeleteObject"]);
+
     const variables = Object.entries(await aws.variablesFor(source)).map((pair) => pair.join("="));
     const program = form === "source"
       ? ["-A", join(REPOSITORY_ROOT, "main.ts")]
       : [...BUNDLE_FLAGS, await bundleProgram(join(aws.folder, "bundle"))];
+
     await withPgCluster({
       size: 1,
       command: ["env", ...variables, Deno.execPath(), "run", ...program],

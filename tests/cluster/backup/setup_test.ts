@@ -1,3 +1,8 @@
+/**
+ * Tests `pgraft ctl backup setup`, which validates a repository on every node and then configures it cluster-wide.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pathExists } from "../../../base/mod.ts";
@@ -21,26 +26,29 @@ import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.t
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 
-async function assertRefused(cluster: PgCluster, line: string, said: RegExp, input = ""): Promise<void> {
+/** Asserts that `backup setup` fails with the expected error, and leaves the settings unchanged. */
+async function assertRefused(cluster: PgCluster, line: string, expectedError: RegExp, input = ""): Promise<void> {
   const before = await runCtl(cluster, "backup settings");
   const { code, err } = await tryCtl(cluster, `backup setup ${line} --yes`, input);
   assert(code !== 0, line);
-  assertMatch(err, said);
+  assertMatch(err, expectedError);
   assertEquals(await runCtl(cluster, "backup settings"), before);
 }
 
-function untilSound(cluster: PgCluster, target: string): Promise<BackupsJson> {
+function untilArchivingTo(cluster: PgCluster, repository: string): Promise<BackupsJson> {
   return untilBackups(
     cluster,
-    `all members archive to ${target}`,
-    ({ archive, health }) => archive?.repository === target && health?.problems.length === 0,
+    `all nodes archive to ${repository}`,
+    ({ archive, health }) => archive?.repository === repository && health?.problems.length === 0,
   );
 }
 
-async function refusesWhatCannotWork(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+async function refusesInvalidSetups(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
   await assertRefused(cluster, `${root}/absent`, /Nothing was changed\. node1, node2: .*mount it/);
   await assertRefused(cluster, `${path} --keep-for soon`, /Invalid value "soon" for --keep-for; allowed/);
   await assertRefused(cluster, "''", /REPOSITORY must be/);
+
+  // A dry run leaves nothing behind either.
   await runCtl(cluster, `backup setup ${path} --dry-run`);
   assertEquals((await Array.fromAsync(Deno.readDir(path))).filter(({ isFile }) => isFile), []);
   assertEquals(await listNames(join(path, "probes")), []);
@@ -50,15 +58,18 @@ async function refusesWhatCannotWork(cluster: PgCluster, { root, path }: TestTar
 async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   const { agent } = cluster.node(2);
   await runCtl(cluster, "backup setup --test-interval 0");
+
   assertMatch(
     await runBesideNode(agent, docBlock("docs/operate/backups.md#setup", { "/mnt/backups/shop": path })),
     /Backups will be stored in/,
   );
-  await untilSound(cluster, path);
+  await untilArchivingTo(cluster, path);
+
   assertMatch(
     await runBesideNode(agent, docBlock("docs/operate/backups.md#settings")),
     BACKUP.retentionFromCluster,
   );
+
   await untilRestorable(cluster);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl backup restore --time latest --dry-run"),
@@ -68,10 +79,12 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
 
 async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
   assertMatch(await runCtl(cluster, "config history"), /\+ backup.keep_for = 30d/);
+
   assertMatch(
     (await tryCtl(cluster, `config set backup.repository=${root}/absent --yes`)).err,
     /node1, node2: .*mount it/,
   );
+
   await runCtl(cluster, "config set backup.max_rate=100MB work_mem=8MB");
   const undone = await runCtl(cluster, "config rollback 2");
   assertMatch(undone, /- backup.max_rate = 100MB/);
@@ -82,19 +95,22 @@ async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarge
 async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
   const node = await cluster.add(3);
   await cluster.settled();
-  await untilSound(cluster, path);
+  await untilArchivingTo(cluster, path);
   assertMatch(await runBesideNode(node.agent, "pgraft ctl backup settings"), /^keep_for +30d/m);
+
   await node.kill();
   await assertRefused(cluster, root, /node3 is unreachable/);
   assertMatch(await runCtl(cluster, `backup setup ${path}`), /node3 is down/);
 }
 
-async function mendsTheMarker(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+async function rewritesLostMarker(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   const file = join(path, "pgraft-target.json");
   const marker = await Deno.readTextFile(file);
+
   await Deno.remove(file);
   await onPrimary(cluster, "create table later ()");
   await untilRestorable(cluster);
+
   await until(async () => assertEquals(await Deno.readTextFile(file), marker), {
     what: "the marker is back",
     timeoutMs: BACKUP_WAIT_MS,
@@ -103,13 +119,16 @@ async function mendsTheMarker(cluster: PgCluster, { path }: TestTarget): Promise
 
 async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   const { archive } = await untilRestorable(cluster);
+
   await runBesideNode(
     cluster.node(1).agent,
     docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }),
   );
+
   await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
   assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
   assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), /continued without backups/);
+
   cluster.node(3).restart();
   await cluster.settled();
 }
@@ -129,6 +148,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
     /node3: .*check aws_secret_access_key/,
     withSecret("hunter2"),
   );
+
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
   await runBesideNode(
     cluster.node(1).agent,
@@ -138,9 +158,11 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
       "/media/safe/s3-credentials": file,
     }),
   );
-  await untilSound(cluster, bucket);
+
+  await untilArchivingTo(cluster, bucket);
   await untilRestorable(cluster);
   await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl backup restore --time latest --dry-run");
+
   const shown = [cluster.output()];
   for (const line of ["backup settings --json", "config history --json", "health report -"]) {
     shown.push(await runCtl(cluster, line));
@@ -149,27 +171,35 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
 }
 
 Deno.test("backups are set up for the whole cluster", async (t) => {
-  await using target = await makeTestTarget();
+  await using repository = await makeTestTarget();
   await withPgCluster({ size: 2, flags: LONG_TIMEOUT_FLAGS }, (cluster) =>
     runSteps(t, cluster, [
-      ["a refused setup changes nothing", () => refusesWhatCannotWork(cluster, target)],
-      ["one command turns backups on, and local commands find the target", () => setsUp(cluster, target)],
-      ["the settings have versions, and a rollback leaves the archive", () => versionsTheSettings(cluster, target)],
+      ["a refused setup changes nothing", () => refusesInvalidSetups(cluster, repository)],
+      ["one command turns backups on, and local commands find the repository", () => setsUp(cluster, repository)],
       [
-        "a node that joins has the target, and one that is down is named",
-        () => namesAMemberThatIsDown(cluster, target),
+        "the settings are versioned, and a rollback keeps the repository",
+        () => versionsTheSettings(cluster, repository),
       ],
-      ["a lost marker is written again", () => mendsTheMarker(cluster, target)],
-      ["backups are turned off while a member is down", () => turnsOff(cluster, target)],
-      ["the archive moves to a bucket, whose credentials stay secret", () => movesToABucket(cluster, target), "minio"],
+      [
+        "a joining node inherits the repository, and setup names a node that is down",
+        () => namesAMemberThatIsDown(cluster, repository),
+      ],
+      ["a deleted marker file is written again", () => rewritesLostMarker(cluster, repository)],
+      ["backups can be turned off while a node is down", () => turnsOff(cluster, repository)],
+      [
+        "the archive moves to a bucket, whose credentials stay secret",
+        () => movesToABucket(cluster, repository),
+        "minio",
+      ],
     ]));
 });
 
-Deno.test("a directory that the members do not share is refused", async () => {
-  await using target = await makeTestTarget();
-  // Each node runs in a directory of its own, so this one path leads to two places.
+Deno.test("backup setup refuses a directory that the nodes do not share", async () => {
+  await using repository = await makeTestTarget();
+  // Each node runs in its own working directory, so /proc/self/cwd differs between them.
   const script = 'cd "$(mktemp -d -p "$0")" && chmod 777 . && exec "$@"';
-  const command = ["sh", "-c", script, target.root, Deno.execPath(), ...RUN_PGRAFT];
+  const command = ["sh", "-c", script, repository.root, Deno.execPath(), ...RUN_PGRAFT];
+
   await withPgCluster(
     { size: 2, flags: LONG_TIMEOUT_FLAGS, command },
     (cluster) =>
@@ -178,12 +208,13 @@ Deno.test("a directory that the members do not share is refused", async () => {
 });
 
 Deno.test("the repository of the bootstrapping node reaches a node that has none", async () => {
-  await using target = await makeTestTarget();
-  const flags = { ...target.flags, "backup-test-interval": "0" };
+  await using repository = await makeTestTarget();
+  const flags = { ...repository.flags, "backup-test-interval": "0" };
+
   await withPgCluster(
     { size: 2, flags: LONG_TIMEOUT_FLAGS, flagsOf: (id) => id === 1 ? flags : {} },
     async (cluster) => {
-      await untilSound(cluster, target.path);
+      await untilArchivingTo(cluster, repository.path);
       assertMatch(
         await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
         /^repository .* cluster configuration/m,

@@ -12,11 +12,11 @@ import {
 import { type LedgerRow, type PgCluster, type PgClusterOptions, startLedger } from "../../kits/postgres/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
-/** Sums up the tables that {@linkcode makesIncrementalBackup} changes. */
+/** A query whose result fingerprints the tables that {@linkcode makesIncrementalBackup} changes. */
 export const CONTENT_QUERY =
   "select md5(string_agg(t::text, '' order by id)) || (select count(*) from shrunk) || (select count(*) from added) from big as t";
 
-/** Changes, shortens, drops and adds files between a full and an incremental backup. Returns the content then. */
+/** Changes, shortens, drops and adds files between a full and an incremental backup. Returns the fingerprint. */
 export async function makesIncrementalBackup(cluster: PgCluster): Promise<string> {
   await onPrimary(
     cluster,
@@ -25,12 +25,14 @@ export async function makesIncrementalBackup(cluster: PgCluster): Promise<string
     "vacuum freeze big",
   );
   await runBackupCtl(cluster, "create whole --full");
+
   await onPrimary(
     cluster,
     "update big set text = 'changed' where id % 20000 = 0; delete from shrunk where id > 100; drop table dropped; create table added as select 1",
     "vacuum shrunk",
   );
   await runBackupCtl(cluster, "create changes");
+
   const { backups } = await untilRestorable(cluster);
   const [whole, changes] = backups.slice(-2);
   assert(whole && changes);
@@ -40,8 +42,8 @@ export async function makesIncrementalBackup(cluster: PgCluster): Promise<string
 }
 
 /**
- * A client writes, the target is blocked, the primary is killed, the target opens, and then all machines are lost.
- * Returns the rows from before the second that the cluster had called restorable.
+ * Fails over under writes while the repository is blocked, unblocks it, and then kills all nodes.
+ * Returns the ledger's rows from before the time that the cluster reported as restorable.
  */
 export async function losesTheSite(
   cluster: PgCluster,
@@ -50,26 +52,30 @@ export async function losesTheSite(
   await untilRestorable(cluster);
   await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
   await ledger.untilAcknowledged(20);
+
   await setBlocked(true);
   await untilBackups(
     cluster,
-    "the blocked target is reported",
+    "the blocked repository is reported",
     ({ health }) => health?.problems.join().includes(ARCHIVE.failing),
   );
+
   await finishSegments(cluster, 2);
   const { primary, epoch } = await cluster.settled();
   await primary.kill();
   await cluster.opened(epoch);
   await ledger.untilAcknowledged(20);
+
   await setBlocked(false);
   const promised = [...ledger.rows()];
   const { gaps } = present((await untilRestorable(cluster)).archive, "an archive");
   assertEquals(gaps, []);
+
   await Promise.all(cluster.nodes.filter((node) => node !== primary).map((node) => node.kill()));
   return promised;
 }
 
-/** Restores one node from the archive alone, and looks for the rows and the content. */
+/** Restores one node from the archive alone, and asserts that it has the rows and the fingerprint. */
 export function restoresAlone(options: PgClusterOptions, rows: readonly LedgerRow[], content: string): Promise<void> {
   return withRestoredCluster({ ...options, size: 1 }, "pgraft restore --to latest", async (cluster) => {
     await assertHasRows(cluster, rows);

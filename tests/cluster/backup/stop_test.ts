@@ -1,3 +1,8 @@
+/**
+ * Tests that a clean shutdown uploads the remaining WAL. The upload interval is ten minutes, so nothing else would.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import {
   flagsOfNode,
@@ -17,8 +22,8 @@ const ROWS = "select writer || '.' || number from ledger";
 
 for (const order of ["at once", "primary first", "primary last"] as const) {
   Deno.test(`a clean stop of all nodes archives every acknowledged commit: ${order}`, async () => {
-    await using target = await makeTestTarget();
-    const flags = { ...target.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
+    await using repository = await makeTestTarget();
+    const flags = { ...repository.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
     await withPgCluster({ flags }, async (cluster) => {
       await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);
       const nodes = [(await cluster.settled()).primary, ...await cluster.standbys()].map(flagsOfNode);
@@ -33,7 +38,7 @@ for (const order of ["at once", "primary first", "primary last"] as const) {
       const { rows } = await withPreview(
         nodes[0] ?? [],
         "pgraft restore --preview --to latest",
-        (one) => one.query(ROWS),
+        (session) => session.query(ROWS),
       );
       const restored = new Set(rows.flat());
       const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
@@ -43,11 +48,13 @@ for (const order of ["at once", "primary first", "primary last"] as const) {
 }
 
 Deno.test("a primary that is stopped right after a switchover archives its commits", async () => {
-  await using target = await makeTestTarget();
-  const flags = { ...target.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
+  await using repository = await makeTestTarget();
+  const flags = { ...repository.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
   await withPgCluster({ flags }, async (cluster) => {
     await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);
     const before = await cluster.settled();
+
+    // Do not wait for the switchover's response: stop the new primary as soon as it has accepted a write.
     const switchover = post(before.primary, "/v1/switchover", {});
     const { primary } = await cluster.opened(before.epoch);
     const nodeFlags = flagsOfNode(primary);
@@ -57,22 +64,25 @@ Deno.test("a primary that is stopped right after a switchover archives its commi
     for (const node of cluster.nodes) await node.kill();
 
     const command = "pgraft restore --preview --to latest";
-    const { rows } = await withPreview(nodeFlags, command, (one) => one.query(ROWS));
+    const { rows } = await withPreview(nodeFlags, command, (session) => session.query(ROWS));
     assertEquals(rows, [["1.1"]]);
   });
 });
 
 Deno.test(
-  needing("a cluster backs up to SeaweedFS, and switches over and stops while that hangs", "weed"),
+  needing("a cluster backs up to SeaweedFS, and can switch over and stop while it hangs", "weed"),
   async () => {
     await using s3 = await startS3Server("weed");
     await withPgCluster({ flags: await bucketFlags(s3) }, async (cluster) => {
       await untilBackups(cluster, "the first backup is tested", ({ archive }) => archive?.tested_at_ms);
+
       s3.setLatency(() => 30_000);
       await onPrimary(cluster, "create table unarchived ()");
+
       await runCtl(cluster, "switchover --yes");
       const { primary } = await cluster.settled();
       await runWithNodeFlags(flagsOfNode(primary), "pgraft stop");
+
       assertMatch(cluster.output(), /code=final_wal_not_archived/);
     });
   },

@@ -6,13 +6,15 @@ import { installProgram, runWithoutNode } from "./without_node.ts";
 
 const TABLE = "create table orders (id int primary key)";
 
-Deno.test("a copy from a backup takes no rows from the publisher of a subscription", async (t) => {
-  await using target = await makeTestTarget();
-  await installProgram(target);
-  const options = { size: 1, flags: { ...target.encryptedFlags, "backup-test-interval": "0" } };
+Deno.test("a restored copy does not consume rows from the publisher of a subscription", async (t) => {
+  await using repository = await makeTestTarget();
+  await installProgram(repository);
+  const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (publisher) => {
     await onPrimary(publisher, TABLE, "create publication orders for table orders", "insert into orders values (1)");
     const source = sourceAt([publisher.node(1).port]);
+
+    // Archive a subscriber that receives one row before the restore point `one`, and one after it.
     await withPgCluster(options, async (cluster) => {
       await untilRestorable(cluster);
       await onPrimary(cluster, TABLE, `create subscription orders connection '${source}' publication orders`);
@@ -23,25 +25,26 @@ Deno.test("a copy from a backup takes no rows from the publisher of a subscripti
       await untilRestorable(cluster);
     });
 
-    await t.step("an export runs no subscription", async () => {
+    await t.step("an exported data directory starts no subscription workers", async () => {
       try {
         await runWithoutNode(
-          target,
-          `pgraft archive export copy --to latest; pg_ctl -D copy -l copy.log -o "-h '' -k ${target.root}" start`,
+          repository,
+          `pgraft archive export copy --to latest; pg_ctl -D copy -l copy.log -o "-h '' -k ${repository.root}" start`,
         );
-        assertEquals(await runWithoutNode(target, `psql -XAtc "show max_logical_replication_workers"`), "0\n");
+        assertEquals(await runWithoutNode(repository, `psql -XAtc "show max_logical_replication_workers"`), "0\n");
       } finally {
-        await runWithoutNode(target, "pg_ctl -D copy stop -m immediate || true");
+        await runWithoutNode(repository, "pg_ctl -D copy stop -m immediate || true");
       }
     });
-    await t.step("a restore disables it, since it would skip the later rows, and says so", async () => {
-      let said = "";
+
+    await t.step("a restore disables the subscription, which would skip the later rows, and warns", async () => {
+      let restoreOutput = "";
       const beforeStart = async (flags: readonly string[]): Promise<void> => {
-        said = await runWithNodeFlags(flags, "pgraft restore --to one");
+        restoreOutput = await runWithNodeFlags(flags, "pgraft restore --to one");
       };
       await withPgCluster({ ...options, beforeStart, settle: false }, async (restored) => {
         assertEquals(await onPrimary(restored, "select subenabled from pg_subscription"), "f");
-        assertMatch(said, /subscriptions are disabled.*: orders/);
+        assertMatch(restoreOutput, /subscriptions are disabled.*: orders/);
       });
     });
   });

@@ -3,7 +3,8 @@ import { BACKUP_WAIT_MS, makeTestTarget, runBackupCtl, untilRestorable } from ".
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
 
-async function runArchiveTest(
+/** Takes backups, loses all nodes after a failover with a blocked repository, and restores from the archive. */
+async function assertRestoresAfterSiteLoss(
   flags: Record<string, string>,
   setBlocked: (isBlocked: boolean) => Promise<void> | void,
 ): Promise<void> {
@@ -14,29 +15,32 @@ async function runArchiveTest(
     await runBackupCtl(cluster, "verify");
     return { content, rows: await losesTheSite(cluster, setBlocked) };
   });
+
   await restoresAlone(options, rows, content);
 }
 
 for (const major of [16, 17, 18, 19]) {
-  Deno.test(`a lost site is restored with each promised row on PostgreSQL ${major}`, async () => {
-    await using target = await makeTestTarget();
-    await runArchiveTest({
-      ...target.encryptedFlags,
+  Deno.test(`a lost site is restored with every archived row on PostgreSQL ${major}`, async () => {
+    await using repository = await makeTestTarget();
+    await assertRestoresAfterSiteLoss({
+      ...repository.encryptedFlags,
       "postgresql-version": String(major),
       "postgresql-from-npm": "true",
-    }, target.setBlocked);
+    }, repository.setBlocked);
   });
 }
 
-Deno.test("a lost site is restored with each promised row from S3, which was away and then faulty", async () => {
-  await using target = await makeTestTarget();
+Deno.test("a lost site is restored with every archived row from S3, after an outage and with random faults", async () => {
+  await using repository = await makeTestTarget();
   await using s3 = await startS3Server();
-  const credentials = await writeS3Credentials(s3, target.root);
-  await runArchiveTest({
-    ...target.encryptedFlags,
+  const credentials = await writeS3Credentials(s3, repository.root);
+  const faultyRequestCount = 30;
+
+  await assertRestoresAfterSiteLoss({
+    ...repository.encryptedFlags,
     "backup-repository": `s3://${s3.bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
     "backup-s3-region": s3.region,
     "backup-s3-credentials-file": credentials,
-  }, (isBlocked) => isBlocked ? s3.setFault("away") : s3.setFault("random mix", 30));
+  }, (isBlocked) => isBlocked ? s3.setFault("away") : s3.setFault("random mix", faultyRequestCount));
 });

@@ -7,20 +7,20 @@ import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, type TestTarget } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
-/** Runs a script as a user who has the target, the key and PostgreSQL, and no node. */
-export async function runWithoutNode(target: TestTarget, script: string, code = 0): Promise<string> {
+/** Runs a script as a user who has the repository, the key and PostgreSQL, but no node. Expects the exit `code`. */
+export async function runWithoutNode(repository: TestTarget, script: string, code = 0): Promise<string> {
   const account = nodeAccount();
   const ended = await new Deno.Command("sh", {
     args: ["-ec", `exec 2>&1\n${script}`],
-    cwd: target.root,
+    cwd: repository.root,
     clearEnv: true,
     env: {
-      PATH: `${target.root}/bin:${dirname(findProgram("pg_verifybackup"))}:/usr/bin:/bin`,
-      PGHOST: target.root,
+      PATH: `${repository.root}/bin:${dirname(findProgram("pg_verifybackup"))}:/usr/bin:/bin`,
+      PGHOST: repository.root,
       PGUSER: "postgres",
-      HOME: target.root,
-      PGRAFT_BACKUP_REPOSITORY: target.path,
-      PGRAFT_BACKUP_KEY_FILE: target.keyFile,
+      HOME: repository.root,
+      PGRAFT_BACKUP_REPOSITORY: repository.path,
+      PGRAFT_BACKUP_KEY_FILE: repository.keyFile,
     },
     ...account && { uid: account.uid, gid: account.gid },
     signal: AbortSignal.timeout(BACKUP_WAIT_MS),

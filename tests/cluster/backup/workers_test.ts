@@ -1,3 +1,8 @@
+/**
+ * Tests jobs that are interrupted while their worker processes run.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, listPids, parseProcessStat, pathExists, present, sendSignal } from "../../../base/mod.ts";
@@ -17,12 +22,14 @@ import { commandLineOf, pidsInDirectory, postmasterIn, readOrEmpty } from "../..
 import { LONG_TIMEOUT_FLAGS, post } from "../../kits/postgres/scenario_kit.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 
+/** Counts the sessions that a running base backup holds. */
 const BACKUP_SESSIONS = "select count(*) from pg_stat_activity where query ~ 'block_size' and pid <> pg_backend_pid()";
 
 function killWorkers(cluster: PgCluster): void {
   const { pid } = cluster.node(1).agent.process();
-  const workers = listPids().filter((one) =>
-    commandLineOf(one).includes("backup-worker") && parseProcessStat(readOrEmpty(`/proc/${one}/stat`)).parent === pid
+  const workers = listPids().filter((candidate) =>
+    commandLineOf(candidate).includes("backup-worker") &&
+    parseProcessStat(readOrEmpty(`/proc/${candidate}/stat`)).parent === pid
   );
   assert(workers.length > 0);
   for (const worker of workers) sendSignal(worker, "SIGKILL");
@@ -43,7 +50,7 @@ async function reasonOfFailure(cluster: PgCluster): Promise<string> {
   return present(jobs.at(-1), "a job").text;
 }
 
-Deno.test("an interrupted job leaves nothing behind:", async (t) => {
+Deno.test("an interrupted job leaves nothing behind", async (t) => {
   await using repository = await makeTestTarget();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   const command = await commandWithWorkers(repository.root);
@@ -51,9 +58,10 @@ Deno.test("an interrupted job leaves nothing behind:", async (t) => {
     const node = cluster.node(1);
     const base = join(repository.path, present((await untilRestorable(cluster)).archive, "an archive").id, "base");
 
+    // The rate limit keeps a backup running long enough to interrupt it.
     await runCtl(cluster, "config set backup.max_rate=1MB");
     for (const [name, [interrupt, reason]] of Object.entries(INTERRUPTIONS)) {
-      await t.step(`no object and no session of a backup ${name}`, async () => {
+      await t.step(`a backup ${name} leaves no object and no session`, async () => {
         await post(node, "/v1/backup-job", { kind: "full" });
         const { jobs } = await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running");
         const folder = join(base, present(jobs.at(-1), "a job").id);
@@ -77,7 +85,7 @@ Deno.test("an interrupted job leaves nothing behind:", async (t) => {
     await untilRestorable(cluster);
     const scratch = `${await Deno.realPath(node.dataDir)}.pgraft-test`;
     for (const [name, [interrupt, reason]] of Object.entries(INTERRUPTIONS)) {
-      await t.step(`no file and no server of a test restore ${name}`, async () => {
+      await t.step(`a test restore ${name} leaves no file and no server`, async () => {
         await post(node, "/v1/backup-job", { kind: "test" });
         await until(() => postmasterIn(scratch), { what: "the restored server runs", timeoutMs: BACKUP_WAIT_MS });
         const processes = pidsInDirectory(scratch);

@@ -1,3 +1,9 @@
+/**
+ * Tests backups when disk space runs out, and after a forced failover. The repository and the scratch directory for
+ * test restores are small file systems of their own.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
@@ -24,10 +30,13 @@ import { BACKUP } from "../../wording/patterns/backup.ts";
 const abandonedTimelineMessage = (timeline: string): RegExp => new RegExp(`the abandoned timeline ${timeline} up to`);
 
 const WITNESS = 3;
+const REPOSITORY_MB = 96;
+/** Too small for a restored data directory. */
+const SCRATCH_MB = 8;
 /** About 1.5 MB that do not compress. */
 const NOISE = "select gen_random_uuid() from generate_series(1, 100000)";
 
-async function verifiesByReading(cluster: PgCluster, target: string): Promise<void> {
+async function verifiesByReading(cluster: PgCluster, repository: string): Promise<void> {
   assertMatch(
     await runBackupCtl(cluster, "verify"),
     /All objects were verified, but the test restore was skipped.* are free/,
@@ -36,19 +45,23 @@ async function verifiesByReading(cluster: PgCluster, target: string): Promise<vo
   assertMatch(health?.text ?? "", /^Restorable to .*, tested .* \(integrity check only\)$/);
   assertEquals([health?.problems, first?.is_tested], [[], true]);
 
-  const part = join(target, `${archive?.id}/base/${first?.id}/00000001`);
+  // Flip one byte in a part of the backup.
+  const part = join(repository, `${archive?.id}/base/${first?.id}/00000001`);
   const intact = await Deno.readFile(part);
-  await Deno.writeFile(part, intact.map((byte, at) => at === intact.length >> 1 ? ~byte : byte));
+  const middle = intact.length >> 1;
+  await Deno.writeFile(part, intact.map((byte, index) => index === middle ? ~byte : byte));
   assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, BACKUP.partDamagedOrForged);
+
   await Deno.writeFile(part, intact);
   await runBackupCtl(cluster, "verify");
   assertEquals((await untilRestorable(cluster)).warnings, []);
 }
 
-async function blamesNoBackup(cluster: PgCluster): Promise<void> {
+async function reportsInconclusiveTest(cluster: PgCluster): Promise<void> {
   const [first] = (await untilRestorable(cluster)).backups;
-  // The test of one backup is a restore or nothing.
+  // Verifying one specific backup does not fall back to an integrity check.
   assertMatch((await tryCtl(cluster, `backup verify ${first?.id} -t 240`)).err, /are free/);
+
   await runBackupCtl(cluster, "create next");
   const { backups, health, warnings } = await untilRestorable(cluster);
   assertMatch(warnings.join(), BACKUP.testInconclusive);
@@ -56,9 +69,10 @@ async function blamesNoBackup(cluster: PgCluster): Promise<void> {
   assertEquals(backups.map(({ parent, damage }) => [parent, damage]), [[null, null], [first?.id, null]]);
 }
 
+/** Fills the repository's disk, optionally until WAL is lost, then removes old backups and expects recovery. */
 async function freesAFullRepository(
   cluster: PgCluster,
-  target: string,
+  repository: string,
   { hasGap, by }: { readonly hasGap: boolean; readonly by: "deletion" | "expiry" },
 ): Promise<void> {
   // This WAL expires with the old backups, which frees enough space for a new one.
@@ -67,12 +81,14 @@ async function freesAFullRepository(
   const { archive, backups: old } = await untilRestorable(cluster);
   await runBackupCtl(cluster, "create --full");
   await runBackupCtl(cluster, "verify");
-  const ballast = join(target, "ballast");
+
+  const ballast = join(repository, "ballast");
   await until(async () => {
     await fillDisk(ballast);
     await onPrimary(cluster, `insert into noise ${NOISE} limit 1000`);
     assertMatch(await runCtl(cluster, "backup list"), /WAL archiving is failing.*No space left.*backup\s+delete/s);
   }, { what: "the repository is full", timeoutMs: BACKUP_WAIT_MS });
+
   if (hasGap) {
     await finishSegments(cluster, 12);
     await until(async () => {
@@ -80,28 +96,33 @@ async function freesAFullRepository(
       assertMatch((await tryCtl(cluster, "health")).out, /is missing WAL/);
     }, { what: "a gap is declared", longestPauseMs: 1000 });
   }
+
   // A node that starts now can neither pass its check of the repository nor write a claim.
   for (const node of cluster.nodes.filter(({ id }) => id !== WITNESS)) {
     await node.kill();
     node.restart();
     await cluster.settled();
   }
+
   if (by === "expiry") await runCtl(cluster, "backup setup --keep-for 0 --keep-full 1 --yes");
   else for (const { id } of old.toReversed()) await runCtl(cluster, `backup delete ${id} --yes`);
   const freedAtMs = Date.now();
+
   const freed = await untilBackups(
     cluster,
     "archiving resumes",
     (now) => (now.archive?.archived_at_ms ?? 0) > freedAtMs,
   );
-  assertEquals([freed.archive?.id, freed.backups.map((one) => one.has_complete_wal)], [archive?.id, [!hasGap]]);
+  assertEquals([freed.archive?.id, freed.backups.map((backup) => backup.has_complete_wal)], [archive?.id, [!hasGap]]);
+
   if (hasGap) await runBackupCtl(cluster, "create --full");
-  await untilBackups(cluster, "the problems end", ({ health }) => health?.problems.length === 0);
-  for (const { id } of old) assertEquals(await listNames(join(target, `${archive?.id}/base/${id}`)), []);
+  await untilBackups(cluster, "the problems clear", ({ health }) => health?.problems.length === 0);
+  for (const { id } of old) assertEquals(await listNames(join(repository, `${archive?.id}/base/${id}`)), []);
   await Deno.remove(ballast);
 }
 
-async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): Promise<void> {
+async function restoresAnAbandonedTimeline(cluster: PgCluster, largeDisk: string): Promise<void> {
+  /** Commits and archives a word, and returns a time at which it is restorable. */
   const note = async (word: string): Promise<string> => {
     await onPrimary(cluster, "create table if not exists notes (word text)", `insert into notes values ('${word}')`);
     return new Date((await untilRestorable(cluster)).archive?.archived_at_ms ?? 0).toISOString();
@@ -109,14 +130,18 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): P
   await note("both");
   const { primary } = await cluster.settled();
   const survivor = present((await cluster.standbys())[0], "a standby");
+
+  // The standby misses two commits.
   await survivor.kill();
-  const between = await note("given");
+  const abandonedAt = await note("given");
   await note("up");
+
+  // A forced failover to it abandons the timeline that has them.
   await primary.kill();
   survivor.restart();
   await until(async () => {
-    const words = `failover ${survivor.id} --allow-data-loss --skip-archive --yes`.split(" ");
-    const { code, err } = await runMain(["ctl", "--api", ctlSocketOf(cluster, WITNESS), ...words]);
+    const args = `failover ${survivor.id} --allow-data-loss --skip-archive --yes`.split(" ");
+    const { code, err } = await runMain(["ctl", "--api", ctlSocketOf(cluster, WITNESS), ...args]);
     assertEquals(code, 0, err);
   }, { what: "the survivor takes over", timeoutMs: BACKUP_WAIT_MS });
   primary.restart();
@@ -124,16 +149,17 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): P
   const after = await note("new");
 
   const listed = await runCtl(cluster, "backup list");
-  const [, time, timeline] = [...listed.matchAll(/abandoned timeline .* --time (\S+) or --timeline (\d+)$/gm)].at(-1) ??
-    [];
+  const hints = [...listed.matchAll(/abandoned timeline .* --time (\S+) or --timeline (\d+)$/gm)];
+  const [, time, timeline] = hints.at(-1) ?? [];
   assert(time && timeline, listed);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(survivor), "pgraft archive list"),
     abandonedTimelineMessage(timeline),
   );
+
   for (
-    const [when, words] of [
-      [between, "both given"],
+    const [when, expectedNotes] of [
+      [abandonedAt, "both given"],
       [time, "both given up"],
       [`latest --timeline ${timeline}`, "both given up"],
       [after, "both new"],
@@ -141,20 +167,20 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): P
   ) {
     const { rows } = await withPreview(
       survivor,
-      `pgraft ctl backup restore --dir ${roomy} --time ${when}`,
+      `pgraft ctl backup restore --dir ${largeDisk} --time ${when}`,
       (session) => session.query("select string_agg(word, ' ' order by word) from notes"),
     );
-    assertEquals(rows, [[words]], when);
+    assertEquals(rows, [[expectedNotes]], when);
   }
 }
 
-Deno.test({ name: "backups on a bad day (needs root):", ignore: !CAN_MOUNT }, async (t) => {
-  await using roomy = await makeTestTarget();
-  await using target = await mountDisk(96);
-  await using scratch = await mountDisk(8);
+Deno.test({ name: "backups with full disks and abandoned timelines (needs root)", ignore: !CAN_MOUNT }, async (t) => {
+  await using largeDisk = await makeTestTarget();
+  await using repository = await mountDisk(REPOSITORY_MB);
+  await using scratch = await mountDisk(SCRATCH_MB);
   const flags = {
     ...LONG_TIMEOUT_FLAGS,
-    "backup-repository": target.path,
+    "backup-repository": repository.path,
     "backup-scratch-dir": scratch.path,
     "backup-upload-interval": "1s",
     "backup-max-backlog": "160MB",
@@ -166,23 +192,26 @@ Deno.test({ name: "backups on a bad day (needs root):", ignore: !CAN_MOUNT }, as
     await runBackupCtl(cluster, "create");
     await runSteps(t, cluster, [
       [
-        "without room for a copy, a test reads everything, and finds damage",
-        () => verifiesByReading(cluster, target.path),
+        "without disk space for a test restore, an integrity check runs and detects corruption",
+        () => verifiesByReading(cluster, repository.path),
       ],
-      ["a backup that could not be tested does not count as damaged", blamesNoBackup],
+      ["a backup that could not be tested does not count as damaged", reportsInconclusiveTest],
       [
         "deletion frees a full repository",
-        () => freesAFullRepository(cluster, target.path, { hasGap: false, by: "deletion" }),
+        () => freesAFullRepository(cluster, repository.path, { hasGap: false, by: "deletion" }),
       ],
       [
         "deletion frees a full repository with a gap",
-        () => freesAFullRepository(cluster, target.path, { hasGap: true, by: "deletion" }),
+        () => freesAFullRepository(cluster, repository.path, { hasGap: true, by: "deletion" }),
       ],
       [
         "expiry frees a full repository with a gap",
-        () => freesAFullRepository(cluster, target.path, { hasGap: true, by: "expiry" }),
+        () => freesAFullRepository(cluster, repository.path, { hasGap: true, by: "expiry" }),
       ],
-      ["a time means the timeline that was the primary's then", () => restoresAnAbandonedTimeline(cluster, roomy.root)],
+      [
+        "a restore to a time follows the timeline that was current then",
+        () => restoresAnAbandonedTimeline(cluster, largeDisk.root),
+      ],
     ]);
   });
 });

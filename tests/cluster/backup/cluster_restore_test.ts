@@ -1,3 +1,8 @@
+/**
+ * Tests the restore of a whole cluster on empty machines, with the shell commands that an operator would type.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
@@ -15,49 +20,48 @@ import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
 
 interface ShellHelpers {
-  ctl(at: InitMachine, words: string): Promise<string>;
-  /** Retries until `look` succeeds and its output matches. */
-  eventually(what: string, look: () => Promise<string>, pattern?: RegExp): Promise<void>;
+  ctl(node: InitMachine, args: string): Promise<string>;
+  /** Retries until `probe` succeeds and its output matches. */
+  eventually(what: string, probe: () => Promise<string>, pattern?: RegExp): Promise<void>;
 }
 
 function helpersOf({ run, failure }: InitShell): ShellHelpers {
   const limits = { timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000, vain: failure };
   return {
-    ctl: (at, words) => run(`pgraft ctl --config ${at.config} ${words}`),
-    eventually: (what, look, pattern = /^/) =>
-      until(async () => assertMatch(await look(), pattern), { what, ...limits }),
+    ctl: (node, args) => run(`pgraft ctl --config ${node.config} ${args}`),
+    eventually: (what, probe, pattern = /^/) =>
+      until(async () => assertMatch(await probe(), pattern), { what, ...limits }),
   };
 }
 
-Deno.test("a cluster made by init comes back from the target and the key alone:", async (t) => {
+Deno.test("a cluster created by init is restored from the repository and the key alone", async (t) => {
   await using target = await makeTestTarget();
   await using shell = await openInitShell();
   const { run, serve, machine, root } = shell;
-  const [old, one, two, three] = [machine("old"), machine("a"), machine("b"), machine("c")];
+  const [old, first, second, third] = [machine("old"), machine("a"), machine("b"), machine("c")];
   const { ctl, eventually } = helpersOf(shell);
-  const asApp = (at: InitMachine, sql: string): Promise<string> =>
+  const asApp = (node: InitMachine, sql: string): Promise<string> =>
     run(
       `PGPASSWORD=$(cat password) ${findProgram("psql")} -Atc "${sql}" ` +
-        `"host=127.0.0.1 port=${at.routerPort} user=app sslmode=verify-full sslrootcert=${at.directory}/ca.crt"`,
+        `"host=127.0.0.1 port=${node.routerPort} user=app sslmode=verify-full sslrootcert=${node.directory}/ca.crt"`,
     );
-  const untilArchived = (at: InitMachine, afterMs: number): Promise<void> =>
+  const untilArchived = (node: InitMachine, afterMs: number): Promise<void> =>
     eventually("the archive has the present", async () => {
-      const { archive }: BackupsJson = JSON.parse(await ctl(at, "backup list --json"));
+      const { archive }: BackupsJson = JSON.parse(await ctl(node, "backup list --json"));
       return String(Boolean(archive?.restorable_from_ms) && (archive?.archived_at_ms ?? 0) > afterMs);
     }, /true/);
+  /** Waits until the repository has this version of the cluster's configuration. */
   const untilRecorded = (number: number): Promise<void> =>
     eventually(`record ${number} is there`, () => run(`ls ${target.path}/*/cluster/*${number}-*.b`));
-  const restore = (changes: Record<string, string>, code = 0): Promise<string> =>
-    run(
-      docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
-        "s3://backups/shop": target.path,
-        "/media/safe": root,
-        ...changes,
-      })
-        .trim() +
-        ` ${one.flags}`,
-      code,
-    );
+  /** Runs the runbook's restore command on the first new machine, with `changes` substituted. */
+  const restore = (changes: Record<string, string>, code = 0): Promise<string> => {
+    const command = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
+      "s3://backups/shop": target.path,
+      "/media/safe": root,
+      ...changes,
+    });
+    return run(`${command.trim()} ${first.flags}`, code);
+  };
 
   await run(
     `pgraft init ${old.flags} --cluster-name shop --postgresql-superuser boss --backup-repository ${target.path} ` +
@@ -69,6 +73,8 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     "it writes",
     () => asApp(old, "create table if not exists ledger as select generate_series(1, 5) as n"),
   );
+
+  // One key is written before the base backup, and one after it. The rest precedes the recovery target too.
   await ctl(old, "kv put early 1");
   await eventually("a backup is made", () => ctl(old, "backup create"));
   await ctl(old, "kv put late 2");
@@ -76,13 +82,17 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
   const [token] = /pgraft_\S+/.exec(await ctl(old, "token create grafana --permission read")) ?? [];
   await ctl(old, "config set work_mem=7MB synchronous_mode=strict failover_timeout=20s");
   await ctl(old, "config set --unset hba.door");
-  const chosen = new Date();
+  const recoveryTarget = new Date();
   await untilRecorded(4);
+
+  // The restore must undo these changes.
   await ctl(old, "token revoke grafana");
   await ctl(old, "config set work_mem=9MB synchronous_mode=quorum");
   await asApp(old, "delete from ledger");
   await untilArchived(old, Date.now());
   await untilRecorded(6);
+
+  // Keep only the backup key, and the old secret for comparison.
   await run(`cp ${old.directory}/data/backup_keys .; cp ${old.directory}/secret old_secret`);
   await run(`pgraft stop --postgres --config ${old.config}`);
   await firstNode.ended;
@@ -92,75 +102,81 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     await Deno.writeTextFile(join(root, "wrong"), generateBackupKey().secret, { mode: 0o600 });
     assertMatch(await restore({ backup_keys: "wrong" }, 1), /unknown key/);
     assertMatch(await restore({ latest: "2020-01-01T00:00Z" }, 1), /Cannot restore 2020/);
-    assertEquals(await pathExists(one.directory), false);
+    assertEquals(await pathExists(first.directory), false);
   });
 
-  await t.step("a restore under another name says that backups are disabled, and not how to share them", async () => {
-    const rehearsal = machine("rehearsal");
+  await t.step(
+    "a restore under another name reports that backups are disabled, and suggests no backup setup",
+    async () => {
+      const rehearsal = machine("rehearsal");
 
-    const output = await run(
-      `pgraft restore --repository ${target.path} --backup-key-file backup_keys --to latest ` +
-        `--cluster-name rehearsal ${rehearsal.flags}`,
-    );
+      const output = await run(
+        `pgraft restore --repository ${target.path} --backup-key-file backup_keys --to latest ` +
+          `--cluster-name rehearsal ${rehearsal.flags}`,
+      );
 
-    assertMatch(output, BACKUP.none);
-    assertEquals(output.match(/.*backup setup.*/), null);
-  });
+      assertMatch(output, BACKUP.none);
+      assertEquals(output.match(/.*backup setup.*/), null);
+    },
+  );
 
-  const printed = await restore({ latest: chosen.toISOString() });
+  const printed = await restore({ latest: recoveryTarget.toISOString() });
 
-  await t.step("the command says what is back, and what is not", async () => {
+  await t.step("the restore reports what was restored and what was not", async () => {
     for (
-      const said of [
+      const expected of [
         /with synchronous mode strict/,
         /revoked after the recovery target.*: grafana/,
         /keys: 1$/m,
         /^Not restored: /m,
       ]
     ) {
-      assertMatch(printed, said);
+      assertMatch(printed, expected);
     }
-    assertNotEquals(await run(`cat ${one.directory}/secret`), await run("cat old_secret"));
-    assertMatch(await Deno.readTextFile(one.config), /^name = shop$[^]*^encrypt = true$/m);
+    assertNotEquals(await run(`cat ${first.directory}/secret`), await run("cat old_secret"));
+    assertMatch(await Deno.readTextFile(first.config), /^name = shop$[^]*^encrypt = true$/m);
   });
 
-  await t.step("two nodes join by the printed lines, and the application finds its ledger", async () => {
-    serve(one);
+  await t.step("two nodes join with the printed commands, and the application finds its ledger", async () => {
+    serve(first);
     const tokens = printed.match(/(?<=--join )\S+/g) ?? [];
-    for (const [at, other] of [two, three].entries()) {
-      await run(`pgraft init --join ${tokens[at]} ${other.flags}`);
+    for (const [index, other] of [second, third].entries()) {
+      await run(`pgraft init --join ${tokens[index]} ${other.flags}`);
       serve(other);
     }
-    await eventually("two standbys stream", () => ctl(one, "status"), / {2}streaming[^]* {2}streaming/);
+
+    await eventually("two standbys stream", () => ctl(first, "status"), / {2}streaming[^]* {2}streaming/);
     await eventually(
       "it reads",
-      () => asApp(three, "select sum(n), current_setting('work_mem') from ledger"),
+      () => asApp(third, "select sum(n), current_setting('work_mem') from ledger"),
       /^21\|7MB/,
     );
-    await asApp(two, "insert into ledger values (7)");
+    await asApp(second, "insert into ledger values (7)");
   });
 
   await t.step(
-    "the rules, the mode and the token are those of that second, and the keys those of the backup",
+    "settings and tokens are those of the recovery target, and key-value data is that of the backup",
     async () => {
-      const config = await ctl(two, "config show");
+      const config = await ctl(second, "config show");
       assertMatch(config, /synchronous_mode\W+strict/);
       assertMatch(config, /failover_timeout\W+20 ?s/);
       assertEquals(config.includes("hba.door"), false);
+
       await run(`umask 077; echo ${token} > token`);
-      const api = `--api https://${three.api} --ca-file ${three.directory}/ca.crt --token-file token`;
+      const api = `--api https://${third.api} --ca-file ${third.directory}/ca.crt --token-file token`;
       assertMatch(await run(`pgraft ctl ${api} status`), /shop/);
-      assertEquals((await ctl(three, "kv get early")).trim(), "1");
-      assertMatch(await ctl(three, "kv get late || true"), /does not exist/);
+
+      assertEquals((await ctl(third, "kv get early")).trim(), "1");
+      assertMatch(await ctl(third, "kv get late || true"), /does not exist/);
     },
   );
 
-  await t.step("it goes on making backups", async () => {
-    await eventually("a backup is made", () => ctl(one, "backup create"));
+  await t.step("the restored cluster takes backups", async () => {
+    await eventually("a backup is made", () => ctl(first, "backup create"));
   });
 });
 
-Deno.test(needing("the guide to backups works on a cluster made by init:", "minio"), async (t) => {
+Deno.test(needing("the backup guide works on a cluster created by init", "minio"), async (t) => {
   await using target = await makeTestTarget();
   await using s3 = await startS3Server();
   await using shell = await openInitShell();
@@ -171,10 +187,12 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
     { mode: 0o600 },
   );
   await installProgram(target);
+
   let member = shell.machine("old");
   await shell.run(`pgraft init ${member.flags} --postgresql-first-database shop`);
   await shell.run(`cp ${member.directory}/first_user.password password`);
   const firstNode = shell.serve(member);
+  /** Replaces the guide's paths and addresses with this test's. */
   const localized = (script: string): string =>
     Object.entries({
       "/mnt/backups/shop": target.path,
@@ -185,6 +203,7 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
       "/srv/copy": "copy",
     }).reduce((text, [from, to]) => text.replaceAll(from, to), script);
   const programs = dirname(findProgram("pg_dump"));
+
   await followBackupGuide(t, {
     async onMember(script): Promise<string> {
       const variables = `export PGRAFT_CONFIG=${member.config} PGPASSWORD=$(cat password) PATH=${programs}:$PATH`;
@@ -214,24 +233,27 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
 });
 
 Deno.test(
-  needing("the examples of restore --help work at the first try, from S3 on an empty machine", "minio"),
+  needing("the examples of restore --help work as printed, from S3 on an empty machine", "minio"),
   async () => {
     await using s3 = await startS3Server();
     await using shell = await openInitShell();
     const { run, serve, machine } = shell;
-    const [old, one, two] = [machine("old"), machine("a"), machine("b")];
-    const place = `s3://${s3.bucket}/shop`;
+    const [old, first, second] = [machine("old"), machine("a"), machine("b")];
+    const repository = `s3://${s3.bucket}/shop`;
     const flags =
       `--backup-s3-endpoint ${s3.directEndpoint} --backup-s3-region ${s3.region} --backup-s3-credentials-file credentials`;
     const { ctl, eventually } = helpersOf(shell);
+
     await run(
       `printf 'aws_access_key_id = %s\\naws_secret_access_key = %s\\n' ${s3.accessKeyId} ${s3.secretAccessKey} >credentials`,
     );
     await run(`chmod 600 credentials; pgraft init ${old.flags}`);
     const firstNode = serve(old);
     await eventually("it writes", () => ctl(old, "sql query 'create table if not exists ledger as select 7 as n'"));
-    await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--").replace("-file", "")} --yes`);
+    await ctl(old, `backup setup ${repository} ${flags.replaceAll("--backup-", "--").replace("-file", "")} --yes`);
     await eventually("it has a backup", () => ctl(old, "backup list"), BACKUP.restorable);
+
+    // The help has exactly two examples. Try the preview while the cluster still runs.
     const [restore = "", preview = "", ...others] = [
       ...(await run("pgraft restore --help")).matchAll(/\$ (pgraft .*)/g),
     ].map(([, line]) => line);
@@ -239,21 +261,23 @@ Deno.test(
     const line = `${preview.replace("14:05:30", new Date().toISOString())} --dry-run --config ${old.config}`;
     await ctl(old, "sql query 'create table later ()'");
     await eventually("the preview works", () => run(line), RESTORE.possible);
-    // As from a stick, whose files anybody may change.
+
+    // Copy the key as if to a USB stick, whose files are world-writable.
     await run(
       `install -m 666 -o nobody ${old.directory}/data/backup_keys .; pgraft stop --postgres --config ${old.config}`,
     );
     await firstNode.ended;
 
-    const printed = await run(`${restore.replace("s3://backups/shop", place)} ${one.flags} ${flags}`);
+    const printed = await run(`${restore.replace("s3://backups/shop", repository)} ${first.flags} ${flags}`);
     await run("rm credentials backup_keys");
-    serve(one);
-    await eventually("it has the row", () => ctl(one, "sql query 'table ledger'"), /7/);
+    serve(first);
+    await eventually("it has the row", () => ctl(first, "sql query 'table ledger'"), /7/);
+
     const [token] = /--join (\S+)/.exec(printed)?.slice(1) ?? [];
-    await run(`pgraft init --join ${token} ${two.flags}`);
-    serve(two);
-    await eventually("both use the target", () => ctl(two, "status"), /standby|replica/);
-    await eventually("a backup is made", () => ctl(two, "backup create"));
-    await eventually("backups are sound", () => ctl(two, "backup list --json"), /"problems": \[\]/);
+    await run(`pgraft init --join ${token} ${second.flags}`);
+    serve(second);
+    await eventually("the second node is a standby", () => ctl(second, "status"), /standby|replica/);
+    await eventually("a backup is made", () => ctl(second, "backup create"));
+    await eventually("backups are healthy", () => ctl(second, "backup list --json"), /"problems": \[\]/);
   },
 );
