@@ -11,7 +11,7 @@ import { docBlock } from "../kits/docs/mod.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { prepareMachine, retryOnMachine as retry, runOnMachine as sh } from "./systemd_machines.ts";
 
-const IS_TOLERANT = "pgraft ctl status | grep 'Survives the loss of one'";
+const CHECK_FAULT_TOLERANCE = "pgraft ctl status | grep 'Survives the loss of one'";
 /**
  * Miniflux is only unpacked, because its package would set up a local database. Node.js is the host's, which needs
  * libatomic, because Debian's is too old for pg-boss.
@@ -34,8 +34,9 @@ function anyNode({ nodes }: Site): TestContainer {
   return present([...nodes.values()].at(0), "a node");
 }
 
+/** Waits until the cluster tolerates a failure, and returns the primary's name and machine. */
 async function settledPrimary(site: Site): Promise<[string, TestContainer]> {
-  await retry(anyNode(site), IS_TOLERANT);
+  await retry(anyNode(site), CHECK_FAULT_TOLERANCE);
   const { primary } = JSON.parse(await sh(anyNode(site), "pgraft ctl leader --json"));
   return [primary.name, present(site.nodes.get(primary.name), primary.name)];
 }
@@ -48,6 +49,7 @@ async function join(site: Site, name: string, block = "README.md#join", flags = 
   return machine;
 }
 
+/** Waits until Miniflux and pg-boss have each written again. */
 async function untilBothWork({ app }: Site): Promise<void> {
   await retry(app, CREATE_CATEGORY);
   const count = "$(grep -c ^ok /tmp/boss.log)";
@@ -71,6 +73,7 @@ async function startsApplications(site: Site): Promise<void> {
   const printed = present(/postgresql:\S+/.exec(await sh(app, commands))?.[0], "a URL");
   const password = await sh(node, "cat /etc/pgraft/first_user.password");
   const url = printed.replace("USER", `app:${password}`).replace("DATABASE", "app");
+
   await retry(app, "journalctl -u pgraft-router | tee /dev/stderr | grep router_listening");
   assertNotEquals(await sh(app, "stat -c %u /proc/$(systemctl show pgraft-router --value -p MainPID)"), "0");
 
@@ -93,9 +96,11 @@ async function startsApplications(site: Site): Promise<void> {
 async function survivesSwitchover(site: Site): Promise<void> {
   const [, primary] = await settledPrimary(site);
   await Promise.all([
+    // Miniflux keeps writing until the switchover has ended, and any error fails the step.
     sh(primary, "pgraft ctl switchover --yes").finally(() => sh(site.app, "touch /tmp/switched")),
     sh(site.app, `until [ -e /tmp/switched ]; do ${CREATE_CATEGORY} || exit; done`),
   ]);
+
   await untilBothWork(site);
   assertEquals(await sh(site.app, "grep -v ^ok /tmp/boss.log || true"), "");
 }
@@ -113,15 +118,18 @@ async function survivesLostMachine(site: Site): Promise<void> {
     "--format={{range $name, $_ := .NetworkSettings.Networks}}{{$name}}{{end}}",
     primary.name,
   );
+  // Disconnect first, so that no connection is closed cleanly.
   await podman("network", "disconnect", network, primary.name);
   await primary[Symbol.asyncDispose]();
   site.nodes.delete(name);
+
   await untilBothWork(site);
   site.nodes.set(name, await join(site, name, "README.md#join", `--replace ${name}`));
 }
 
 async function outlivesFirstNodes(site: Site): Promise<void> {
   const firstList = await sh(site.app, "grep ROUTER_API /etc/pgraft-router/cluster.env");
+
   for (const [name, machine] of [...site.nodes]) {
     if (!firstList.includes(`//${await machine.address()}:`)) continue;
     await settledPrimary(site);
@@ -130,6 +138,7 @@ async function outlivesFirstNodes(site: Site): Promise<void> {
     await untilBothWork(site);
     site.nodes.set(name, await join(site, name, "README.md#join", `--replace ${name}`));
   }
+
   await sh(site.app, "systemctl restart pgraft-router");
   await untilBothWork(site);
 }
@@ -146,12 +155,12 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<unknown>>> = {
   "three nodes are named after their hosts": formsCluster,
   "two commands set up an unprivileged router, and both applications start": startsApplications,
   "a read replica joins": (site) => join(site, "reports", "docs/operate/read-replicas.md#join"),
-  "a switchover causes no error": survivesSwitchover,
-  "both recover from a crash": survivesCrash,
-  "both recover from a lost machine, which is then replaced": survivesLostMachine,
+  "a switchover causes no application error": survivesSwitchover,
+  "both applications recover from a crash of the primary": survivesCrash,
+  "both applications recover from the loss of a machine, which is then replaced": survivesLostMachine,
   "the router restarts after every node of its first list has been replaced": outlivesFirstNodes,
   "every acknowledged write is present": keepsWrites,
-  "the router's log says how to replace a revoked token": async (site) => {
+  "the router's log explains how to replace a revoked token": async (site) => {
     await sh(anyNode(site), "pgraft ctl token revoke web --yes");
     await retry(site.app, "journalctl -u pgraft-router | grep 'revoked.*pgraft ctl token router'");
   },
@@ -163,6 +172,7 @@ containerTest("Miniflux and pg-boss run on a cluster that follows the README", [
     cp tests/install/drivers/write.cjs ${packages.path}
     npm install --silent --prefix ${packages.path} pg-boss@12.45.0
     cp "$(node --print process.execPath)" ${packages.path}`);
+
   await using network = await createEngineObject("network");
   await using cleanup = new AsyncDisposableStack();
   const prepare = (script: string): ReturnType<typeof prepareMachine> =>
@@ -170,6 +180,7 @@ containerTest("Miniflux and pg-boss run on a cluster that follows the README", [
   const bootNode = await prepare(docBlock("README.md#install"));
   const app = await (await prepare(INSTALL_APPLICATIONS))(network.name, "web");
   const site: Site = { nodes: new Map(), app, boot: (hostname) => bootNode(network.name, hostname) };
+
   for (const [title, step] of Object.entries(STEPS)) {
     if (await t.step(title, async () => void await step(site))) continue;
     throw new Error(await sh(app, "journalctl -u pgraft-router -u pgbouncer -n 30; tail /tmp/*.log || true"));

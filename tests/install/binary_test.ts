@@ -19,22 +19,24 @@ async function imitateBinary(folder: string, build: Partial<typeof Deno.build>):
 }
 
 // The compiler can't always download its runtime, so the real binary is left to the release workflow.
-Deno.test("the bundle, as if it were compiled", async (t) => {
+Deno.test("the bundle, run as if it were a compiled binary", async (t) => {
   await using folder = await stagingFolder();
   await bundleProgram(folder.path);
   await Deno.copyFile(Deno.execPath(), join(folder.path, "runtime"));
   const binary = await imitateBinary(folder.path, {});
 
-  await t.step("starts its own nodes, which change their user and fail over", async () => {
+  await t.step("runs the demo, whose nodes drop root and fail over", async () => {
     await runTool([binary, "demo", "--check"]);
   });
+
   await t.step("offers only ctl on macOS", async () => {
     await imitateBinary(folder.path, { os: "darwin" });
-    for (const words of [["serve"], ["demo"], ["--program-name=ramd"]]) {
-      const { code, stderr } = await tryTool([binary, ...words]);
+    for (const args of [["serve"], ["demo"], ["--program-name=ramd"]]) {
+      const { code, stderr } = await tryTool([binary, ...args]);
       assertMatch(stderr, /requires Linux; only pgraft ctl runs on this platform/);
       assertEquals(code, 1);
     }
+
     await runTool([binary, "ctl", "sql", "functions", "files", folder.path]);
     await runTool([binary, "completions", "zsh"]);
   });

@@ -1,3 +1,8 @@
+/**
+ * Tests the Helm chart by rendering it, without a Kubernetes cluster.
+ *
+ * @module
+ */
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { loadAll } from "js-yaml";
 import postgres from "postgres";
@@ -10,20 +15,21 @@ import { MANIFEST_FILE, renderManifest } from "../tools/docs/manifest.ts";
 const NEEDS_REPOSITORY = "set backup.repository";
 const UNKNOWN_USER = "not in users";
 
+/** Renders the chart with the values in the syntax of `--set`. */
 function template(values: string, release = "db"): Promise<string> {
   return runTool(["helm", "template", release, "deploy/chart", `--set=${values}`], { cwd: REPOSITORY_ROOT });
 }
 
 Deno.test(
-  needing("the plain manifest is what the chart gives (deno task docs manifest writes it)", "helm"),
+  needing("the plain manifest matches the chart (regenerate it with deno task docs manifest)", "helm"),
   async () => {
     assertEquals(await Deno.readTextFile(MANIFEST_FILE), await renderManifest());
   },
 );
 
-Deno.test(needing("values that are wrong or contradict each other fail, with what to do", "helm"), async () => {
+Deno.test(needing("the chart rejects invalid or contradictory values with a hint", "helm"), async () => {
   for (
-    const [values, sentence] of Object.entries({
+    const [values, hint] of Object.entries({
       "replicas=2": "set replicas to 3",
       "replica=3": "replica",
       "upgradeTo=18.1": "upgradeTo",
@@ -50,42 +56,51 @@ Deno.test(needing("values that are wrong or contradict each other fail, with wha
       "networkPolicy.enabled=false,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8": "set networkPolicy.enabled",
       "monitoring.rules=true": "set monitoring.podMonitor",
     })
-  ) await assertRejects(() => template(values), Error, sentence);
+  ) await assertRejects(() => template(values), Error, hint);
+
   await assertRejects(() => template("replicas=3", "my.db"), Error, "host names");
 });
 
 Deno.test(
-  needing("upgradeTo reaches the job and replaces no pod, and a new image alone upgrades nothing", "helm"),
+  needing("upgradeTo changes only the job, and a new image alone triggers no upgrade", "helm"),
   async () => {
-    const rest = "existingSecret=a,users.app.passwordSecret=b,image.tag=17-18";
-    const [without, asked] = [await template(rest), await template(`${rest},upgradeTo=18`)];
-    assertEquals([without.includes("upgrade_to"), asked.includes("upgrade_to")], [false, true]);
-    assertEquals(asked.replace(/^ *upgrade_to: 18\n/m, ""), without);
+    const values = "existingSecret=a,users.app.passwordSecret=b,image.tag=17-18";
+    const [withoutUpgrade, withUpgrade] = [await template(values), await template(`${values},upgradeTo=18`)];
+
+    assertEquals([withoutUpgrade.includes("upgrade_to"), withUpgrade.includes("upgrade_to")], [false, true]);
+    assertEquals(withUpgrade.replace(/^ *upgrade_to: 18\n/m, ""), withoutUpgrade);
   },
 );
 
-Deno.test(needing("the limit alone sets a server's memory, since no request stands in its way", "helm"), async () => {
-  assertStringIncludes(
-    await template("resources.limits.memory=512Mi"),
-    'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}',
-  );
-});
+Deno.test(
+  needing("a memory limit alone sets a server's memory, with no conflicting default request", "helm"),
+  async () => {
+    assertStringIncludes(
+      await template("resources.limits.memory=512Mi"),
+      'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}',
+    );
+  },
+);
 
-Deno.test(needing("a driver without libpq sends no option of a user's URI to the server", "helm"), async () => {
-  const objects = loadAll(await template("pgbouncer.enabled=true")) as (RenderedSecret | null)[];
-  const { data } = present(objects.find((one) => one?.metadata.name === "db-app"), "the user's Secret");
-  for (const key of ["uri", "ro-uri", "pool-uri"]) {
-    const { connection, ssl } = postgres(atob(present(data[key], key))).options;
-    assertEquals([Object.keys(connection), ssl], [["application_name"], "require"], key);
-  }
-});
+Deno.test(
+  needing("a user's URIs have no option that a driver without libpq would send to the server", "helm"),
+  async () => {
+    const objects = loadAll(await template("pgbouncer.enabled=true")) as (RenderedSecret | null)[];
+    const { data } = present(objects.find((object) => object?.metadata.name === "db-app"), "the user's Secret");
+
+    for (const key of ["uri", "ro-uri", "pool-uri"]) {
+      const { connection, ssl } = postgres(atob(present(data[key], key))).options;
+      assertEquals([Object.keys(connection), ssl], [["application_name"], "require"], key);
+    }
+  },
+);
 
 interface RenderedSecret {
   readonly metadata: { readonly name: string };
   readonly data: Readonly<Record<string, string>>;
 }
 
-Deno.test(needing("a request may reach its limit, in any unit", "helm"), async () => {
+Deno.test(needing("the chart accepts a request up to its limit, in any unit", "helm"), async () => {
   await template("resources.requests.memory=1024Mi,resources.limits.cpu=0.5");
   await template("resources.requests.memory=1e9,resources.requests.cpu=700m,resources.limits.cpu=0.7");
   await template("resources.requests=null,router.resources=null");
@@ -96,23 +111,29 @@ interface RenderedJob {
   readonly spec: { readonly template: { readonly spec: { readonly containers: readonly { args: string[] }[] } } };
 }
 
-Deno.test(needing("the pod of a removed member, which is still stopping, holds up no growth", "helm"), async () => {
-  const objects = loadAll(await template("replicas=4")) as (RenderedJob | null)[];
-  const script = objects.find((one) => one?.metadata.name === "db-shrink")?.spec.template.spec.containers[0]?.args[2];
-  for (
-    const [listMembers, expected] of [
-      [`echo '"db-0" "db-1" "db-2"'`, ""],
-      [`echo '"db-0" "db-1" "db-2" "db-3" "db-4"'`, "applied"],
-      [`echo '"db-0" "db-1" "db-2" "db-3" "db-5"'`, "applied"],
-      ["false", "applied"],
-    ]
-  ) {
-    const stubs = `getent() { :; }; pgraft() { if [ $3 = apply ]; then echo applied; else ${listMembers}; fi; }`;
-    assertEquals(await runTool(["bash", "-ec", `${stubs}\n${script}`]), expected, listMembers);
-  }
-});
+Deno.test(
+  needing("the shrink job applies only if a surplus member exists or the members cannot be listed", "helm"),
+  async () => {
+    const objects = loadAll(await template("replicas=4")) as (RenderedJob | null)[];
+    const job = objects.find((object) => object?.metadata.name === "db-shrink");
+    const [_shell, _flags, script] = job?.spec.template.spec.containers[0]?.args ?? [];
 
-Deno.test(needing("the chart of a release has its version, and runs only its image", "helm"), async () => {
+    // Four replicas are db-0 to db-3. The stubs print "applied" if the script runs `pgraft ctl … apply`.
+    for (
+      const [listMembers, expected] of [
+        [`echo '"db-0" "db-1" "db-2"'`, ""],
+        [`echo '"db-0" "db-1" "db-2" "db-3" "db-4"'`, "applied"],
+        [`echo '"db-0" "db-1" "db-2" "db-3" "db-5"'`, "applied"],
+        ["false", "applied"],
+      ]
+    ) {
+      const stubs = `getent() { :; }; pgraft() { if [ $3 = apply ]; then echo applied; else ${listMembers}; fi; }`;
+      assertEquals(await runTool(["bash", "-ec", `${stubs}\n${script}`]), expected, listMembers);
+    }
+  },
+);
+
+Deno.test(needing("a release's chart has the release's version, and uses only its image", "helm"), async () => {
   await using folder = await stagingFolder();
   const image = "localhost:5000/owner/pgraft:1.2.0-rc.1-pg17";
   await runTool([".ci/chart", "1.2.0-rc.1", image, folder.path], { cwd: REPOSITORY_ROOT });
@@ -120,6 +141,7 @@ Deno.test(needing("the chart of a release has its version, and runs only its ima
 
   const about = await runTool(["helm", "show", "chart", chart]);
   assertEquals(about.match(/^(appV|v)ersion: .*/gm), ["appVersion: 1.2.0-rc.1", "version: 1.2.0-rc.1"]);
+
   const objects = await runTool(["helm", "template", "db", chart]);
   assertEquals(new Set(objects.match(/(?<= image: ").*(?=")/g)), new Set([image]));
 });

@@ -1,4 +1,9 @@
-/** What names are made from. */
+/**
+ * Resolves names as Kubernetes' cluster DNS does, from Services and EndpointSlices.
+ *
+ * @module
+ */
+/** The fields of a Service that DNS needs. */
 export interface Service {
   readonly metadata: { readonly name: string; readonly namespace: string };
   readonly spec: { readonly clusterIP?: string };

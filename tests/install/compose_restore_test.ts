@@ -21,7 +21,7 @@ const PREPARE = `mkdir backups safe srv
   printf 'aws_access_key_id = tester\\naws_secret_access_key = ${S3_SECRET}\\n' >safe/s3-credentials
   chmod 600 safe/*; chown -R 999:999 backups safe srv`;
 
-/** Adds an S3 server and an empty machine to the project, and the target and the safe to its nodes. */
+/** Adds an S3 server and an empty machine to the project, and mounts the repository and key folders on its nodes. */
 function writeOverride({ directory }: DockerShell, environment: object, ...volumes: string[]): Promise<void> {
   const node = { environment, volumes: [...VOLUMES, ...volumes] };
   const s3 = {
@@ -44,28 +44,30 @@ function writeOverride({ directory }: DockerShell, environment: object, ...volum
   );
 }
 
-containerTest("the guide to backups works on compose.yaml:", [...DOCKER_PROGRAMS, "minio"], async (t) => {
+containerTest("the backup guide works on compose.yaml", [...DOCKER_PROGRAMS, "minio"], async (t) => {
   const port = freePort();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
   const { container } = shell;
   const nodes = ["pg1", "pg2", "pg3"].map(container);
+
   await shell.run(`${docBlock("docs/start/docker.md#secrets")}\n${PREPARE}`);
-  const place = { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
+  const address = { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
   await writeOverride(shell, { PGRAFT_BACKUP_REPOSITORY: "" });
   await shell.run(docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodes);
-  await queryWhenOpen(place, "create role app login password 'of app'");
-  await queryWhenOpen(place, "create database shop owner app");
+
+  await queryWhenOpen(address, "create role app login password 'of app'");
+  await queryWhenOpen(address, "create database shop owner app");
 
   const elsewhere = (script: string): Promise<string> =>
     container("empty").exec("sh", "-ec", `exec 2>&1; cd /srv\n${script}`);
   await followBackupGuide(t, {
     onMember(script): Promise<string> {
-      const here = script.replaceAll("sudo ", "").replaceAll("/var/lib/pgraft", MEMBER_DIRECTORY).replaceAll(
+      const localized = script.replaceAll("sudo ", "").replaceAll("/var/lib/pgraft", MEMBER_DIRECTORY).replaceAll(
         "-h db1",
         "-h db",
       );
-      return container("pg2").exec("env", "PGPASSWORD=of app", "sh", "-ec", here);
+      return container("pg2").exec("env", "PGPASSWORD=of app", "sh", "-ec", localized);
     },
     elsewhere,
     s3: { endpoint: "http://s3:9000", region: "us-east-1" },
@@ -80,10 +82,11 @@ containerTest("the guide to backups works on compose.yaml:", [...DOCKER_PROGRAMS
     },
   });
 
-  await t.step("a restart with the variable still set restores nothing", async () => {
-    await queryWhenOpen(place, "create table if not exists kept as select 42 as n");
+  await t.step("a restart with the restore variable still set does not restore again", async () => {
+    await queryWhenOpen(address, "create table if not exists kept as select 42 as n");
+
     await shell.run("docker compose restart pg1 pg2 pg3");
     await untilContainersServe(nodes);
-    assertEquals(await queryWhenOpen(place, "table kept"), ["42"]);
+    assertEquals(await queryWhenOpen(address, "table kept"), ["42"]);
   });
 });

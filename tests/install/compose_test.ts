@@ -1,3 +1,8 @@
+/**
+ * Follows docs/start/docker.md with the project's compose.yaml.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import type { BackupsJson } from "../../server/backup/schemas.ts";
 import { freePort } from "../kits/base/ports.ts";
@@ -31,27 +36,30 @@ async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddre
 }
 
 containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS, async (t) => {
-  const [port, pagePort] = [freePort(), freePort()];
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(pagePort) });
+  const [port, uiPort] = [freePort(), freePort()];
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(uiPort) });
+
+  // It refuses to start without secrets.
   await assertRejects(() => shell.run("docker compose up"), Error, "in the .env file");
-  const place = await writeSecrets(shell, port);
+  const address = await writeSecrets(shell, port);
+
   await shell.run(docBlock("docs/start/docker.md#up"));
   const nodes = nodesOf(shell);
   await untilContainersServe(nodes);
   assertMatch(await shell.run(docBlock("docs/start/docker.md#look")), /pg3[^]*CREATE TABLE/);
-  await using ledger = await startRoutedLedger([place]);
+  await using ledger = await startRoutedLedger([address]);
 
-  await t.step("the first start and ctl ui print links that sign in", async () => {
-    for (
-      const [script, permission] of [["docker compose logs pg1 2>&1", "read"], [
-        docBlock("docs/start/docker.md#page"),
-        "administer",
-      ]] as const
-    ) {
+  await t.step("the first start and ctl ui print sign-in links for the web UI", async () => {
+    const sources = [
+      ["docker compose logs pg1 2>&1", "read"],
+      [docBlock("docs/start/docker.md#page"), "administer"],
+    ] as const;
+    for (const [script, permission] of sources) {
       const [page, link] = /(http\S*)#link=(\S*)/.exec(await shell.run(script))?.slice(1) ?? [];
-      assertEquals(page, `http://localhost:${pagePort}/ui`);
+      assertEquals(page, `http://localhost:${uiPort}/ui`);
+
       const call = async (method: string, path: string, secret?: string): Promise<Record<string, string>> =>
-        await (await fetch(`http://127.0.0.1:${pagePort}/v1/${path}`, {
+        await (await fetch(`http://127.0.0.1:${uiPort}/v1/${path}`, {
           method,
           headers: { authorization: `Bearer ${secret}` },
         })).json();
@@ -80,31 +88,36 @@ containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS,
     await ledger.untilAcknowledged(20);
     const primary = nodes.indexOf(await untilContainersServe(nodes));
     const name = `pg${primary + 1}`;
+
     await shell.run(docBlock("docs/start/docker.md#kill", { pg1: name }));
-    await assertNoRowLost(ledger, place);
+    await assertNoRowLost(ledger, address);
+
     await shell.run(docBlock("docs/start/docker.md#back", { pg1: name }));
     await untilContainersServe(nodes);
   });
 
-  await t.step("the nodes are replaced one by one, and a session outlives that", async () => {
-    await using session = await openTestSession(port, { ...OVER_TLS, user: "postgres", password: place.password });
+  await t.step("a session survives a rolling update of the nodes", async () => {
+    await using session = await openTestSession(port, { ...OVER_TLS, user: "postgres", password: address.password });
     await session.value("set app.tenant = 'a'");
+
     const before = ledger.rows().length;
     await shell.run(docBlock("docs/start/docker.md#update"));
     await untilContainersServe(nodes);
+
     assertEquals(await session.value("show app.tenant"), "a");
+    // The last row may still be in flight.
     assertEquals(ledger.rows().slice(before, -1).filter(({ outcome }) => outcome !== "acknowledged"), []);
-    await assertNoRowLost(ledger, place);
+    await assertNoRowLost(ledger, address);
   });
 
   await t.step("the cluster comes back after docker compose down", async () => {
     await shell.run("docker compose down; docker compose up -d");
     await untilContainersServe(nodes);
-    await assertNoRowLost(ledger, place);
+    await assertNoRowLost(ledger, address);
   });
 
-  await t.step("the backups that it makes as it comes bring it back without the nodes' volumes", async () => {
-    await queryWhenOpen(place, "create table if not exists kept as select 42 as n");
+  await t.step("the default backups restore the cluster after its volumes are removed", async () => {
+    await queryWhenOpen(address, "create table if not exists kept as select 42 as n");
     const nowMs = Date.now();
     await untilInContainers(nodes, "the archive has the present", async () => {
       const { archive, jobs }: BackupsJson = JSON.parse(
@@ -113,16 +126,18 @@ containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS,
       return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
     });
     assertMatch(await shell.run(docBlock("docs/start/docker.md#key")), /The copy contains all backup keys/);
+
     await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
     await shell.run(
       docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) +
         docBlock("docs/runbooks/point-in-time-recovery.md#restore-compose"),
     );
     await untilContainersServe(nodes);
-    assertEquals(await queryWhenOpen(place, "table kept"), ["42"]);
+
+    assertEquals(await queryWhenOpen(address, "table kept"), ["42"]);
   });
 
-  await t.step("the profile adds Prometheus and Grafana", async () => {
+  await t.step("the monitoring profile adds Prometheus and Grafana", async () => {
     await shell.run("mkdir -p deploy/prometheus");
     // Their images can't be pulled here.
     const listed = await shell.run(docBlock("docs/start/docker.md#monitoring", { "up -d": "config --services" }));
@@ -139,7 +154,7 @@ containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS,
   });
 });
 
-containerTest("the guides work on compose.yaml:", DOCKER_PROGRAMS, async (t) => {
+containerTest("the guides work on compose.yaml", DOCKER_PROGRAMS, async (t) => {
   await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()) });
   await shell.run(docBlock("docs/start/docker.md#secrets") + docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodesOf(shell));
@@ -151,19 +166,21 @@ containerTest("the guides work on compose.yaml:", DOCKER_PROGRAMS, async (t) => 
 });
 
 for (const engine of ["docker", "podman"] as const) {
-  containerTest(`one node grows to three, which then outlive it: ${engine}`, DOCKER_PROGRAMS, async () => {
+  containerTest(`a single node grows to three, which survive its loss: ${engine}`, DOCKER_PROGRAMS, async () => {
     const port = freePort();
     await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) }, engine);
-    const place = await writeSecrets(shell, port);
+    const address = await writeSecrets(shell, port);
     await shell.run(docBlock("docs/start/docker.md#single"));
-    await using ledger = await startRoutedLedger([place]);
+    await using ledger = await startRoutedLedger([address]);
     await ledger.untilAcknowledged(20);
+
     await shell.run(docBlock("docs/start/docker.md#up"));
     await untilContainersServe(nodesOf(shell));
     await until(() => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"), {
-      what: "pg1 can be spared",
+      what: "the cluster can do without pg1",
     });
+
     await shell.run("docker compose kill pg1");
-    await assertNoRowLost(ledger, place);
+    await assertNoRowLost(ledger, address);
   });
 }

@@ -1,3 +1,9 @@
+/**
+ * Tests a cluster whose nodes know each other by name, while DNS fails. The nodes run with their own resolv.conf, which
+ * points to a name server in this process.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
@@ -21,10 +27,10 @@ const FIRST_ADDRESS = "127.0.0.1";
 const NEW_ADDRESS = "127.59.53.2";
 
 const hostNameOf = (id: number): string => `node${id}.pgraft.test`;
-const named = (id: number, address: string): string => address.replace(FIRST_ADDRESS, hostNameOf(id));
+const withHostName = (id: number, address: string): string => address.replace(FIRST_ADDRESS, hostNameOf(id));
 
 const OUTAGES: Record<string, () => Promise<AsyncDisposable>> = {
-  "knows no names": () => serveDns(NAME_SERVER, () => []),
+  "resolves no names": () => serveDns(NAME_SERVER, () => []),
   "does not answer": async () => {
     const socket = createSocket("udp4");
     await once(socket.bind(53, NAME_SERVER), "listening");
@@ -59,7 +65,7 @@ async function startRouter(cluster: PgCluster, pgraft: readonly string[], port: 
   const [command = "", ...args] = [
     ...pgraft,
     "router",
-    `--api=${cluster.nodes.map(({ id, agent }) => `https://${named(id, agent.api)}`)}`,
+    `--api=${cluster.nodes.map(({ id, agent }) => `https://${withHostName(id, agent.api)}`)}`,
     `--token-file=${tokenFile}`,
     `--ca-file=${cluster.root}/node1/ca.crt`,
     `--tls-cert=${cert}`,
@@ -74,9 +80,9 @@ async function startRouter(cluster: PgCluster, pgraft: readonly string[], port: 
 async function writeThroughRouters(cluster: PgCluster, standalonePort: number): Promise<void> {
   const [first] = cluster.routers();
   assert(first);
-  for (const place of [...cluster.routers(), { ...first, port: standalonePort }]) {
+  for (const address of [...cluster.routers(), { ...first, port: standalonePort }]) {
     await until(async () => {
-      using session = await connectPostgres({ place });
+      using session = await connectPostgres({ place: address });
       return await session.query("insert into samples values (1)");
     }, { what: "each router accepts a write" });
   }
@@ -102,43 +108,52 @@ for (const [outage, startOutage] of Object.entries(OUTAGES)) {
     let dns = await serveDns(NAME_SERVER, () => [FIRST_ADDRESS]);
     cleanup.defer(async () => await dns[Symbol.asyncDispose]());
 
-    await withPgCluster({ command, hostNameOf, advertise: named, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-      const { primary, epoch } = await cluster.settled();
-      await primary.query("create table samples (id int); grant insert on samples to public");
-      const [routerPort = 0] = allocatePorts(1);
-      await using _router = await startRouter(cluster, command, routerPort);
-      await writeThroughRouters(cluster, routerPort);
+    await withPgCluster(
+      { command, hostNameOf, advertise: withHostName, flags: LONG_TIMEOUT_FLAGS },
+      async (cluster) => {
+        const { primary, epoch } = await cluster.settled();
+        await primary.query("create table samples (id int); grant insert on samples to public");
+        const [routerPort = 0] = allocatePorts(1);
+        await using _router = await startRouter(cluster, command, routerPort);
+        await writeThroughRouters(cluster, routerPort);
 
-      await dns[Symbol.asyncDispose]();
-      dns = await startOutage();
-      await crashWithUnreplicatedWal(cluster);
-      await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
-      await untilLogged(primary, AGENT.rewound);
-      await cluster.settled();
-      await cluster.lead(cluster.node(2).agent);
-      await runCtl(cluster, `node reinit ${primary.id} --yes --timeout 3min`);
-      await untilLogged(primary, AGENT.cloned);
-      await writeThroughRouters(cluster, routerPort);
-      assertEquals((await cluster.settled()).epoch, epoch + 1);
+        // A failover, a rewind and a clone all succeed during the outage.
+        await dns[Symbol.asyncDispose]();
+        dns = await startOutage();
+        await crashWithUnreplicatedWal(cluster);
+        await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
+        await untilLogged(primary, AGENT.rewound);
+        await cluster.settled();
 
-      for (const { port, agent } of cluster.nodes) {
-        cleanup.use(forward(port));
-        cleanup.use(forward(Number(agent.raft.split(":")[1])));
-      }
-      await dns[Symbol.asyncDispose]();
-      dns = await serveDns(NAME_SERVER, () => [NEW_ADDRESS]);
-      for (const standby of await cluster.standbys()) {
-        await until(async () => {
-          const { rows } = await standby.queryLocally(
-            "select conninfo from pg_stat_wal_receiver where status = 'streaming'",
-          );
-          assertMatch(
-            String(rows),
-            new RegExp(`host=node\\d.pgraft.test hostaddr=${NEW_ADDRESS} .*sslmode=verify-full`),
-          );
-        }, { what: "the standby streams from the new address" });
-      }
-      assertEquals((await cluster.settled()).epoch, epoch + 1);
-    });
+        await cluster.lead(cluster.node(2).agent);
+        await runCtl(cluster, `node reinit ${primary.id} --yes --timeout 3min`);
+        await untilLogged(primary, AGENT.cloned);
+        await writeThroughRouters(cluster, routerPort);
+
+        assertEquals((await cluster.settled()).epoch, epoch + 1);
+
+        // When DNS returns with new addresses, the standbys follow without another failover.
+        for (const { port, agent } of cluster.nodes) {
+          cleanup.use(forward(port));
+          const [_raftHost, raftPort] = agent.raft.split(":");
+          cleanup.use(forward(Number(raftPort)));
+        }
+        await dns[Symbol.asyncDispose]();
+        dns = await serveDns(NAME_SERVER, () => [NEW_ADDRESS]);
+
+        for (const standby of await cluster.standbys()) {
+          await until(async () => {
+            const { rows } = await standby.queryLocally(
+              "select conninfo from pg_stat_wal_receiver where status = 'streaming'",
+            );
+            assertMatch(
+              String(rows),
+              new RegExp(`host=node\\d.pgraft.test hostaddr=${NEW_ADDRESS} .*sslmode=verify-full`),
+            );
+          }, { what: "the standby streams from the new address" });
+        }
+        assertEquals((await cluster.settled()).epoch, epoch + 1);
+      },
+    );
   });
 }

@@ -76,12 +76,15 @@ async function untilAllWrite({ app, clients }: Site): Promise<string> {
   return await app.run(`grep -v ^ok ${logs} || true`);
 }
 
-/** Injects a fault on the primary's machine, and prints each client's longest pause in seconds. */
-async function goThrough(site: Site, script: string): Promise<string> {
+/** Runs `script` on the primary's machine, prints each client's longest pause, and returns the clients' errors. */
+async function injectFault(site: Site, script: string): Promise<string> {
   await site.nodes[0].retry("pgraft ctl status | grep 'Survives the loss of one'");
   const [address = "", since] = (await query(site, "select inet_server_addr(), now() - interval '1s'")).split("|");
-  await present(site.nodes[Number(address.at(-1)) - 1], "the primary").run(script);
+  // The nodes are at 10.0.0.1 to 10.0.0.3.
+  const primary = present(site.nodes[Number(address.at(-1)) - 1], "the primary");
+  await primary.run(script);
   const errors = await untilAllWrite(site);
+
   const pauses = await query(
     site,
     `select client, round(max(pause), 1) from (
@@ -98,8 +101,9 @@ async function createSite({ add }: DocNetwork, folder: string): Promise<Site> {
   const start = "systemctl enable --now pgraft";
   const tokens = (await first.run(`pgraft init --yes --address 10.0.0.1 --allow 10.0.0.0/24; ${start}`))
     .match(/pgraft_join_\S+/g);
-  await Promise.all(others.map((node, at) => node.run(`pgraft init --yes --join ${tokens?.[at]}; ${start}`)));
+  await Promise.all(others.map((node, index) => node.run(`pgraft init --yes --join ${tokens?.[index]}; ${start}`)));
   await first.retry("pgraft ctl status | grep 'Survives the loss of one'");
+
   const password = await first.run("cat /etc/pgraft/first_user.password");
   const prelude = `export PGPASSWORD='${password}'; unset PGUSER PGCONNECT_TIMEOUT; cd ${folder}\n`;
   return { nodes, app: await add(APP_HOST), prelude, clients: [] };
@@ -110,6 +114,7 @@ async function setsUpRouter({ nodes: [node], app }: Site): Promise<void> {
     JSON.parse(await node.run(`pgraft ctl token router ${name} --json 2> /dev/null`)).token;
   const init = (token: string): Promise<string> => app.run(`echo ${token} | pgraft router init --dir /etc/router`);
 
+  // Revoked, tampered and truncated tokens are refused, and leave no files.
   const revoked = await createToken("old");
   await node.run("pgraft ctl token revoke old --yes");
   await assertRejects(() => init(revoked), Error, "was revoked or is unknown. To get a new one");
@@ -118,18 +123,24 @@ async function setsUpRouter({ nodes: [node], app }: Site): Promise<void> {
   await assertRejects(() => init(token.slice(0, 40)), Error, "Invalid router token");
   await app.run("test ! -e /etc/router");
 
+  // With pg_hba rules that exclude this host, init prints the command that admits it.
   await node.run("pgraft ctl config set hba.clients1='hostssl all all 10.0.0.0/28 scram-sha-256'");
   await node.run("pgraft ctl config hba add barman 'hostssl replication barman all scram-sha-256'");
   await node.run(present(/pgraft ctl config hba add .*/.exec(await init(token))?.[0], "the missing rule"));
+
+  // An unreachable node causes only a warning.
   await app.run(`nft add table ip blocked; nft add chain ip blocked out '{ type filter hook output priority 0; }'
     nft add rule ip blocked out ip daddr 10.0.0.3 tcp dport 8008 reject with tcp reset`);
   assertMatch(await init(token), /Warning: .*10\.0\.0\.3:8008/);
   await app.run("nft delete table ip blocked");
+
+  // The token can only route, and the host stores no private key.
   const output = await init(token);
   const [{ permission, expires_at_ms }] = JSON.parse(await node.run("pgraft ctl token list --json")).tokens;
   assertEquals([permission, expires_at_ms], ["route", null]);
   assert(!output.includes("Warning"), output);
   assertEquals(await app.run("grep -rl PRIVATE /etc/router || ls /etc/router"), "ca.crt\ncluster.env\ntoken");
+
   await app.run(`${/\(cd [^]*\)/.exec(output)?.[0]} >> /run/pgraft.log 2>&1 &`);
 }
 
@@ -137,6 +148,7 @@ async function startsDrivers(site: Site): Promise<void> {
   await query(site, "create table writes (client text, at timestamptz default clock_timestamp())");
   for (const [name, program] of Object.entries(PROGRAMS)) await startClient(site, name, program, targetOf(name));
   assertEquals(await untilAllWrite(site), "");
+
   const encrypted = "select bool_and(ssl) from pg_stat_ssl join pg_stat_activity using (pid) where usename = 'app'";
   assertEquals(await query(site, encrypted), "t");
 }
@@ -149,6 +161,7 @@ async function startsPgBouncer(site: Site): Promise<void> {
   }
   await app.run("echo 'unix_socket_dir =' >> /etc/pgbouncer/pgbouncer.ini");
   await app.run("ulimit -n 4096; setsid pgbouncer -u postgres /etc/pgbouncer/pgbouncer.ini > pooler.out 2>&1 &");
+
   await query(site, "select", POOLED_URL);
   await startClient(site, "PgBouncer", "./write-c", POOLED_URL);
 
@@ -181,6 +194,7 @@ async function startsHaproxy(site: Site): Promise<void> {
   const [node] = nodes;
   await assertRejects(() => node.run("pgraft ctl config set router.public_host=10.9.0.1"), Error, "not permitted");
   await assertRejects(() => node.run("pgraft ctl config set router.public_host=db-.example.com"), Error, "host name");
+
   const output = await node.run(docBlock("docs/operate/connect.md#public-host", { "10.0.0.100": APP_HOST }));
   const url = present(/postgresql:\S+/.exec(output)?.[0], "a URL");
   assertEquals(url, `postgresql://app@${APP_HOST}:7432/app?sslmode=verify-full&sslrootcert=/etc/pgraft/ca.crt`);
@@ -198,7 +212,8 @@ async function survivesCrash(site: Site): Promise<void> {
   await app.run(`${prelude}ulimit -n 4096
     setsid /usr/bin/python3 idle_clients.py ${POOLED_URL} /run/go > /run/idle.log 2>&1 &`);
   assertEquals(await app.retry("grep . /run/idle.log"), "connected");
-  await goThrough(site, "kill -9 $(head -1 /var/lib/pgraft/pg/postmaster.pid)");
+
+  await injectFault(site, "kill -9 $(head -1 /var/lib/pgraft/pg/postmaster.pid)");
   assertMatch(await app.retry("touch /run/go; grep -v connected /run/idle.log"), /^1000 rows$/);
 }
 
@@ -210,16 +225,16 @@ async function keepsRows(site: Site): Promise<void> {
 }
 
 const STEPS: Readonly<Record<string, (site: Site) => Promise<unknown>>> = {
-  "router init refuses bad tokens, and names a missing pg_hba rule and an unreachable node": setsUpRouter,
-  "every driver connects as its row says, encrypted from the router on": startsDrivers,
-  "the drivers that ctl dsn names accept the list of hosts": (site) =>
+  "router init refuses bad tokens, and reports a missing pg_hba rule and an unreachable node": setsUpRouter,
+  "every driver connects as the table describes, with TLS from the router to PostgreSQL": startsDrivers,
+  "drivers that support several hosts accept the URL from ctl dsn": (site) =>
     acceptPrintedUrl(site, ["libpq", "psycopg", "JDBC with HikariCP", "pgx"]),
   "PgBouncer follows a password change": startsPgBouncer,
   "the certificates cover the public host, behind HAProxy": startsHaproxy,
-  "no client sees an error in a switchover": async (site) =>
-    assertEquals(await goThrough(site, "pgraft ctl switchover --yes"), ""),
-  "all clients recover from a crash, and 1,000 idle ones of PgBouncer stay connected": survivesCrash,
-  "all clients recover from the loss of the primary's machine": (site) => goThrough(site, "ip link set eth0 down"),
+  "no client sees an error during a switchover": async (site) =>
+    assertEquals(await injectFault(site, "pgraft ctl switchover --yes"), ""),
+  "all clients recover from a crash, and 1,000 idle PgBouncer clients stay connected": survivesCrash,
+  "all clients recover from the loss of the primary's machine": (site) => injectFault(site, "ip link set eth0 down"),
   "every acknowledged row is present": keepsRows,
 };
 

@@ -1,3 +1,8 @@
+/**
+ * Tests an image that docs/operate/configuration.md extends with pgvector and a second PostgreSQL version.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { dirname } from "node:path";
 import { present } from "../../base/mod.ts";
@@ -22,6 +27,7 @@ const IMAGE = `${TEST_IMAGE}-pgvector`;
 const SECRET = "only-for-this-test-0123456789abcdef";
 const NAMES = ["pg1", "pg2", "pg3"];
 const HOME = "/var/lib/postgresql";
+/** Finds the row with id 7 after the update that follows the failover. */
 const NEAREST = "select id from items order by embedding <-> '[41.9,0]' limit 1";
 
 async function routerOf(node: TestContainer): Promise<WireAddress> {
@@ -49,10 +55,12 @@ async function survivesFailover(): Promise<void> {
   }
   const primary = await untilContainersServe(nodes);
   const standby = present(nodes.find((node) => node !== primary), "a standby");
-  const add = docBlock("docs/operate/configuration.md#vector", {
+
+  const addExtension = docBlock("docs/operate/configuration.md#vector", {
     "docker compose exec pg1": `podman exec ${standby.name}`,
   });
-  assertMatch(await runTool(["sh", "-ec", add]), /The extension vector is ready in the database postgres/);
+  assertMatch(await runTool(["sh", "-ec", addExtension]), /The extension vector is ready in the database postgres/);
+
   const router = await routerOf(standby);
   await queryWhenOpen(
     router,
@@ -73,29 +81,35 @@ async function survivesFailover(): Promise<void> {
 async function keepsVersion(): Promise<void> {
   await using folder = await stagingFolder();
   const { binDir } = await provideEmbedded({ major: 18, directory: folder.path, onProgress: () => {} });
-  const both = [`--volume=${dirname(binDir)}:/usr/lib/postgresql/18:ro`, "--env=PG_NEXT_MAJOR=18"];
+  const twoVersions = [`--volume=${dirname(binDir)}:/usr/lib/postgresql/18:ro`, "--env=PG_NEXT_MAJOR=18"];
+
+  /** Starts and stops a container on the volume, and returns the major version that it ran. */
   const majorOn = async (volume: string, ...flags: readonly string[]): Promise<string | undefined> => {
     const login = `--env=POSTGRES_PASSWORD=${SECRET}`;
-    await using node = await startContainer(`--volume=${volume}:${HOME}`, login, ...both, ...flags, IMAGE);
+    await using node = await startContainer(`--volume=${volume}:${HOME}`, login, ...twoVersions, ...flags, IMAGE);
     await untilContainersServe([node]);
     const [version] = await queryWhenOpen(await routerOf(node), "show server_version_num");
     await podman("stop", "--time=60", node.name);
     return version?.slice(0, 2);
   };
+
+  // A new volume gets the default version, and keeps it.
   await using older = await createEngineObject("volume");
   assertEquals([await majorOn(older.name), await majorOn(older.name)], ["17", "17"]);
+
+  // A volume that was created with the newer version keeps it without the variable.
   await using newer = await createEngineObject("volume");
-  assertEquals([await majorOn(newer.name, "--env=PGRAFT_POSTGRESQL_VERSION=18"), await majorOn(newer.name)], [
-    "18",
-    "18",
-  ]);
+  const createdWith = await majorOn(newer.name, "--env=PGRAFT_POSTGRESQL_VERSION=18");
+  const restartedWith = await majorOn(newer.name);
+  assertEquals([createdWith, restartedWith], ["18", "18"]);
 }
 
-containerTest("an image with more packages", [], async (t) => {
+containerTest("an image with additional packages", [], async (t) => {
   await buildTestImage("docs/operate/configuration.md#image", IMAGE);
+
   await t.step("has PgBouncer", async () => {
     assertMatch(await podman("run", "--rm", "--network=none", IMAGE, "pgbouncer", "--version"), /^PgBouncer/);
   });
   await t.step("keeps pgvector's index through a failover", survivesFailover);
-  await t.step("with two versions, starts on the first, and runs a volume of either", keepsVersion);
+  await t.step("with two PostgreSQL versions, defaults to the older and runs a volume of either", keepsVersion);
 });

@@ -17,7 +17,7 @@ const NAMES = ["pg1", "pg2", "pg3"];
 
 // .ci/run runs this one. The containers are confined as in compose.yaml.
 containerTest(
-  "three containers of the image form a cluster, and lose no row when the primary's is killed",
+  "three containers form a cluster, and lose no row when the primary's container is killed",
   [],
   async () => {
     await buildTestImage();
@@ -38,6 +38,7 @@ containerTest(
         ),
       );
     }
+
     const primary = await untilContainersServe(nodes);
     const standby = present(nodes.find((node) => node !== primary), "a standby");
     const router = { host: await standby.address(), port: 7432, password: SECRET };

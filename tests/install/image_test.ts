@@ -1,3 +1,8 @@
+/**
+ * Tests that the image is a drop-in replacement for the official `postgres` image.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
@@ -17,7 +22,7 @@ import { tryTool } from "../kits/programs.ts";
 const HOME = "/var/lib/postgresql";
 const LOGIN = ["--env=POSTGRES_USER=shop", "--env=POSTGRES_PASSWORD=s3cret"];
 
-/** Makes a database as the official image does: by initdb in PGDATA, with its locale and its rule. */
+/** Creates a database as the official image does: by initdb in PGDATA, with its locale and its pg_hba rule. */
 const OFFICIAL_DATABASE = `
 initdb --no-sync --username=shop --pwfile=<(echo s3cret)
 echo 'host all banned all reject' >> $PGDATA/pg_hba.conf
@@ -33,15 +38,18 @@ async function psqlFromOutside(server: TestContainer, login: string, sql: string
   return await podman("run", "--rm", TEST_IMAGE, "psql", target, "-Atc", sql);
 }
 
+/** Runs a shell script in a temporary container of the image. */
 function inVolume(flags: readonly string[], script: string): Promise<string> {
   return podman("run", "--rm", "--network=none", ...flags, TEST_IMAGE, "bash", "-ec", script);
 }
 
-async function takesOver(mountPoint: string, before: string, after: string): Promise<void> {
+/** Starts the image on a volume of the official one. The data directory may move from one path to the other. */
+async function takesOver(mountPoint: string, officialDataDir: string, pgraftDataDir: string): Promise<void> {
   await using volume = await createEngineObject("volume");
   const mount = `--volume=${volume.name}:${mountPoint}`;
-  await inVolume([mount, `--env=PGDATA=${before}`], OFFICIAL_DATABASE);
-  // The second container has another host name and address.
+  await inVolume([mount, `--env=PGDATA=${officialDataDir}`], OFFICIAL_DATABASE);
+
+  // Two containers in turn, with different host names and addresses: reach one directly, and one through its router.
   for (const port of [5432, 7432]) {
     await using node = await startContainer(mount, ...LOGIN, TEST_IMAGE);
     await untilContainersServe([node]);
@@ -50,12 +58,15 @@ async function takesOver(mountPoint: string, before: string, after: string): Pro
     await podman("stop", "--time=60", node.name);
     assertEquals(await podman("inspect", "--format={{.State.ExitCode}}", node.name), "0");
   }
-  const back = `cd ${after}; for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal
+
+  // Plain PostgreSQL runs the data directory again once its files are restored.
+  const rollBack =
+    `cd ${pgraftDataDir}; for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal
     pg_ctl -s -D . -l /tmp/log start; psql -U shop -Atc 'insert into t table t'`;
-  assertEquals(await inVolume([mount], back), "INSERT 0 1");
+  assertEquals(await inVolume([mount], rollBack), "INSERT 0 1");
 }
 
-/** The last script fails. */
+/** Writes initialization scripts of each supported kind. The last one fails. */
 async function writeScripts(scripts: string): Promise<void> {
   await Deno.chmod(scripts, 0o755);
   const write = (name: string, text: string, mode = 0o644): Promise<void> =>
@@ -88,34 +99,47 @@ async function runsScripts(): Promise<void> {
       ...[TEST_IMAGE, "postgres", "-c", "max_connections=177", "-c", "wal_level=logical"],
     ),
   );
+
+  // A failing script leaves no data directory.
   await untilInContainers([node], "the script fails", async () => /5\.sql:1: ERROR: .*nowhere/.exec(await node.logs()));
   await node.exec("test", "!", "-e", `${HOME}/data/pgdata`);
   assertMatch(await node.logs(), /\/dev\/shm has 64 MB.*\n +shm_size/);
 
+  // Without it, the next attempt runs all scripts.
   await Deno.remove(join(scripts, "5.sql"));
   await untilContainersServe([node]);
-  const facts = `select array(table t), current_setting('max_connections'), datcollate, datctype
+  const settingsQuery = `select array(table t), current_setting('max_connections'), datcollate, datctype
     from pg_database where datname = current_database()`;
-  assertEquals(await psqlFromOutside(node, "user=shop", facts), "{sql,gz,s3cret}|177|C|en_US.utf8");
+  assertEquals(await psqlFromOutside(node, "user=shop", settingsQuery), "{sql,gz,s3cret}|177|C|en_US.utf8");
   assertMatch(
     await node.logs(),
     /code=tuning_started .* of memory[^]*=work_mem value=4MB reason="1\/8 of memory across 177 connections/,
   );
+
   const statements = () => psqlFromOutside(node, "user=shop dbname=postgres", "select from pg_stat_statements");
-  await untilInContainers([node], "pg_stat_statements is there", () => statements().then(() => true, () => null));
+  await untilInContainers([node], "pg_stat_statements is installed", () => statements().then(() => true, () => null));
+
   await assertRejects(
     () => psqlFromOutside(node, "user=shop password=wrong", "select"),
     Error,
     "authentication failed",
   );
-  await untilInContainers([node], "PostgreSQL's log shows", async () => /FATAL: +password/.exec(await node.logs()));
+  await untilInContainers(
+    [node],
+    "the container's log has PostgreSQL's",
+    async () => /FATAL: +password/.exec(await node.logs()),
+  );
+
+  // It started as root, but its files belong to the postgres user.
   assertEquals(await node.exec("stat", "--format=%u", `${HOME}/data/pgraft`), "999");
 }
 
 async function refusesBadInput(): Promise<void> {
   await using volume = await createEngineObject("volume");
   const mount = `--volume=${volume.name}:${HOME}/data`;
-  const refused = async (flags: readonly string[], message: RegExp): Promise<void> => {
+
+  /** Asserts that a container with these flags exits with a usage error that matches `message`. */
+  const assertRefused = async (flags: readonly string[], message: RegExp): Promise<void> => {
     const { code, stderr } = await tryTool([
       "podman",
       "run",
@@ -128,19 +152,24 @@ async function refusesBadInput(): Promise<void> {
     assertMatch(stderr, message);
     assertEquals(code, 2);
   };
-  await refused(LOGIN, /is not on a volume.*\n +volumes: /);
-  await refused([mount], /password is required.*\n +POSTGRES_PASSWORD: /);
-  await refused([mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"], /Both POSTGRES_PASSWORD and/);
-  await refused([mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"], /shared secret.*\n +PGRAFT_SECRET: /);
-  await refused([mount, ...LOGIN, "--read-only", "--read-only-tmpfs=false"], /\n +tmpfs: /);
+
+  await assertRefused(LOGIN, /is not on a volume.*\n +volumes: /);
+  await assertRefused([mount], /password is required.*\n +POSTGRES_PASSWORD: /);
+  await assertRefused([mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"], /Both POSTGRES_PASSWORD and/);
+  await assertRefused([mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"], /shared secret.*\n +PGRAFT_SECRET: /);
+  await assertRefused([mount, ...LOGIN, "--read-only", "--read-only-tmpfs=false"], /\n +tmpfs: /);
+
+  // The volume is still empty. Now put unusable data directories into it.
   assertEquals(await inVolume([mount], `cd ${HOME}/data; ls; echo 16 > PG_VERSION; chmod 700 .`), "");
-  await refused([mount, ...LOGIN], /PostgreSQL 16, but this image provides PostgreSQL 17.*\n +image: pgraft:16/);
-  await refused([mount, ...LOGIN, "--user=4711"], /cannot write.*\n +user: "999:999"/);
+  await assertRefused([mount, ...LOGIN], /PostgreSQL 16, but this image provides PostgreSQL 17.*\n +image: pgraft:16/);
+  await assertRefused([mount, ...LOGIN, "--user=4711"], /cannot write.*\n +user: "999:999"/);
+
   await inVolume([mount], `cd ${HOME}/data; echo 17 > PG_VERSION; touch postmaster.pid`);
-  await refused([mount, ...LOGIN], /is still running or was not shut down cleanly/);
+  await assertRefused([mount, ...LOGIN], /is still running or was not shut down cleanly/);
   assertEquals(await inVolume([mount], `ls ${HOME}/data`), "PG_VERSION\npostmaster.pid");
+
   await inVolume([mount], `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`);
-  await refused([mount, ...LOGIN], /enables ssl.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "true"/);
+  await assertRefused([mount, ...LOGIN], /enables ssl.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "true"/);
 }
 
 async function adoptsFromElsewhere(): Promise<void> {
@@ -151,18 +180,33 @@ async function adoptsFromElsewhere(): Promise<void> {
     pg_ctl -o '-c listen_addresses=* -c max_slot_wal_keep_size=1GB' start
     psql -h localhost -c "create table t as select 'kept' as word"; touch /tmp/ready; exec sleep infinity`;
   const shared = [`--network=${network.name}`, "--env=PGPASSWORD=s3cret"];
-  await using old = await startContainer(...shared, "--env=PGDATA=/tmp/data", TEST_IMAGE, "bash", "-ec", source);
-  await untilInContainers([old], "the source runs", () => old.exec("ls", "/tmp/ready").catch(() => null));
+  await using sourceServer = await startContainer(
+    ...shared,
+    "--env=PGDATA=/tmp/data",
+    TEST_IMAGE,
+    "bash",
+    "-ec",
+    source,
+  );
+  await untilInContainers(
+    [sourceServer],
+    "the source runs",
+    () => sourceServer.exec("ls", "/tmp/ready").catch(() => null),
+  );
   const member = [...shared, "--hostname=pg1", "--network-alias=pg1", `--volume=${volume.name}:${HOME}`];
+
+  // Adopt from a container that only waits, and then start the node on the same volume.
   {
     await using node = await startContainer(...member, TEST_IMAGE, "sleep", "infinity");
     const adopt = ["pgraft", "adopt", "--dir", `${HOME}/node`];
-    await node.exec(...adopt, "--address", "pg1", "--from", `postgresql://postgres@${old.name}`, "--yes");
-    await old.exec("pg_ctl", "stop");
-    const [, at = ""] = /Latest checkpoint location: +(\S+)/.exec(await old.exec("pg_controldata")) ?? [];
-    await node.exec(...adopt, "--cut-over", "--at", at);
+    await node.exec(...adopt, "--address", "pg1", "--from", `postgresql://postgres@${sourceServer.name}`, "--yes");
+    await sourceServer.exec("pg_ctl", "stop");
+    const [, checkpointLsn = ""] =
+      /Latest checkpoint location: +(\S+)/.exec(await sourceServer.exec("pg_controldata")) ?? [];
+    await node.exec(...adopt, "--cut-over", "--at", checkpointLsn);
     await podman("stop", node.name);
   }
+
   await using node = await startContainer(...member, `--env=PGRAFT_CONFIG=${HOME}/node/pgraft.conf`, TEST_IMAGE);
   await untilContainersServe([node]);
   assertEquals(await node.exec("psql", "-h", "pg1", "-Atc", "insert into t table t returning *", "-q"), "kept");
@@ -170,15 +214,16 @@ async function adoptsFromElsewhere(): Promise<void> {
 
 containerTest("the image replaces the official one", [], async (t) => {
   await buildTestImage();
-  await t.step("it runs the scripts, all or nothing", runsScripts);
+
+  await t.step("runs the initialization scripts, all or nothing", runsScripts);
   await t.step(
-    "it takes over a volume of the layout up to 17, and gives it back",
+    "takes over a volume with the layout of version 17 and earlier, reversibly",
     () => takesOver(`${HOME}/data`, `${HOME}/data`, `${HOME}/data/pgdata`),
   );
   await t.step(
-    "it takes over a volume of the layout from 18 on, and gives it back",
+    "takes over a volume with the layout of version 18 and later, reversibly",
     () => takesOver(HOME, `${HOME}/17/docker`, `${HOME}/17/docker`),
   );
-  await t.step("it adopts a server elsewhere", adoptsFromElsewhere);
-  await t.step("it refuses bad input with the line to write, and changes nothing", refusesBadInput);
+  await t.step("adopts a server in another container", adoptsFromElsewhere);
+  await t.step("refuses an invalid setup, prints the Compose line that fixes it, and changes nothing", refusesBadInput);
 });

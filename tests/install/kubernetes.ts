@@ -1,3 +1,8 @@
+/**
+ * Starts a real Kubernetes cluster for the tests of the Helm chart.
+ *
+ * @module
+ */
 import { randomInt } from "node:crypto";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -20,7 +25,7 @@ const SCHEDULED_JOB_PODS = "/api/v1/pods?labelSelector=job-name&fieldSelector=sp
 
 /**
  * A real cluster of three nodes, `node-1` to `node-3`, in `zone-a` to `zone-c`. This process reaches the addresses of
- * its Services and pods, and is its DNS server and the maker of its volumes.
+ * its Services and pods, serves its DNS and provisions its volumes.
  */
 export interface Kubernetes extends AsyncDisposable {
   /** Holds `kubeconfig`, the programs' logs, and `volumes/NAME` for each PersistentVolume. */
@@ -55,6 +60,7 @@ export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kube
   // A directory in memory may be mounted with noexec.
   const directory = await Deno.makeTempDir({ dir: "/tmp", prefix: "pgraft-kubernetes-" });
   const env = { HOME: directory, KUBECONFIG: join(directory, "kubeconfig"), NO_PROXY: "*", no_proxy: "*" };
+
   const cluster = new Deno.Command("bash", {
     args: [join(import.meta.dirname ?? ".", "kubernetes.sh")],
     cwd: directory,
@@ -62,10 +68,10 @@ export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kube
     stdin: "piped",
   }).spawn();
   let ended: Error | null = null;
-  const end = cluster.status.then(({ code }) => ended = new Error(`kubernetes.sh exited with ${code}`));
+  const exited = cluster.status.then(({ code }) => ended = new Error(`kubernetes.sh exited with ${code}`));
   stack.defer(async () => {
     await cluster.stdin.close();
-    await end;
+    await exited;
   });
   const run = (script: string): Promise<string> => runTool(["bash", "-ec", script], { cwd: REPOSITORY_ROOT, env });
   const untilRuns = (what: string, script: string): Promise<string> =>
@@ -81,6 +87,7 @@ export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kube
     provisioner: "test/directories",
     allowVolumeExpansion: true,
   });
+
   stack.use(watch<Claim>(env, "/api/v1/persistentvolumeclaims", async (claim) => {
     if (claim.spec.storageClassName !== STORAGE_CLASS || claim.spec.volumeName !== undefined) return;
     const name = `pvc-${claim.metadata.uid}`;
@@ -90,10 +97,12 @@ export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kube
     await Deno.mkdir(join(path, "lost+found"), { mode: 0o700 });
     await create(volumeFor(claim, name, path));
   }));
+
   const services = stack.use(watch<Service>(env, "/api/v1/services"));
   const slices = stack.use(watch<EndpointSlice>(env, "/apis/discovery.k8s.io/v1/endpointslices"));
   const hostAddress = `${net}.0.2`;
   stack.use(await serveDns(hostAddress, (name) => addressesOf(name, services.all(), slices.all())));
+
   if (hasKubelets) await untilRuns("the nodes are ready", `kubectl wait --for=condition=Ready node ${NODES.join(" ")}`);
   else {
     stack.use(watch<Pick<Claim, "metadata">>(env, SCHEDULED_JOB_PODS, async ({ metadata }) => {
@@ -114,11 +123,12 @@ export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kube
     );
     await Deno.remove(archive);
   };
+
   const owned = stack.move();
   return { directory, hostAddress, run, loadImage, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }
 
-/** The first half of a range of addresses to which this machine has no route of its own. */
+/** Returns the first two octets of a /16 network to which this machine has no route. */
 async function freeNetwork(): Promise<string> {
   const routes = await runTool(["ip", "-4", "route"]);
   const free = Array.from({ length: 50 }, (_, index) => `10.${150 + index}`).filter((net) =>

@@ -1,3 +1,8 @@
+/**
+ * Sets up Patroni clusters on machines with systemd, for the tests of adoption.
+ *
+ * @module
+ */
 import { present } from "../../base/mod.ts";
 import type { TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
@@ -29,7 +34,7 @@ sed -i -e 's/loop_wait: 10/loop_wait: 2\n    synchronous_mode: true/' \
   -e 's/^      pg_hba:/&\n      - host all all samenet trust/' /etc/patroni/17-main.yml`,
 };
 
-/** PostgreSQL's files are in the data directory. Commits are asynchronous, WAL is archived, and all has a password. */
+/** PostgreSQL's files are in the data directory. It is asynchronous, archives WAL, and uses passwords. */
 export const PLAIN_LAYOUT: PatroniLayout = {
   service: "patroni",
   file: "/etc/patroni/config.yml",
@@ -108,7 +113,7 @@ export function queryOnMachine(machine: TestContainer, sql: string): Promise<str
 export function untilOnePrimary(machines: readonly TestContainer[]): Promise<TestContainer> {
   const sql = "select count(*) from pg_stat_replication where state = 'streaming' and replay_lsn is not null";
   return until(async () => {
-    const counts = await Promise.all(machines.map((one) => queryOnMachine(one, sql)));
+    const counts = await Promise.all(machines.map((machine) => queryOnMachine(machine, sql)));
     return machines[counts.indexOf(String(machines.length - 1))] ?? null;
   }, { what: "all standbys stream", ...SETTLE_LIMITS });
 }
@@ -125,10 +130,10 @@ export async function startPatroniOn(
     `printf 'ETCD_%s_CLIENT_URLS=http://${etcd}\\n' LISTEN ADVERTISE >/etc/default/etcd
 systemctl unmask etcd; systemctl enable --now etcd`,
   );
-  await Promise.all(machines.map(async (one) =>
+  await Promise.all(machines.map(async (machine) =>
     sh(
-      one,
-      `ADDRESS=${await one.address()} ETCD=${etcd}${configure}
+      machine,
+      `ADDRESS=${await machine.address()} ETCD=${etcd}${configure}
 echo 'tags: {clonefrom: true}' >>${file}
 systemctl unmask ssh; systemctl enable --now ssh ${service}`,
     )

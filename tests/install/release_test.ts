@@ -12,10 +12,12 @@ containerTest(
   async () => {
     await using out = await createPackageFolder();
     const check = docBlock("docs/releasing.md#check", { "--check": `--check --out ${out.path}` });
+
     // Keeps the compiler from downloading its runtime.
-    const said = await runInSourceTree(`export DENORT_BIN=/nonexistent\n${check}`);
-    assertMatch(said, /The binary was NOT built/);
-    assertEquals(said.includes("Replace the stand-ins"), "links" in manifest);
+    const output = await runInSourceTree(`export DENORT_BIN=/nonexistent\n${check}`);
+    assertMatch(output, /The binary was NOT built/);
+    // The reminder appears only while deno.json links the stand-ins for @std.
+    assertEquals(output.includes("Replace the stand-ins"), "links" in manifest);
 
     const verify = docBlock("docs/releasing.md#verify");
     const verified = await runTool(["sh", "-ec", verify], { cwd: out.path, env: { LC_ALL: "C" } });

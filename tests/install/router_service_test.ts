@@ -63,7 +63,7 @@ async function assertRefusesNoLogin(app: TestContainer, script: string): Promise
   assertNotEquals(await sh(app, MAIN_PID), before);
 }
 
-/** A script that restarts the router during a transaction, which commits after so many seconds. */
+/** A script that restarts the router during a transaction, which commits after `seconds`. */
 function restartDuringTransaction(seconds: number): string {
   return `${PSQL} -v ON_ERROR_STOP=1 -c begin -c '\\! touch /tmp/begun; sleep ${seconds}' -c 'select 1' -c commit &
     until rm /tmp/begun 2> /dev/null; do sleep 0.1; done
@@ -110,6 +110,7 @@ async function restartsSlowly({ app }: Site): Promise<void> {
   await configure(app, "DRAIN_TIMEOUT=25s");
   await sh(app, "systemctl restart pgraft-router");
 
+  // The transaction outlasts the clients' connect_timeout of 15 s.
   await assertRefusesNoLogin(app, restartDuringTransaction(18));
 }
 
@@ -143,7 +144,7 @@ async function failsToStart({ app }: Site, ...variables: readonly string[]): Pro
 
   await sh(app, "! systemctl restart pgraft-router");
 
-  // A client that hung would be killed by the timeout, with another exit code.
+  // psql exits with 2 if it cannot connect. One that hung would be killed by the timeout, with another code.
   assertEquals(await sh(app, `timeout 60 ${PSQL} -c 'select 1' 2> /dev/null || echo $?`), "2");
 }
 
@@ -159,6 +160,7 @@ async function stops({ app }: Site): Promise<void> {
   await sh(app, "systemctl start pgraft-router");
 }
 
+/** Expects a login to fail, and returns the error that the client sees. */
 function refusal(app: TestContainer): Promise<string> {
   return sh(app, `! PGSSLMODE=require ${PSQL} -c 'select 1' 2>&1`);
 }
@@ -219,7 +221,7 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<void>>> = {
   "a boot refuses no login of a service that is not ordered after the router": boots,
   "a restart refuses no login, and lets an open transaction commit": ({ app }) =>
     assertRefusesNoLogin(app, restartDuringTransaction(2)),
-  "an upgrade of the package refuses no login": ({ app }) => assertRefusesNoLogin(app, "dpkg -i pgraft_*.deb"),
+  "a package upgrade refuses no login": ({ app }) => assertRefusesNoLogin(app, "dpkg -i pgraft_*.deb"),
   "a restart refuses no login while a transaction outlasts connect_timeout": restartsSlowly,
   "a restart terminates a busy pool's sessions between their transactions": restartsBesideBusyPool,
   "configured addresses replace the default ones, and stay open too": movesPorts,
@@ -230,8 +232,8 @@ const STEPS: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     failsToStart(site, "READ_ONLY=127.0.0.1:1"),
   "a stop closes the ports, and lets an open transaction commit": stops,
   "the router follows a restore that keeps the nodes' configuration": followsRestoreWithSameCa,
-  "a host boots while its cluster is down, and clients are told so": bootsWithoutCluster,
-  "after a restore, clients are told of the unknown CA until the router is set up again": followsRestore,
+  "a host boots while its cluster is down, and clients get an error that explains it": bootsWithoutCluster,
+  "after a restore with a new CA, clients get an error that names it until the router is set up again": followsRestore,
   "removing the package closes the ports": uninstalls,
 };
 
@@ -244,6 +246,7 @@ containerTest("the router service keeps its ports open under systemd", ["dpkg-de
   const install = `${docBlock("README.md#install")}\napt-get install -y python3-psycopg iproute2`;
   const boot = await prepareMachine(cleanup, packages.path, async (machine) => void await sh(machine, install));
   const site: Site = { node: await boot(network.name, "db1"), app: await boot(network.name, "web") };
+
   for (const [title, step] of Object.entries(STEPS)) {
     if (await t.step(title, () => step(site))) continue;
     throw new Error(await sh(site.app, "journalctl -u pgraft-router -n 40"));

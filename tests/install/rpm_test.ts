@@ -21,7 +21,7 @@ mv /usr/share/postgresql/17 /usr/pgsql-17/share
 ln -s /usr/pgsql-17/share /usr/share/postgresql/17
 rpm --install --nodeps pgraft-*.rpm`;
 
-async function hasContent(machine: TestContainer): Promise<void> {
+async function assertPackageContents(machine: TestContainer): Promise<void> {
   const files = (await sh(machine, "rpm -ql pgraft")).split("\n");
   const expected = [
     "/usr/bin/pgraft",
@@ -32,12 +32,15 @@ async function hasContent(machine: TestContainer): Promise<void> {
     "/usr/pgsql-17/share/extension/pgraft.control",
   ];
   assertEquals(expected.filter((path) => !files.includes(path)), []);
+
   // Owning these would conflict with the package filesystem.
   assertEquals(["/usr", "/usr/bin", "/usr/lib"].filter((path) => files.includes(path)), []);
+
   assertEquals(
     (await sh(machine, "rpm -qR pgraft | grep -v ^rpmlib | uniq")).split("\n"),
     ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "shadow-utils", "util-linux"],
   );
+
   await sh(machine, "id pgraft-router");
   assertEquals(await sh(machine, "systemctl is-enabled pgraft pgraft-router || true"), "disabled\ndisabled");
 }
@@ -49,28 +52,39 @@ containerTest("the RPM runs a cluster on PGDG's directory layout", ["rpmbuild"],
   const [first, ...others] = await bootThreeMachines(
     cleanup,
     packages.path,
-    async (one) => void await sh(one, INSTALL),
+    async (machine) => void await sh(machine, INSTALL),
   );
   const [standby] = others;
 
-  await t.step("it has the files and dependencies, and enables nothing", () => hasContent(first));
+  await t.step(
+    "the package has its files and dependencies, and enables no service",
+    () => assertPackageContents(first),
+  );
+
   await t.step("three machines form a cluster, with the extension", async () => {
     const output = await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
     const tokens = output.match(/pgraft_join_\S+/g) ?? [];
-    for (const [at, one] of others.entries()) await sh(one, docBlock("README.md#join", { TOKEN: tokens[at] ?? "" }));
+    for (const [index, machine] of others.entries()) {
+      await sh(machine, docBlock("README.md#join", { TOKEN: tokens[index] ?? "" }));
+    }
     await retry(first, "pgraft ctl status | grep 'Survives the loss of one'");
+
     assertStringIncludes(await sh(first, "cat /var/lib/pgraft/pg/postmaster.opts"), "/usr/pgsql-17/bin/postgres");
     assertMatch(await sh(first, "pgraft ctl sql query -d app 'create extension pgraft'"), /CREATE/);
   });
-  await t.step("the scriptlet of an upgrade restarts pgraft, but not PostgreSQL", async () => {
+
+  await t.step("an upgrade restarts pgraft, but not PostgreSQL", async () => {
     const pids = "systemctl show pgraft --value -p MainPID; head -1 /var/lib/pgraft/pg/postmaster.pid";
-    const [agent, server] = (await sh(standby, pids)).split("\n");
+    const [agentPid, postmasterPid] = (await sh(standby, pids)).split("\n");
+
     await sh(standby, "rpm --reinstall --nodeps pgraft-*.rpm");
-    const [newAgent, newServer] = (await sh(standby, pids)).split("\n");
-    assertNotEquals(newAgent, agent);
-    assertEquals(newServer, server);
+
+    const [newAgentPid, newPostmasterPid] = (await sh(standby, pids)).split("\n");
+    assertNotEquals(newAgentPid, agentPid);
+    assertEquals(newPostmasterPid, postmasterPid);
   });
-  await t.step("a removal stops the node and keeps its data", async () => {
+
+  await t.step("removing the package stops the node and keeps its data", async () => {
     await retry(standby, "pgraft ctl status | grep 'Survives the loss of one'");
     await sh(standby, "rpm --erase pgraft; test ! -e /usr/lib/pgraft; test ! -e /var/lib/pgraft/pg/postmaster.pid");
     await sh(standby, "ls /var/lib/pgraft/pg/PG_VERSION /etc/pgraft/pgraft.conf");

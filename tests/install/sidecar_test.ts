@@ -1,3 +1,9 @@
+/**
+ * Tests the guide's recipes for a router that runs as an application's sidecar. The application, drivers/sidecar.cjs,
+ * prints "ok" and the server for each write, and writes once more while it shuts down.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { ensureBaseImage } from "../kits/containers/base_image.ts";
@@ -75,13 +81,14 @@ async function writesWhileStopping({ run, ctl, stop }: Deployment): Promise<void
   assertMatch(await run(query), /rows: 1/);
 }
 
-containerTest("with Compose, an application beside a router", DOCKER_PROGRAMS, async (t) => {
+containerTest("with Compose, an application with a sidecar router", DOCKER_PROGRAMS, async (t) => {
   await buildApplicationImage();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()), UI_PORT: String(freePort()) });
   await shell.run(`podman save ${APP_IMAGE} | docker load
     ${docBlock("docs/start/docker.md#secrets")}
     docker compose up -d pg1 pg2 pg3`);
   await untilContainersServe(["pg1", "pg2", "pg3"].map(shell.container));
+
   const ctl = "docker compose exec -T pg1 pgraft ctl";
   const recipe = docBlock("docs/operate/connect.md#sidecar-compose", {
     [GUIDE_APIS]: "https://pg1:8008,https://pg2:8008,https://pg3:8008",
@@ -94,12 +101,14 @@ containerTest("with Compose, an application beside a router", DOCKER_PROGRAMS, a
     "sudo pgraft ctl": ctl,
     "sudo cat /etc/pgraft/ca.crt > ca.crt": docBlock("docs/start/docker.md#authority"),
   });
+
   await shell.run(`password=$(${ctl} database user create app)
     echo "APP_PASSWORD=$password" >> .env
     ${ctl} database create app --owner app
     ${files}
     chown 999 router.token
     docker compose up -d app`);
+
   const deployment = {
     run: shell.run,
     ctl,
@@ -118,18 +127,20 @@ containerTest("with Compose, an application beside a router", DOCKER_PROGRAMS, a
   await t.step("can log in during its shutdown", () => writesWhileStopping(deployment));
 });
 
-containerTest("on Kubernetes, an application beside a router", KUBERNETES_PROGRAMS, async (t) => {
+containerTest("on Kubernetes, an application with a sidecar router", KUBERNETES_PROGRAMS, async (t) => {
   await buildApplicationImage();
   await buildTestImage();
   await using kube = await startKubernetes();
   await kube.loadImage(TEST_IMAGE, "pgraft:17");
   await kube.loadImage(APP_IMAGE, "my-app:1");
+
   await kube.run(`helm install db deploy/chart --timeout 10m -f - <<'END'
 image: { repository: pgraft, tag: "17" }
 router: { replicas: 0 }
 networkPolicy: { enabled: false }
 resources: { requests: { cpu: 100m, memory: 512Mi }, limits: { memory: 1Gi } }
 END`);
+
   const ctl = "kubectl exec db-0 -- pgraft ctl";
   const readSecret = (key: string): string => `kubectl get secret db-app -o 'jsonpath={.data.${key}}' | base64 -d`;
   const files = docBlock("docs/operate/connect.md#sidecar-files", {
@@ -148,11 +159,13 @@ metadata: { name: app }
 spec:
 ${spec.replaceAll(/^(?=.)/gm, "  ")}END
     kubectl wait --for=condition=Ready --timeout=3m pod/app`);
+
   const deployment = { run: kube.run, ctl, logs: "kubectl logs app -c app", stop: "kubectl delete pod app" };
 
   await t.step("starts and writes through a switchover without an error", async () => {
     await writesThroughSwitchover(deployment);
 
+    // Neither of the pod's two containers has restarted.
     assertEquals(await kube.run("kubectl get pod app -o 'jsonpath={..restartCount}'"), "0 0");
   });
 

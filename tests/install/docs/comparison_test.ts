@@ -5,6 +5,7 @@ import { startProcess } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the command of docs/internals/comparison.md measures five faults, and pgraft loses no row", async () => {
+  // Run one round, of pgraft alone.
   const script = docBlock("docs/internals/comparison.md#compare", {
     "deno": `'${Deno.execPath()}'`,
     "--rounds 5": "--rounds 1",
@@ -19,5 +20,6 @@ Deno.test("the command of docs/internals/comparison.md measures five faults, and
   });
 
   assertEquals((await process.ended).code, 0, process.output());
+  // Each fault has one result row, whose last column counts the lost rows.
   assertEquals(process.output().match(/ pgraft +1 .* 0$/gm)?.length, 5);
 });

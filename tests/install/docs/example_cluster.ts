@@ -15,12 +15,12 @@ export async function startExampleCluster({ add }: DocNetwork): Promise<ExampleM
   const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [first] = machines;
   await first.run(docBlock("docs/operate/configuration.md#secret"));
-  for (const [at, machine] of machines.entries()) {
-    if (at > 0) await copyBetween(first, machine, "/etc/pgraft/secret");
+  for (const [index, machine] of machines.entries()) {
+    if (index > 0) await copyBetween(first, machine, "/etc/pgraft/secret");
     await machine.run(`echo token-${"0123456789".repeat(4)} | install -g postgres -m 640 /dev/stdin /etc/pgraft/token
 cat > /etc/pgraft/pgraft.conf <<EOF
 [node]
-id = ${at + 1}
+id = ${index + 1}
 [cluster]
 members = 1@10.0.0.1:7400, 2@10.0.0.2:7400, 3@10.0.0.3:7400
 [postgresql.hba]
@@ -32,7 +32,7 @@ token_file = /etc/pgraft/token
 EOF
 systemctl enable --now pgraft`);
   }
-  await untilWhole(machines);
+  await untilFaultTolerant(machines);
   return machines;
 }
 
@@ -42,7 +42,7 @@ export function routedSql(sql: string): string {
 }
 
 /** Waits until these machines are a primary and its synchronous standbys, and any one may fail. */
-export async function untilWhole(machines: readonly DocMachine[]): Promise<void> {
+export async function untilFaultTolerant(machines: readonly DocMachine[]): Promise<void> {
   const count = routedSql(
     "select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'",
   );

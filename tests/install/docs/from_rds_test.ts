@@ -1,3 +1,9 @@
+/**
+ * Follows the migration by logical replication in docs/start/migrate.md, from a plain PostgreSQL that stands in for RDS
+ * and keeps taking writes.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
@@ -27,10 +33,13 @@ const WRITE = `with made as (insert into orders (amount) values (0) returning id
     changed as (update orders set amount = amount + 1 where id = (select id - 1 from made))
   delete from orders where id = (select id - 10000 from made)`;
 
-/** The subscriptions beside the guide's, each of which a failover costs a row. */
-const LOSERS = { careless: "off", restarted: "on" };
+/**
+ * Two more subscriptions, with their `synchronous_commit`. Unlike the guide's, each loses a row in a failover: one
+ * confirms rows too early, and the other's worker is restarted while it waits for a standby.
+ */
+const UNSAFE_SUBSCRIPTIONS = { careless: "off", restarted: "on" };
 
-interface Move {
+interface Migration {
   readonly cluster: PgCluster;
   /** The port of the source, a plain PostgreSQL. */
   readonly port: number;
@@ -62,7 +71,7 @@ async function onSource(port: number, sql: string, database = "shop"): Promise<(
   return [...(await connection.query(sql, CHANGE_TIMEOUT_MS)).rows];
 }
 
-/** Writes until the session is ended, and returns why it ended. */
+/** Writes until the session is terminated, and returns why it ended. */
 async function writeOrders(port: number): Promise<string> {
   using connection = await connectPostgres({ place: { host: "127.0.0.1", port }, database: "shop" });
   try {
@@ -72,8 +81,8 @@ async function writeOrders(port: number): Promise<string> {
   }
 }
 
-async function untilHolds(what: string, look: () => Promise<boolean>): Promise<void> {
-  await until(async () => await look() || null, { what, timeoutMs: CHANGE_TIMEOUT_MS });
+async function untilHolds(what: string, condition: () => Promise<boolean>): Promise<void> {
+  await until(async () => await condition() || null, { what, timeoutMs: CHANGE_TIMEOUT_MS });
 }
 
 function readViews({ nodes }: PgCluster): Promise<ClusterJson[]> {
@@ -86,9 +95,11 @@ async function countWarningNodes(cluster: PgCluster): Promise<number> {
   return views.filter(({ findings }) => findings.some(({ code }) => code === "subscription")).length;
 }
 
-async function namesAConflict({ cluster, port, run }: Move): Promise<void> {
+async function reportsConflict({ cluster, port, run }: Migration): Promise<void> {
   const { primary } = await cluster.opened();
   assertEquals(await countWarningNodes(cluster), 0);
+
+  // A row on the subscriber conflicts with the source's next insert.
   await rowsOf(primary, `insert into "Odd 'notes'" values (1, 'in the way')`, SHOP);
   await onSource(port, `insert into "Odd 'notes'" (t) values ('first')`);
   await untilHolds(
@@ -96,14 +107,15 @@ async function namesAConflict({ cluster, port, run }: Move): Promise<void> {
     async () => await countWarningNodes(cluster) === cluster.nodes.length,
   );
   assertMatch(await run(docBlock("docs/start/migrate.md#progress"), 1), /the subscription move_in is failing/);
+
   await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
-  await untilHolds("the subscription is well again", async () => await countWarningNodes(cluster) === 0);
+  await untilHolds("the subscription has recovered", async () => await countWarningNodes(cluster) === 0);
 }
 
-async function subscribeLosers({ cluster, port, run }: Move): Promise<void> {
+async function addUnsafeSubscriptions({ cluster, port, run }: Migration): Promise<void> {
   const { primary } = await cluster.opened();
   const password = await Deno.readTextFile(join(cluster.root, "password"));
-  for (const [name, commit] of Object.entries(LOSERS)) {
+  for (const [name, commit] of Object.entries(UNSAFE_SUBSCRIPTIONS)) {
     await onSource(port, `create table ${name} (n int); create publication ${name} for table ${name}`, "postgres");
     await rowsOf(primary, `create table ${name} (n int)`);
     await rowsOf(
@@ -112,8 +124,9 @@ async function subscribeLosers({ cluster, port, run }: Move): Promise<void> {
          publication ${name} with (copy_data = false, synchronous_commit = ${commit})`,
     );
   }
-  await insertForLosers(port, 1);
-  await untilLosersHave(primary, 1);
+
+  await insertIntoUnsafeTables(port, 1);
+  await untilUnsafeTablesHave(primary, 1);
   await untilHolds("the primary's report of the subscription has reached every node", async () => {
     const views = await readViews(cluster);
     return views.every(({ findings }) => findings.some(({ text }) => SUBSCRIPTION_CONFIRMS_EARLY.test(text)));
@@ -122,43 +135,50 @@ async function subscribeLosers({ cluster, port, run }: Move): Promise<void> {
 }
 
 /** Returns a position in the source's WAL after the commit. */
-async function insertForLosers(port: number, n: number): Promise<string> {
-  await onSource(port, Object.keys(LOSERS).map((name) => `insert into ${name} values (${n})`).join(";"), "postgres");
+async function insertIntoUnsafeTables(port: number, n: number): Promise<string> {
+  await onSource(
+    port,
+    Object.keys(UNSAFE_SUBSCRIPTIONS).map((name) => `insert into ${name} values (${n})`).join(";"),
+    "postgres",
+  );
   return String(await onSource(port, "select pg_current_wal_lsn()"));
 }
 
-async function untilLosersHave(node: PgNode, n: number): Promise<void> {
-  for (const name of Object.keys(LOSERS)) {
+async function untilUnsafeTablesHave(node: PgNode, n: number): Promise<void> {
+  for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
     await untilHolds(`${name} has ${n}`, async () => await sqlValue(node, `select max(n) from ${name}`) === `${n}`);
   }
 }
 
 /** Loses the primary at the worst moment: it has applied rows, and has sent none of them to a standby. */
-async function failsOverWithUnsentRows({ cluster, port }: Move): Promise<void> {
+async function failsOverWithUnsentRows({ cluster, port }: Migration): Promise<void> {
   const { primary, epoch } = await cluster.opened();
   for (const [pid] of await rowsOf(primary, "select pid from pg_stat_replication")) sendSignal(Number(pid), "SIGSTOP");
-  const lsn = await insertForLosers(port, 2);
+
+  // Two workers wait for a standby: the guide's, and the one that is then restarted.
+  const lsn = await insertIntoUnsafeTables(port, 2);
   const waiting =
     "from pg_stat_subscription join pg_stat_activity using (pid) where wait_event = 'SyncRep' and subname <> 'careless'";
   await untilHolds("two workers wait", async () => await sqlValue(primary, `select count(*) ${waiting}`) === "2");
   await rowsOf(primary, "select pg_terminate_backend(pid) from pg_stat_subscription where subname = 'restarted'");
   const confirmed = `select slot_name from pg_replication_slots where confirmed_flush_lsn >= '${lsn}' order by 1`;
   await untilHolds(
-    "only the losers have confirmed",
+    "only the unsafe subscriptions have confirmed the row",
     async () => String(await onSource(port, confirmed)) === "careless,restarted",
   );
   await primary.kill();
 
+  // The unsafe subscriptions have lost row 2.
   const next = (await cluster.opened(epoch)).primary;
-  await insertForLosers(port, 3);
-  await untilLosersHave(next, 3);
-  for (const name of Object.keys(LOSERS)) {
+  await insertIntoUnsafeTables(port, 3);
+  await untilUnsafeTablesHave(next, 3);
+  for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
     assertEquals(await rowsOf(next, `select n from ${name} order by n`), [["1"], ["3"]], name);
     await rowsOf(next, `drop subscription ${name}`);
   }
 }
 
-async function cutsOver({ cluster, port, run }: Move, writer: Promise<string>): Promise<void> {
+async function cutsOver({ cluster, port, run }: Migration, writer: Promise<string>): Promise<void> {
   assertMatch(await run(docBlock("docs/start/migrate.md#rds-stop")), /^[1-9]\d* sessions ended/);
   assertMatch(await writer, /terminating connection|closed/);
   await run(docBlock("docs/start/migrate.md#drain"));
@@ -166,6 +186,7 @@ async function cutsOver({ cluster, port, run }: Move, writer: Promise<string>): 
   const compare = docBlock("docs/start/migrate.md#compare");
   assertEquals(await run(compare), "The rows are the same\n");
 
+  // The guide's comparison is right, and notices a difference.
   const { primary } = await cluster.opened();
   for (const sql of ["select id, amount, extract(epoch from at) from orders order by id", `table "Odd 'notes'"`]) {
     assertEquals(await rowsOf(primary, sql, SHOP), await onSource(port, sql));
@@ -175,20 +196,24 @@ async function cutsOver({ cluster, port, run }: Move, writer: Promise<string>): 
 
   await run(docBlock("docs/start/migrate.md#rds-finish"));
   assertEquals(await onSource(port, "select slot_name from pg_replication_slots"), []);
+
+  // The sequences have been carried over.
   const next = Number(await onSource(port, "select max(id) + 1 from orders"));
   const insert = "insert into orders (amount) values (0) returning id, nextval('invoices')";
   const [[id, invoice] = []] = await rowsOf(primary, insert, { ...SHOP, role: "shop" });
   assert(Number(id) >= next);
   assertEquals(invoice, "500");
 
+  // The source is read-only, until the guide's rollback.
   assertMatch(await writeOrders(port), /read-only/);
   await run(docBlock("docs/start/migrate.md#back"));
   await onSource(port, WRITE);
 }
 
-Deno.test("docs/start/migrate.md moves every row of a database in use, through a failover (T40)", () =>
+Deno.test("docs/start/migrate.md migrates every row of a live database, across a failover (T40)", () =>
   withPgCluster({}, async (cluster) => {
     const port = await startSource(cluster);
+    /** Runs commands of the guide on a standby, and expects the exit `code`. */
     const run = async (script: string, code = 0): Promise<string> => {
       const { primary } = await cluster.opened();
       const node = cluster.cluster.up().find(({ id }) => id !== primary.id);
@@ -199,25 +224,27 @@ Deno.test("docs/start/migrate.md moves every row of a database in use, through a
       });
       return await runBesideNode(node, `cd ${cluster.root}\n${shell}${script}`, code);
     };
-    const move = { cluster, port, run };
+    const migration = { cluster, port, run };
     const writer = writeOrders(port);
 
     const check = docBlock("docs/start/migrate.md#rds-check");
     assertEquals(await run(check), "no key: public.visits\n");
     await onSource(port, "alter table visits replica identity full");
     assertEquals(await run(check), "");
+
     await run(docBlock("docs/start/migrate.md#schema"));
     await run(
       docBlock("docs/start/migrate.md#subscribe", {
         "grant rds_replication to mover": "alter role mover replication",
       }),
     );
+
     const progress = docBlock("docs/start/migrate.md#progress");
     await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await run(progress)));
     await run(docBlock("docs/start/migrate.md#analyze"));
 
-    await namesAConflict(move);
-    await subscribeLosers(move);
-    await failsOverWithUnsentRows(move);
-    await cutsOver(move, writer);
+    await reportsConflict(migration);
+    await addUnsafeSubscriptions(migration);
+    await failsOverWithUnsentRows(migration);
+    await cutsOver(migration, writer);
   }));

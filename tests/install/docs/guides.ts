@@ -14,13 +14,14 @@ const UNTIL_FIRST_IS_PRIMARY = `until pgraft ctl switchover --leader 1 --dry-run
 do sleep 1; done
 ${UNTIL_HEALTHY}`;
 
-/** Runs the blocks of the guides that need nothing but `pgraft ctl` on a member. */
+/** Runs the blocks of the guides that need nothing but `pgraft ctl` on a node. */
 export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   const run = (script: string): Promise<string> => site.run(script.replaceAll(/\bnode(?=\d)/g, site.prefix));
   const follow = async (...references: string[]): Promise<void> => {
     for (const reference of references) await run(`${UNTIL_HEALTHY}\n${docBlock(reference)}`);
   };
-  await t.step("looking at the cluster", () =>
+
+  await t.step("the commands that inspect the cluster work", () =>
     follow(
       "docs/start/production.md#check",
       "docs/runbooks/troubleshooting.md#first",
@@ -31,7 +32,8 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
       "docs/operate/router.md#dry-run",
       "docs/operate/upgrades.md#check",
     ));
-  await t.step("changing settings", () =>
+
+  await t.step("the commands that change settings work", () =>
     follow(
       "docs/operate/router.md#drain",
       "docs/operate/router.md#setting",
@@ -39,7 +41,8 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
       "docs/operate/maintenance.md#pause",
       "docs/operate/maintenance.md#tags",
     ));
-  await t.step("switchovers and restarts", async () => {
+
+  await t.step("the commands for switchovers and restarts work", async () => {
     for (const alternative of docBlock("docs/operate/maintenance.md#switchover").trim().split("\n")) {
       await run(`${UNTIL_FIRST_IS_PRIMARY}\n${alternative}`);
     }

@@ -1,3 +1,8 @@
+/**
+ * Follows the quick start and the everyday guides on three machines, in the order in which a new user would.
+ *
+ * @module
+ */
 import { assert, assertMatch } from "@std/assert";
 import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -14,11 +19,13 @@ const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
 async function setUp({ add }: DocNetwork): Promise<Machines> {
   const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [one, ...others] = machines;
-  const said = await one.run(docBlock("docs/start/quick-start.md#first"));
-  const tokens = said.match(/pgraft_join_\S+/g) ?? [];
+
+  const output = await one.run(docBlock("docs/start/quick-start.md#first"));
+  const tokens = output.match(/pgraft_join_\S+/g) ?? [];
   await one.retry("curl -fsk https://127.0.0.1:8008/readyz");
-  for (const [at, machine] of others.entries()) {
-    await machine.run(docBlock("docs/start/quick-start.md#join", { TOKEN: tokens[at] ?? "" }));
+
+  for (const [index, machine] of others.entries()) {
+    await machine.run(docBlock("docs/start/quick-start.md#join", { TOKEN: tokens[index] ?? "" }));
   }
   await one.retry(`${HEALTHY}; test $(pgraft ctl replication status | grep -c streaming) = 2`);
   return machines;
@@ -27,8 +34,10 @@ async function setUp({ add }: DocNetwork): Promise<Machines> {
 async function getStarted([one, two]: Machines): Promise<void> {
   assertMatch(await one.run(docBlock("docs/start/quick-start.md#status")), /node3.* {2}streaming/);
   await one.run(WRITE);
+
   await one.run(docBlock("docs/start/quick-start.md#switchover"));
   await one.retry(HEALTHY);
+
   await two.run(docBlock("docs/start/quick-start.md#kill"));
   assertMatch(await one.run(LOGIN + docBlock("docs/start/quick-start.md#after")), /world[^]*DOWNTIME/);
   await one.retry(HEALTHY);
@@ -52,17 +61,22 @@ async function connect([one]: Machines): Promise<void> {
 }
 
 Deno.test(
-  `the guides work on a cluster made by init (${MACHINES_NEED})`,
+  `the guides work on a cluster created by init (${MACHINES_NEED})`,
   { ignore: !canMakeNetworks() },
   (t) =>
     withMachines(async (network) => {
       const machines = await setUp(network);
+
       const passed = [
-        await t.step("getting started", () => getStarted(machines)),
-        await t.step("the README's SQL and key-value examples", () => runSqlExamples(machines)),
-        await t.step("the commands on a member", (t) => followGuides(t, { prefix: "node", run: machines[0].run })),
-        await t.step("logins and tokens", () => connect(machines)),
+        await t.step("the quick start keeps its row through a switchover and a crash", () => getStarted(machines)),
+        await t.step("the SQL and key-value examples work", () => runSqlExamples(machines)),
+        await t.step(
+          "the ctl commands work on a node",
+          (t) => followGuides(t, { prefix: "node", run: machines[0].run }),
+        ),
+        await t.step("the examples for logins, secrets and tokens work", () => connect(machines)),
       ];
+
       // Only an error of the whole test shows the nodes' logs.
       assert(passed.every(Boolean), "A step has failed");
     }),

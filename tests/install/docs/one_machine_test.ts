@@ -6,7 +6,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const ignore = !canMakeNetworks();
 
-/** Runs blocks in one shell in the checkout, on a new machine. */
+/** Runs the blocks in one shell, in the checkout on a new machine, and matches their output. */
 async function assertPrints(blocks: string[], expected: RegExp): Promise<void> {
   const script = blocks.join("").replaceAll("/tmp/", "/run/tmp/");
   await withMachines(async ({ add }) => {
@@ -26,7 +26,7 @@ Deno.test(`docs/operate/configuration.md works from top to bottom (${MACHINES_NE
   ], /INSERT 0 1/));
 
 Deno.test(
-  `the three nodes of docs/operate/configuration.md share a key (${MACHINES_NEED})`,
+  `the three-node example of docs/operate/configuration.md replicates a key (${MACHINES_NEED})`,
   { ignore },
   () => assertPrints([docBlock("docs/operate/configuration.md#three-nodes")], /^blue$/m),
 );

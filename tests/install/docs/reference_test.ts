@@ -1,3 +1,8 @@
+/**
+ * Runs the commands and requests of the reference pages.
+ *
+ * @module
+ */
 import { assertEquals, assertNotEquals } from "@std/assert";
 import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -23,6 +28,7 @@ async function configure({ run, retry }: DocMachine): Promise<void> {
   await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
   await run(docBlock("docs/operate/configuration.md#adopt"));
   await run(docBlock("docs/operate/configuration.md#hba"));
+
   await run(
     `echo a-password > shop.password; cat > cluster.yaml <<'END'\n${
       docBlock("docs/operate/configuration.md#wanted")
@@ -34,10 +40,13 @@ async function configure({ run, retry }: DocMachine): Promise<void> {
 async function useCertificates({ run, retry }: DocMachine): Promise<void> {
   const certificate = docBlock("docs/operate/security.md#certificate");
   await run(docBlock("docs/operate/security.md#ca") + certificate);
+
   await run(`systemctl disable --now pgraft
     printf 'tls_%s = /etc/pgraft/%s\n' cert node1.crt key node1.key ca ca.crt >> /etc/pgraft/pgraft.conf
     systemctl enable --now pgraft`);
   await retry(docBlock("docs/operate/security.md#https"));
+
+  // The node serves a renewed certificate without a restart.
   const readSerial = "openssl x509 -noout -serial -in node1.crt";
   const old = await run(readSerial);
   await run(certificate.replace(/^install .*/m, ""));
@@ -55,19 +64,22 @@ Deno.test(
       const machines = await startExampleCluster(network);
       const [one] = machines;
       await one.run("install -m 600 /etc/pgraft/token admin.token");
-      await t.step("connections", () => connect(one));
-      await t.step("configuration", () => configure(one));
-      await t.step("certificates", () => useCertificates(one));
+
+      await t.step("clients connect with psql and the HTTP API", () => connect(one));
+      await t.step("the configuration is changed by commands and from a YAML file", () => configure(one));
+      await t.step("the API serves a custom certificate, and picks up its renewal", () => useCertificates(one));
     }),
 );
 
 Deno.test("a real cluster accepts the requests of docs/reference/http-api.md", async () => {
   // Ids, ports, times, salts and indexes differ between runs.
-  const request = ({ method, path, body }: ApiExample): string =>
+  const normalize = ({ method, path, body }: ApiExample): string =>
     `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|(?<="branch":")\w+|[\da-f]{16}|\d+/g, "N");
-  const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
+
+  const documented = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
   const sent = await withPgCluster({ extension: true, areServices: true }, recordExamples);
-  assertEquals(shown.map(request), sent.map(request));
+
+  assertEquals(documented.map(normalize), sent.map(normalize));
 });
 
 Deno.test("the commands of docs/internals/simulator.md work, with fewer seeds and planted bugs", async () => {
@@ -80,5 +92,6 @@ Deno.test("the commands of docs/internals/simulator.md work, with fewer seeds an
     args: ["-ec", `deno() { "$0" "$@"; }\n${script}`, Deno.execPath()],
     directory: REPOSITORY_ROOT,
   });
+
   assertEquals((await process.ended).code, 0, process.output());
 });

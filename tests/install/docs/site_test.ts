@@ -1,5 +1,5 @@
 /**
- * Builds the documentation's site, and reads it in a browser. The pictures stay in `dist/site-pictures`.
+ * Builds the documentation site, and reads it in a browser. Screenshots are saved in `dist/site-pictures`.
  *
  * @module
  */
@@ -82,7 +82,7 @@ async function open(tab: BrowserTab, path: string): Promise<void> {
   await tab.untilText("h1", titleOf(path));
 }
 
-async function keepPicture(tab: BrowserTab, name: string): Promise<void> {
+async function saveScreenshot(tab: BrowserTab, name: string): Promise<void> {
   await Deno.mkdir(PICTURES, { recursive: true });
   await Deno.writeFile(join(PICTURES, `${name}.png`), await tab.picture("screen"));
 }
@@ -95,6 +95,7 @@ Deno.test({
     await buildSite(folder, SITE);
     const root = `http://127.0.0.1:${stack.use(serve(folder)).addr.port}${SITE.base}`;
     const tab = await stack.use(await startBrowser()).openTab();
+
     const pages = globSync("**/*.md", { cwd: join(REPOSITORY_ROOT, "docs") }).filter((path) =>
       isOnSite(`docs/${path}`)
     );
@@ -109,26 +110,28 @@ Deno.test({
         await tab.click(`main a[href$="/${path.replace(".md", ".html")}"]`);
         await tab.untilText("h1", titleOf(path));
       }
-      await keepPicture(tab, "phone-runbook");
+      await saveScreenshot(tab, "phone-runbook");
     });
 
     await t.step("each search term finds its page among the first results", async () => {
+      // Every runbook must have a search term.
       assertEquals(runbooks.filter((path) => !Object.values(SEARCHES).includes(path)), []);
-      for (const [words, path] of Object.entries(SEARCHES)) {
+
+      for (const [term, path] of Object.entries(SEARCHES)) {
         await open(tab, "README.md");
         await tab.click("#local-search button");
-        await tab.type("#localsearch-input", words);
+        await tab.type("#localsearch-input", term);
         const title = titleOf(path);
         // A result's label is the page's title, followed by that of the section.
         const result = `#localsearch-list > :nth-child(-n + ${FIRST_RESULTS}) a[aria-label^="${title}"]`;
         await tab.untilText(result, title);
-        if (words === "disk full") await keepPicture(tab, "phone-search");
+        if (term === "disk full") await saveScreenshot(tab, "phone-search");
         await tab.click(result);
         await tab.untilText("h1", titleOf(path));
       }
     });
 
-    await t.step("no page is wider than a phone, and all pictures load", async () => {
+    await t.step("no page is wider than a phone, and all images load", async () => {
       const faulty: string[] = [];
       for (const path of pages) {
         await open(tab, path);
@@ -137,23 +140,26 @@ Deno.test({
         if (!isFine) faulty.push(path);
       }
       assertEquals(faulty, []);
+
       await open(tab, "README.md");
-      await keepPicture(tab, "phone-front");
+      await saveScreenshot(tab, "phone-front");
     });
 
-    await t.step("the sidebar leads to a page, whose links to source files lead to the repository", async () => {
+    await t.step("the sidebar opens a page, whose source links point to the repository", async () => {
       await tab.setScreen(LAPTOP);
       await load(tab, root);
-      await keepPicture(tab, "laptop-front");
+      await saveScreenshot(tab, "laptop-front");
+
       await tab.click("aside h2", "Reference");
       await tab.click("aside a", "Raft library");
       await tab.untilText(`a[href="${SITE.repository}/blob/main/raft/ports.ts"]`, "ports.ts");
+
       await tab.setScreen({ ...LAPTOP, scheme: "dark" });
       await open(tab, "concepts/architecture.md");
-      await keepPicture(tab, "laptop-failover");
+      await saveScreenshot(tab, "laptop-failover");
     });
 
-    await t.step("no script has failed, and nothing was asked of another server", () => {
+    await t.step("no script fails, and no request goes to another server", () => {
       assertEquals(tab.complaints, []);
       assertEquals(tab.requests.filter((url) => !url.startsWith(root) && !url.startsWith("data:")), []);
     });
