@@ -11,7 +11,7 @@ function serverOf(member: number, host = `10.0.0.${member}`): RoutingTarget {
   return { member, epoch: 0, host, name: host, port: 5432 };
 }
 
-/** A table of five servers, of which these are eligible, in groups by their distance. */
+/** A routing table of five servers. The arguments list the eligible standbys in groups, nearest first. */
 function tableWith(nearest: readonly number[], ...fartherStandbys: number[][]): RoutingTable {
   const servers = [1, 2, 3, 4, 5].map((member) => serverOf(member));
   const standbys = nearest.map((member) => serverOf(member));
@@ -21,7 +21,7 @@ function tableWith(nearest: readonly number[], ...fartherStandbys: number[][]): 
 /** Plays the router of an {@linkcode AvoidedStandbys}, in virtual time. */
 class FakeRouter implements AsyncDisposable {
   readonly clock = manualClock();
-  /** What a check finds. */
+  /** The result of the next connection check; null means success. */
   failure: ConnectFailure | null = "timeout";
   checks = 0;
   reports = 0;
@@ -67,7 +67,7 @@ class FakeRouter implements AsyncDisposable {
   }
 }
 
-Deno.test("a standby is avoided and reported until a check succeeds, and then nothing runs", async () => {
+Deno.test("a failed standby is avoided and reported until a check succeeds, which stops the checks", async () => {
   await using router = new FakeRouter(tableWith([2, 3]));
 
   router.failToConnect(2);
@@ -83,13 +83,14 @@ Deno.test("a standby is avoided and reported until a check succeeds, and then no
 });
 
 Deno.test("readers go to the nearest standbys that are not avoided", async () => {
-  const cases: [failed: number[], standbys: number[]][] = [[[], [2]], [[3], [2]], [[2], [3, 4]], [[2, 3, 4], [5]], [[
-    2,
-    3,
-    4,
-    5,
-  ], []]];
-  for (const [failed, standbys] of cases) {
+  const cases = [
+    { failed: [], standbys: [2] },
+    { failed: [3], standbys: [2] },
+    { failed: [2], standbys: [3, 4] },
+    { failed: [2, 3, 4], standbys: [5] },
+    { failed: [2, 3, 4, 5], standbys: [] },
+  ];
+  for (const { failed, standbys } of cases) {
     await using router = new FakeRouter(tableWith([2], [3, 4], [5]));
 
     router.failToConnect(...failed);

@@ -3,22 +3,22 @@ import { makeAuthority, withCertificates } from "../../tests/kits/certificates/m
 import { runTool } from "../../tests/kits/programs.ts";
 import { readCaForRouters } from "./cluster_describer.ts";
 
-Deno.test("a node marks its CA as doubtful unless that has issued its own certificate", () =>
+Deno.test("readCaForRouters() marks a CA as doubtful unless it issued the node's certificate", () =>
   withCertificates(async (directory) => {
     const cluster = await makeAuthority(directory, "cluster");
     const foreign = await makeAuthority(directory, "foreign");
     const { cert } = await cluster.issue("node1");
 
-    const right = await readCaForRouters({ cert, ca: cluster.ca });
-    const wrong = await readCaForRouters({ cert, ca: foreign.ca });
+    const issuing = await readCaForRouters({ cert, ca: cluster.ca });
+    const unrelated = await readCaForRouters({ cert, ca: foreign.ca });
     const missing = await readCaForRouters({ cert, ca: `${directory}/missing.pem` });
 
-    assertEquals(right, { authority: await Deno.readTextFile(cluster.ca), isAuthorityDoubtful: false });
-    assertEquals(wrong.isAuthorityDoubtful, true);
+    assertEquals(issuing, { authority: await Deno.readTextFile(cluster.ca), isAuthorityDoubtful: false });
+    assertEquals(unrelated.isAuthorityDoubtful, true);
     assertEquals(missing, { authority: "", isAuthorityDoubtful: true });
   }));
 
-Deno.test("a node sends routers a CA whose signatures only OpenSSL can verify", () =>
+Deno.test("readCaForRouters() returns a CA whose signatures only OpenSSL can verify", () =>
   withCertificates(async (directory) => {
     const cert = `${directory}/p521.pem`;
     await runTool([

@@ -8,6 +8,7 @@ import type { LoopQuestion } from "./data_path/questions.ts";
 const SALT = new Uint8Array(16);
 const HOUR_MS = 3_600_000;
 
+/** The router's request for the SCRAM verifier of `app`, with the proof of a client that used `password`. */
 function loginWith(password: string): LoopQuestion {
   const key = createHmac("sha256", pbkdf2Sync(password, SALT, 4096, 32, "sha256")).update("Client Key").digest();
   const proof = scramProofOf("n=,r=a", "r=ab", clientFinalOf("n=,r=a", "r=ab", "n,,", key));
@@ -15,32 +16,34 @@ function loginWith(password: string): LoopQuestion {
 }
 
 /** Routes whose agents have `stored` for every role, and do not answer while it is null. */
-function routesOf(world: { stored: string | null; skippedMs: number }): ClusterRoutes {
+function routesOf(agentState: { stored: string | null; skippedMs: number }): ClusterRoutes {
   const clock = systemClock();
   const verifier: AgentQueries["verifier"] = () =>
-    world.stored === null ? Promise.reject(new Error("No answer")) : Promise.resolve(world.stored);
+    agentState.stored === null ? Promise.reject(new Error("No answer")) : Promise.resolve(agentState.stored);
   return new ClusterRoutes({
     id: 1,
-    clock: { ...clock, nowMs: () => clock.nowMs() + world.skippedMs },
+    clock: { ...clock, nowMs: () => clock.nowMs() + agentState.skippedMs },
     signal: new AbortController().signal,
     agents: { verifier },
   } as unknown as ClusterRoutesOptions);
 }
 
-Deno.test("a session that moves long after its login needs no agent for its verifier", async () => {
+Deno.test("a cached SCRAM verifier is returned an hour later, even if no agent responds", async () => {
   const stored = createScramVerifier("first", SALT);
-  const world: Parameters<typeof routesOf>[0] = { stored, skippedMs: 0 };
-  const routes = routesOf(world);
+  const agentState: Parameters<typeof routesOf>[0] = { stored, skippedMs: 0 };
+  const routes = routesOf(agentState);
   assertEquals(await routes.answer(loginWith("first")), stored);
-  Object.assign(world, { stored: null, skippedMs: HOUR_MS });
+
+  Object.assign(agentState, { stored: null, skippedMs: HOUR_MS });
   assertEquals(await routes.answer(loginWith("first")), stored);
 });
 
-Deno.test("a new password replaces the known verifier, and a wrong one is shown none", async () => {
-  const world = { stored: createScramVerifier("first", SALT), skippedMs: 0 };
-  const routes = routesOf(world);
-  assertEquals(await routes.answer(loginWith("first")), world.stored);
-  world.stored = createScramVerifier("second", SALT);
-  assertEquals(await routes.answer(loginWith("second")), world.stored);
+Deno.test("a changed password replaces the cached verifier, and the old password gets none", async () => {
+  const agentState = { stored: createScramVerifier("first", SALT), skippedMs: 0 };
+  const routes = routesOf(agentState);
+  assertEquals(await routes.answer(loginWith("first")), agentState.stored);
+
+  agentState.stored = createScramVerifier("second", SALT);
+  assertEquals(await routes.answer(loginWith("second")), agentState.stored);
   assertEquals(await routes.answer(loginWith("first")), "");
 });

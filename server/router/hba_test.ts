@@ -1,3 +1,5 @@
+// Tests how the router applies pg_hba.conf. In a connection, `client` is the client's address, and `seen` is the
+// router's address as the server sees it.
 import { assertEquals } from "@std/assert";
 import { AUTHENTICATION_CODE } from "../../pg/protocol/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
@@ -7,11 +9,16 @@ import { HbaCheck } from "./data_path/hba_check.ts";
 Deno.test("behind NAT, pgraft's own rules admit no client to any database", async () => {
   const hba = "host all all 192.0.2.66/32 reject\nhost all all 192.0.2.9/32 scram-sha-256";
   const check = new HbaCheck({ ...routerAccessOf(await configFrom({ args: MINIMAL_ARGS })), hba });
+
   for (const client of ["192.0.2.66", "192.0.2.67"]) {
     for (const [database, isPhysical] of [["shop", false], ["postgres", false], ["", true]] as const) {
       const login = { user: "app", database, isPhysical };
-      const way = { client, seen: "192.0.2.1", server: "192.0.2.2", hbaVersions: [0] };
-      assertEquals(check.judge({ ...way, encryption: "none", login }, 0).kind, "refused", `${client} ${database}`);
+      const connection = { client, seen: "192.0.2.1", server: "192.0.2.2", hbaVersions: [0] };
+      assertEquals(
+        check.judge({ ...connection, encryption: "none", login }, 0).kind,
+        "refused",
+        `${client} ${database}`,
+      );
     }
   }
 });
@@ -32,6 +39,7 @@ Deno.test("ident never authenticates a routed client", () => {
     [`host all all ::1/128 ident\n${password}`, remote, "password", "admitted"],
     ["local all all ident\nhost all all all trust", local, "admitted", "admitted"],
   ] as const;
+
   for (const [hba, client, ...expected] of cases) {
     const check = new HbaCheck({ hba, guarded: [] });
     const results = [{ user: "app", database: "shop", isPhysical: false }, null].map((login) => {

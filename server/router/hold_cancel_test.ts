@@ -1,18 +1,26 @@
 import { assertEquals } from "@std/assert";
 import { holdCancel } from "./hold_cancel.ts";
 
-/** Who waits, in turn; null for no answer. The epoch ends with the list. */
+/**
+ * Each answer lists the PIDs that wait for synchronous standbys; null is no response. The epoch ends after the last
+ * answer.
+ */
 const CASES = [
-  ["passes at once if its backend does not wait", ["55,6"], "at_once"],
+  ["is forwarded at once if its backend is not waiting", ["55,6"], "at_once"],
   ["is held until the wait is over", ["5", "4,5", ""], "after_wait"],
   ["is held while the primary does not answer", [null, null, ""], "after_wait"],
   ["is dropped when the epoch is over", ["5", "5"], "over"],
 ] as const;
 
-for (const [promise, answers, verdict] of CASES) {
-  Deno.test(`a cancel request ${promise}`, async () => {
-    const left = [...answers];
-    assertEquals(await holdCancel(5, () => left.length > 0, () => Promise.resolve(left.shift() ?? null)), verdict);
-    assertEquals(left, []);
+const BACKEND_PID = 5;
+
+for (const [behavior, answers, verdict] of CASES) {
+  Deno.test(`a cancel request ${behavior}`, async () => {
+    const remaining = [...answers];
+    const isEpochOpen = () => remaining.length > 0;
+    const listWaiters = () => Promise.resolve(remaining.shift() ?? null);
+
+    assertEquals(await holdCancel(BACKEND_PID, isEpochOpen, listWaiters), verdict);
+    assertEquals(remaining, []);
   });
 }

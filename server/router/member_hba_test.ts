@@ -7,7 +7,7 @@ import {
 } from "../../tests/kits/server/router/routes_kit.ts";
 import { hbaVersionsOf } from "./hba_versions.ts";
 
-Deno.test("hbaVersionsOf() does not demand rules that the member has refused", () => {
+Deno.test("hbaVersionsOf() leaves out a version of pg_hba.conf that the node has rejected", () => {
   const configs = [1, 2, 3].map((version) => ({
     version,
     parameters: {},
@@ -19,11 +19,13 @@ Deno.test("hbaVersionsOf() does not demand rules that the member has refused", (
   }));
   const state = { ...routedState(openPhase(1), { winner: 1, epoch: 1 }), configs };
   const { report, ...seen } = routedPrimaryReport(1, 1);
-  const demanded = (hbaRefusedVersion: number): unknown =>
-    hbaVersionsOf(
-      state,
-      reportsByMember([1, { ...seen, report: report && { ...report, hbaVersion: 1, hbaRefusedVersion } }]),
-    )[1];
-  assertEquals(demanded(3), [1]);
-  assertEquals(demanded(2), [1, 3]);
+
+  /** The versions that the router enforces for node 1, which runs version 1 and has rejected another. */
+  const versionsAfterRejecting = (hbaRefusedVersion: number): unknown => {
+    const observation = { ...seen, report: report && { ...report, hbaVersion: 1, hbaRefusedVersion } };
+    return hbaVersionsOf(state, reportsByMember([1, observation]))[1];
+  };
+
+  assertEquals(versionsAfterRejecting(3), [1]);
+  assertEquals(versionsAfterRejecting(2), [1, 3]);
 });

@@ -3,7 +3,7 @@ import { mergeProgress } from "./data_path/stop_progress.ts";
 import type { RouterJson } from "./schemas.ts";
 import { mergeStats } from "./data_path/stats.ts";
 
-/** A loop of whose figures each is a multiple of `unit`. */
+/** The statistics of one router thread, in which every counter is a multiple of `unit`. */
 function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
   return {
     threads: [3, 4],
@@ -46,7 +46,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
   };
 }
 
-Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", () => {
+Deno.test("mergeStats() sums the threads' counters, and takes the longest wait", () => {
   const one = statsOf(1);
   const ten = statsOf(10, {
     drained: false,
@@ -56,6 +56,7 @@ Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", 
       { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
     ],
   });
+
   assertEquals(mergeStats([one]), one);
   assertEquals(
     mergeStats([one, ten]),
@@ -70,9 +71,9 @@ Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", 
   );
 });
 
-Deno.test("mergeProgress() is as far as the slowest loop, and holds as soon as one does", () => {
+Deno.test("mergeProgress() reports the stage of the slowest thread, or holding once one thread holds", () => {
   for (
-    const [one, other, otherStop, merged] of [
+    const [stage, other, otherStop, merged] of [
       ["quiet", "waiting", "a", "waiting"],
       ["quiet", "quiet", "a", "quiet"],
       ["held", "quiet", "a", "holding"],
@@ -80,7 +81,7 @@ Deno.test("mergeProgress() is as far as the slowest loop, and holds as soon as o
       ["quiet", "held", "an earlier stop", "waiting"],
     ] as const
   ) {
-    assertEquals(mergeProgress([{ stop: "a", stage: one }, { stop: otherStop, stage: other }]), {
+    assertEquals(mergeProgress([{ stop: "a", stage }, { stop: otherStop, stage: other }]), {
       stop: "a",
       stage: merged,
     });

@@ -1,3 +1,4 @@
+// Each node keeps a roster of the standalone routers that poll it. The status shows the merged rosters.
 import { assert, assertEquals } from "@std/assert";
 import { PASSING, routerPoll, selfTestIn } from "../../tests/kits/server/router_poll_kit.ts";
 import type { RoutersJson } from "../status/router_schemas.ts";
@@ -27,16 +28,17 @@ class Nodes {
     for (const roster of nodes) roster.record(routerPoll({ sequence: ++this.#sequence, ...fields }), token, address);
   }
 
-  picture(): Pick<RoutersJson, "standalone" | "tokens"> {
+  /** The merged rosters. Also asserts that the order of merging does not matter. */
+  status(): Pick<RoutersJson, "standalone" | "tokens"> {
     const extracts = [this.a, this.b].map((roster) => roster.extract(WALL_MS));
-    const picture = mergeRosters(extracts, WALL_MS);
-    assertEquals(mergeRosters(extracts.toReversed(), WALL_MS), picture);
-    return picture;
+    const status = mergeRosters(extracts, WALL_MS);
+    assertEquals(mergeRosters(extracts.toReversed(), WALL_MS), status);
+    return status;
   }
 
   /** Each router's token and state. */
   states(): string[] {
-    return this.picture().standalone.map(({ token, lost_ms, self_test }) =>
+    return this.status().standalone.map(({ token, lost_ms, self_test }) =>
       `${token} ${lost_ms === null ? self_test.state : "lost"}`
     );
   }
@@ -49,10 +51,10 @@ Deno.test("a router that polls several nodes is shown once, with its newest repo
   nodes.poll({ sessions: 7, selfTest: selfTestIn("failing") }, { nodes: [nodes.b] });
 
   assertEquals(nodes.states(), ["web failing"]);
-  assertEquals(nodes.picture().tokens, [{ name: "web", routers: 1, unlisted: 0, sessions: 7 }]);
+  assertEquals(nodes.status().tokens, [{ name: "web", routers: 1, unlisted: 0, sessions: 7 }]);
 });
 
-Deno.test("an older router's result is unknown once it listens", () => {
+Deno.test("the self-test of an older release is pending until it listens, and then unknown", () => {
   const nodes = new Nodes();
   const older = { selfTest: undefined, release: undefined, sessions: undefined };
 
@@ -68,7 +70,7 @@ Deno.test("a router that disappears without a goodbye is lost for some minutes",
   nodes.poll({});
 
   nodes.nowMs += SILENCE_MS;
-  assertEquals([nodes.states(), nodes.picture().tokens], [["web lost"], []]);
+  assertEquals([nodes.states(), nodes.status().tokens], [["web lost"], []]);
 
   nodes.nowMs += LOST_MS;
   assertEquals(nodes.states(), []);
@@ -105,7 +107,7 @@ const DEPARTURES: readonly (readonly [string, (nodes: Nodes) => void, string[]])
 ];
 
 for (const [name, event, expected] of DEPARTURES) {
-  Deno.test(`the status after a router ${name}`, () => {
+  Deno.test(`a router is ${expected.length > 0 ? "" : "not "}shown as lost if it ${name}`, () => {
     const nodes = new Nodes();
     nodes.poll({});
 
@@ -149,7 +151,7 @@ Deno.test("a router is not lost while it reaches one node, or because a node has
   assertEquals(nodes.states(), ["web passing"]);
 });
 
-Deno.test("a router is not lost if the node that it reaches has no room to list it", () => {
+Deno.test("a router is not lost if the roster of the node that it reaches is too full to list it", () => {
   const nodes = new Nodes();
   const pollAll = (rosters: RouterRoster[], from: number): void => {
     for (let at = from; at < 250; at++) nodes.poll({ router: `r${at}` }, { address: `10.0.1.${at}`, nodes: rosters });
@@ -160,10 +162,10 @@ Deno.test("a router is not lost if the node that it reaches has no room to list 
   pollAll([nodes.a], 0);
 
   assertEquals(new Set(nodes.states()), new Set(["web passing"]));
-  assertEquals(nodes.picture().tokens.map(({ routers, sessions }) => [routers, sessions]), [[250, 250]]);
+  assertEquals(nodes.status().tokens.map(({ routers, sessions }) => [routers, sessions]), [[250, 250]]);
 });
 
-Deno.test("one token's routers neither fill a note nor hide another token's routers", () => {
+Deno.test("a flood of routers with one token neither exceeds the size limit nor hides other tokens' routers", () => {
   const nodes = new Nodes();
   const selfTest = { ...selfTestIn("failing"), error: "\u20ac".repeat(300) };
 
@@ -173,7 +175,8 @@ Deno.test("one token's routers neither fill a note nor hide another token's rout
   nodes.b = nodes.start();
 
   const states = nodes.states();
-  assertEquals([states[0], states[1], states.at(-1)], ["evil failing", "shop intermittent", "wiki passing"]);
+  const [first, second] = states;
+  assertEquals([first, second, states.at(-1)], ["evil failing", "shop intermittent", "wiki passing"]);
   const { size } = new Blob([JSON.stringify(nodes.a.extract(WALL_MS))]);
   assert(size < MAX_EXTRACT_BYTES, `${size} bytes`);
 });
@@ -184,13 +187,13 @@ Deno.test("a router's texts are escaped, and its numbers limited", () => {
 
   nodes.poll({ release: "1.0\x1b[31m", sessions: 1e300, selfTest: { ...selfTestIn("failing"), error } });
 
-  const [router] = nodes.picture().standalone;
+  const [router] = nodes.status().standalone;
   const escaped = String.raw`\u001b[2J\u000a\u003c!channel\u003e [a]\u0028b) \u202e\u200b\u0000`;
   assertEquals([router?.version, router?.sessions], [null, 1_000_000]);
   assertEquals(router?.self_test.error, escaped.padEnd(300, "x"));
 });
 
-Deno.test("the other nodes are told of a change of state, and not of each poll", () => {
+Deno.test("a roster notifies the other nodes of a change of state, but not of every poll", () => {
   const nodes = new Nodes();
   const changesOf = (fields: Partial<RouterPoll>): number => {
     const before = nodes.changes;

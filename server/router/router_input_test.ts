@@ -1,3 +1,4 @@
+// Tests the router with clients that misuse the protocol before they log in.
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { writeAll } from "../../base/mod.ts";
 import { GSS_REQUEST } from "../../pg/protocol/mod.ts";
@@ -31,6 +32,7 @@ Deno.test("a client that streams TLS KeyUpdate messages instead of logging in is
       observations: () => seen,
       confirm: () => Promise.resolve(),
     }, { ...await authority.issue("router"), ca: authority.ca });
+
     using conn = await Deno.connect({ hostname: "127.0.0.1", port: router.ports.read_write ?? 0 });
     await writeAll(conn, TLS_REQUEST_PACKET);
     await conn.read(new Uint8Array(1));
@@ -46,10 +48,10 @@ Deno.test("a client that streams TLS KeyUpdate messages instead of logging in is
   }));
 
 Deno.test("a client cannot open server connections by asking for each encryption in turn", async () => {
-  await using scene = await openRouterFixture({ tls: "terminate" });
-  const client = await scene.dial();
+  await using fixture = await openRouterFixture({ tls: "terminate" });
+  const client = await fixture.dial();
   await client.send(TLS_REQUEST_PACKET);
-  const server = await fakeServerOf(scene, 1).next();
+  const server = await fakeServerOf(fixture, 1).next();
   await server.take(TLS_REQUEST_PACKET.length);
   await server.send("N");
   await client.take(1);
@@ -57,17 +59,19 @@ Deno.test("a client cannot open server connections by asking for each encryption
   await client.take(1);
 
   await client.send(TLS_REQUEST_PACKET);
-  const { refused } = await scene.until(({ refused }) =>
-    (refused.bad_startup ?? 0) + fakeServerOf(scene, 1).count() > 1
+  const { refused } = await fixture.until(({ refused }) =>
+    (refused.bad_startup ?? 0) + fakeServerOf(fixture, 1).count() > 1
   );
   assertEquals(refused.bad_startup, 1);
   assertStringIncludes(await client.rest(), "08P01");
 });
 
 Deno.test("a client that sends Terminate instead of a startup packet gets no error", async () => {
-  await using scene = await openRouterFixture();
-  const client = await scene.dial();
+  await using fixture = await openRouterFixture();
+  const client = await fixture.dial();
+
   await client.send(protocolMessage("X", ""));
+
   assertEquals(await client.rest(), "");
-  assertEquals((await scene.router.stats()).refused.bad_startup, 1);
+  assertEquals((await fixture.router.stats()).refused.bad_startup, 1);
 });

@@ -8,7 +8,7 @@ import { Router } from "./router.ts";
 /** Too long for DNS, so its lookup fails without a query. */
 const UNRESOLVABLE = "x".repeat(300);
 
-Deno.test("a primary whose name does not resolve fails the self-tests, and is not taken for a failover", async () => {
+Deno.test("the self-test fails with the host name of a primary that does not resolve", async () => {
   const primary = { member: 1, epoch: 1, host: UNRESOLVABLE, name: UNRESOLVABLE, port: 5432 };
   const table = { ...EMPTY_ROUTING_TABLE, epoch: 1, primary, why: "", maxLogins: 10 };
   const settings = { ...TEST_ROUTER_SETTINGS, ...NO_TIMEOUTS };

@@ -1,3 +1,5 @@
+// Tests the router's TLS connections to a server. A relay accepts the SSLRequest, and then pipes the connection to a
+// plain TLS server.
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import net from "node:net";
 import tls from "node:tls";
@@ -19,6 +21,7 @@ import type { Router } from "./router.ts";
 
 const OFFER_WITHOUT_BINDING = protocolMessage("R", "\0\0\0\x0aSCRAM-SHA-256\0\0");
 
+/** Listens on a free port until `stack` is disposed, and returns the port. */
 async function listen(stack: AsyncDisposableStack, server: net.Server): Promise<number> {
   server.on("connection", (socket) => stack.defer(() => void socket.destroy()));
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
@@ -26,7 +29,7 @@ async function listen(stack: AsyncDisposableStack, server: net.Server): Promise<
   return (server.address() as net.AddressInfo).port;
 }
 
-interface TlsScene {
+interface TlsSetup {
   /** The names in the server's certificate. */
   readonly names: string;
   readonly phase?: () => ClusterPhase;
@@ -34,8 +37,8 @@ interface TlsScene {
   readonly beforeTls?: (router: Router) => Promise<void>;
 }
 
-/** Starts a router before a server that offers no channel binding, and returns why a login fails. */
-function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: TlsScene): Promise<string> {
+/** Starts a router in front of a server that offers no channel binding. Returns the error of a login. */
+function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: TlsSetup): Promise<string> {
   return withCertificates(async (directory) => {
     await using stack = new AsyncDisposableStack();
     const authority = await makeAuthority(directory);
@@ -45,6 +48,7 @@ function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: 
       key: await Deno.readTextFile(files.key),
     }, (socket) => socket.on("error", () => {}).on("data", () => socket.write(OFFER_WITHOUT_BINDING)));
     const serverPort = await listen(stack, server);
+
     let settings = { ...TEST_ROUTER_SETTINGS, ...NO_TIMEOUTS, tls: "terminate" as const };
     const relay = net.createServer((raw) => {
       raw.on("error", () => {}).once("data", async () => {
@@ -57,6 +61,7 @@ function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: 
       });
     });
     const port = await listen(stack, relay);
+
     const { grant, seen } = HEALTHY_CLUSTER;
     await using router: Router = await startTestRouter(() => settings, "", {
       electionTimeoutMs: () => NEVER_MS,
@@ -70,8 +75,8 @@ function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: 
 
 for (
   const [what, names, refusal] of [
-    ["has a certificate of the authority for another name", "DNS:unrelated.example", "certificate verify failed"],
-    ["leaves channel binding out of its offer", "IP:127.0.0.1", "did not offer channel binding"],
+    ["has a trusted certificate for another host name", "DNS:unrelated.example", "certificate verify failed"],
+    ["does not offer channel binding", "IP:127.0.0.1", "did not offer channel binding"],
   ] as const
 ) {
   Deno.test(`the router refuses a server that ${what}`, async () => {
@@ -86,8 +91,9 @@ Deno.test("a client that is still being connected when a switchover holds all se
     router.refreshRoutes();
     await until(() => router.report()?.stop && router.report()?.stage === "held" || null, { what: "the hold" });
   };
-  const why = await failedLogin({ names: "IP:127.0.0.1", phase: () => phase, beforeTls });
-  assertStringIncludes(why, ROUTER.noPrimary);
+  const error = await failedLogin({ names: "IP:127.0.0.1", phase: () => phase, beforeTls });
+
+  assertStringIncludes(error, ROUTER.noPrimary);
 });
 
 for (const [names, result] of [["IP:127.0.0.1", "connected"], ["DNS:unrelated.example", "tls"]] as const) {
@@ -101,12 +107,14 @@ for (const [names, result] of [["IP:127.0.0.1", "connected"], ["DNS:unrelated.ex
         key: await Deno.readTextFile(files.key),
       }, (socket) => socket.on("error", () => {}).resume());
       const serverPort = await listen(stack, server);
+
       const relay = net.createServer((raw) => {
         raw.on("error", () => {}).once("data", () => {
           raw.write("S");
           raw.pipe(net.connect(serverPort, "127.0.0.1").on("error", () => {})).pipe(raw);
         });
       });
+
       const members = [routedMember(1), routedMember(2, { port: await listen(stack, relay) })];
       const { phase, grant, seen } = HEALTHY_CLUSTER;
       await using router = await startTestRouter({ ...NO_TIMEOUTS, tls: "terminate" }, "", {

@@ -1,3 +1,4 @@
+// In the dry run of a switchover, each router checks that it can connect to the standbys that may be promoted.
 import { assertEquals } from "@std/assert";
 import { NO_TAGS } from "../../pg/cluster/mod.ts";
 import { fakeServerOf, openRouterFixture } from "../../tests/kits/server/router/router_kit.ts";
@@ -36,15 +37,15 @@ Deno.test("a dry run checks only the streaming standbys that may be promoted", (
 });
 
 Deno.test("a router reports a target that refuses the connection, and one that never answers", async () => {
-  await using scene = await openRouterFixture();
-  fakeServerOf(scene, 2)[Symbol.dispose]();
+  await using fixture = await openRouterFixture();
+  fakeServerOf(fixture, 2)[Symbol.dispose]();
 
-  const { checks } = await scene.router.query(SURVEY);
+  const { checks } = await fixture.router.query(SURVEY);
 
   assertEquals(checks, [{ member: 2, result: "connection" }, { member: 3, result: "timeout" }]);
 });
 
-Deno.test("a standalone router answers only for itself, and once for each target", () => {
+Deno.test("withAttributedChecks() discards a router's forged, duplicate and unrequested checks", () => {
   const forged: TargetCheck = { member: 2, result: "tls", standalone: { caller: "token other", host: "10.9.9.9" } };
   const answer = { ...NO_SESSIONS, checks: [forged, forged, { ...forged, member: 9 }] };
 

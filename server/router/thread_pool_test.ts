@@ -5,7 +5,7 @@ import { EMPTY_ROUTING_TABLE } from "./data_path/route_table.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";
-/** So often that one file which is left each time is more than what Deno keeps of the first and last threads. */
+/** Enough rounds that one leaked descriptor per round exceeds those that Deno itself keeps open. */
 const ROUNDS = 8;
 const SETTINGS: LoopSettings = {
   listen: { read_write: { host: HOST, port: 0 }, read_only: null },
@@ -35,31 +35,33 @@ async function untilFilesClosed(before: number): Promise<void> {
   await until(() => countFiles() < before + ROUNDS || null, { what: `about ${before} files are open again` });
 }
 
-/** Runs a test with a pool of two threads, each of which has clients that have said nothing yet. */
+/** Runs a test with a pool of two threads, each of which has clients that have sent nothing yet. */
 async function withPool(run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>): Promise<void> {
-  const figures: { threads: readonly number[] } = { threads: [] };
-  let heard = Promise.withResolvers<void>();
+  const stats: { threads: readonly number[] } = { threads: [] };
+  let statsReceived = Promise.withResolvers<void>();
   const pool = new ThreadPool(SETTINGS, (event, loop) => {
     if (event.kind !== "reply" || loop > 0 || !event.reply || !("threads" in event.reply)) {
       return;
     }
-    figures.threads = event.reply.threads;
-    heard.resolve();
+    stats.threads = event.reply.threads;
+    statsReceived.resolve();
   });
+
   const ports = await pool.start();
   pool.send({ kind: "table", table: EMPTY_ROUTING_TABLE, hba: new Map() });
   const clients: Deno.TcpConn[] = [];
   try {
-    for (let id = 1; (figures.threads[1] ?? 0) < 3; id++) {
+    for (let id = 1; (stats.threads[1] ?? 0) < 3; id++) {
       const port = ports.read_write ?? 0;
-      // While the second thread starts, more clients would only use up the router's room.
-      if (clients.length < SETTINGS.maxConnections || figures.threads.length > 1) {
+      // While the second thread starts, more clients would only use up the connection limit.
+      if (clients.length < SETTINGS.maxConnections || stats.threads.length > 1) {
         clients.push(await Deno.connect({ hostname: HOST, port }));
       }
-      heard = Promise.withResolvers();
+      statsReceived = Promise.withResolvers();
       pool.send({ kind: "request", id, request: { kind: "stats" } });
-      await heard.promise;
+      await statsReceived.promise;
     }
+
     await run(pool, clients);
   } finally {
     for (const client of clients) client.close();
@@ -67,33 +69,36 @@ async function withPool(run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]
   }
 }
 
-async function assertAllEnded(clients: readonly Deno.TcpConn[]): Promise<void> {
+async function assertAllDisconnected(clients: readonly Deno.TcpConn[]): Promise<void> {
   for (const client of clients) {
     assertEquals(await client.read(new Uint8Array(1)), null);
   }
 }
 
-Deno.test("a pool ends as a whole where one of its threads fails, and says why", async () => {
+Deno.test("the failure of one thread stops the whole pool, which reports the error", async () => {
   const before = countFiles();
   for (let round = 0; round < ROUNDS; round++) {
     const loop = round % 2;
     await withPool(async (pool, clients) => {
+      // A command without its table makes the thread throw.
       pool.sendTo(loop, { kind: "table", hba: new Map() } as unknown as ThreadCommand);
       assertStringIncludes(await pool.ended ?? "", "undefined");
-      await assertAllEnded(clients);
+      await assertAllDisconnected(clients);
     });
   }
+
   await untilFilesClosed(before);
 });
 
-Deno.test("a pool that is stopped ends all its sessions, and reports no failure", async () => {
+Deno.test("stopping a pool disconnects all clients, and reports no failure", async () => {
   const before = countFiles();
   for (let round = 0; round < ROUNDS; round++) {
     await withPool(async (pool, clients) => {
       await pool.stop();
       assertEquals(await pool.ended, null);
-      await assertAllEnded(clients);
+      await assertAllDisconnected(clients);
     });
   }
+
   await untilFilesClosed(before);
 });

@@ -1,3 +1,4 @@
+// Tests the detection of standalone routers whose address no rule of pg_hba.conf admits.
 import { assertEquals } from "@std/assert";
 import { parseHba } from "../../pg/protocol/mod.ts";
 import { admitsAnyHost } from "../postgres/unsafe_hba.ts";

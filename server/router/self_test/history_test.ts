@@ -1,3 +1,4 @@
+// Tests how a router's recent self-tests determine its reported state and its health probe.
 import { assertEquals } from "@std/assert";
 import { EMPTY_ROUTING_TABLE, type RoutedStop } from "../data_path/route_table.ts";
 import { failsProbe, SelfTestHistory, type WaitingFacts } from "./history.ts";
@@ -13,7 +14,7 @@ function openIn(epoch: number): WaitingFacts {
 
 const STOP = { id: "stop", members: [1], isPrepared: true, mayHold: true } as unknown as RoutedStop;
 const OPEN = openIn(1);
-const SILENT = { ...OPEN, isPrimarySilent: true };
+const PRIMARY_UNREACHABLE = { ...OPEN, isPrimarySilent: true };
 const WITHOUT_CA: WaitingFacts = { ...OPEN, primary: null, isTlsUnknown: true };
 const CHANGING = EMPTY_ROUTING_TABLE;
 const UPGRADING = { ...CHANGING, upgradeWaitMs: 120_000 };
@@ -70,9 +71,19 @@ const CASES:
     ["counts failures while a stop is only being prepared", [".", PREPARING, "xx"], "failing", "passes"],
     ["does not count failures during an upgrade's pause", [".", UPGRADING, "x".repeat(25)], "passing", "passes"],
     ["waits afresh after an upgrade's pause", [".", UPGRADING, "x".repeat(25), CHANGING, "xxxx"], "passing", "passes"],
-    ["keeps its probe while a failover may be about to begin", [".", SILENT, "xxxxx"], "failing", "passes"],
-    ["fails its probe if no failover follows in wait_timeout", [".", SILENT, "xxxxxxxxxx"], "failing", "fails"],
-    ["forgets the failures to reach a lost primary", [".", SILENT, "xxx", CHANGING], "passing", "passes"],
+    [
+      "keeps its probe while a failover may be about to begin",
+      [".", PRIMARY_UNREACHABLE, "xxxxx"],
+      "failing",
+      "passes",
+    ],
+    [
+      "fails its probe if no failover follows in wait_timeout",
+      [".", PRIMARY_UNREACHABLE, "xxxxxxxxxx"],
+      "failing",
+      "fails",
+    ],
+    ["forgets the failures to reach a lost primary", [".", PRIMARY_UNREACHABLE, "xxx", CHANGING], "passing", "passes"],
     ["keeps a failed probe across a change of primary", [".xxx", CHANGING, "x", openIn(2)], "failing", "fails"],
     ["recovers at once when it reaches a new primary", [".xxx", CHANGING, openIn(2), "."], "passing", "passes"],
   ];

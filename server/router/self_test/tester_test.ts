@@ -1,3 +1,4 @@
+// Tests when a router runs its self-test.
 import { assertEquals } from "@std/assert";
 import { pause } from "../../../base/mod.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
@@ -63,7 +64,7 @@ Deno.test("a router tests itself at its start, and then every 5 s", async () => 
   assertEquals(fixture.startsMs, [0, 5000, 10_000, 15_000]);
 });
 
-Deno.test("the first failure is repeated at once, and later ones every 5 s, however long the interval", async () => {
+Deno.test("a failed self-test is retried at once, and then every 5 s, however long the interval", async () => {
   await using fixture = new Fixture(60_000);
   await fixture.passUntil(0);
   fixture.isBroken = true;
@@ -74,7 +75,7 @@ Deno.test("the first failure is repeated at once, and later ones every 5 s, howe
   assertEquals(fixture.startsMs, [0, 1000, 4000, 9000, 14_000]);
 });
 
-Deno.test("failed logins cause one test a second, and no finding if those pass", async () => {
+Deno.test("failed client logins trigger at most one self-test a second, and do not change its state", async () => {
   await using fixture = new Fixture();
 
   await fixture.passUntil(3000, () => fixture.tester.onLoginFailure());

@@ -4,10 +4,12 @@ import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
 import { makeAuthority } from "../../../tests/kits/certificates/mod.ts";
 import { ApiCredentials } from "./api_credentials.ts";
 
+/** Creates a CA, and returns its certificate as PEM. */
 async function makeCa(directory: string, name: string): Promise<string> {
   return await Deno.readTextFile((await makeAuthority(directory, name)).ca);
 }
 
+/** A standalone router's credentials, whose CA file contains `cas`. */
 async function credentialsTrusting(directory: string, cas: string): Promise<ApiCredentials> {
   const [tokenFile, caFile] = [join(directory, "token"), join(directory, "ca.crt")];
   await Deno.writeTextFile(tokenFile, "a".repeat(32), { mode: 0o600 });

@@ -6,7 +6,7 @@ function failing(url: string, lastError: string): NodeContact {
   return { url, isResponding: false, lastError };
 }
 
-Deno.test("a failure that several nodes share is named once, and before that of a single node", () => {
+Deno.test("explainOutage() groups the nodes by error, the most common first", () => {
   const nodes = [failing("c", "No route to host"), failing("a", "Unknown CA"), failing("b", "Unknown CA")];
 
   const { cause } = explainOutage(nodes);
@@ -14,7 +14,7 @@ Deno.test("a failure that several nodes share is named once, and before that of 
   assertMatch(cause, /a, b: Unknown CA; c: No route to host$/);
 });
 
-Deno.test("a router that reaches a node blames the quorum, and names the nodes that it does not reach", () => {
+Deno.test("explainOutage() blames the quorum if a node responds, and lists the unreachable nodes", () => {
   const nodes = [{ url: "a", isResponding: true, lastError: null }, failing("b", "Connection refused")];
 
   const { cause } = explainOutage(nodes);
@@ -23,7 +23,7 @@ Deno.test("a router that reaches a node blames the quorum, and names the nodes t
   assertMatch(cause, /b: Connection refused$/);
 });
 
-Deno.test("the nodes' error texts are shortened, and cannot end the message's field", () => {
+Deno.test("explainOutage() truncates errors and removes NUL bytes, which would end a protocol field", () => {
   const nodes = Array.from({ length: 100 }, (_, index) => failing(`node${index}`, `${index}\0H`.repeat(10_000)));
 
   const { cause } = explainOutage(nodes);

@@ -1,3 +1,5 @@
+// A standalone router polls all nodes, and follows the routes of one of them. These tests check which one, against
+// fake nodes.
 import { assertEquals, assertRejects } from "@std/assert";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
@@ -70,6 +72,7 @@ function membershipOf(index: number, ...nodes: FakeNode[]): RouterMembership {
   return { index, incarnations: nodes.map(({ sender }) => sender), apis: nodes.map(({ api }) => api) };
 }
 
+/** Starts polling the node at `api`, as a standalone router does. */
 function follow(api: string, token: () => string): RemoteRoutes {
   return new RemoteRoutes({
     apis: [api],

@@ -1,3 +1,4 @@
+// Runs a whole standalone router against a fake node, to check the error that clients get during an outage.
 import { assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { pause, systemClock } from "../../../base/mod.ts";
@@ -101,13 +102,15 @@ const OUTAGES: readonly (readonly [string, NodeBehavior | null, RegExp])[] = [
 ];
 
 for (const [outage, node, cause] of OUTAGES) {
-  Deno.test(`a router that has never served a client tells it, with or without TLS, that ${outage}`, async () => {
+  Deno.test(`a newly started router reports to plaintext and TLS clients that ${outage}`, async () => {
     await using stack = new AsyncDisposableStack();
     const port = await startRouter(stack, node);
     const refusalOf = (options: typeof OVER_TLS): Promise<Error> =>
       assertRejects(() => openTestSession(port, options), Error);
 
-    await until(async () => assertMatch((await refusalOf({})).message, cause) ?? true, { what: "it has seen why" });
+    await until(async () => assertMatch((await refusalOf({})).message, cause) ?? true, {
+      what: "the router has detected the outage",
+    });
     const refusal = await refusalOf(OVER_TLS);
 
     assertMatch(refusal.message, cause);

@@ -7,8 +7,9 @@ function clusterOf(...apis: string[]): RememberedCluster {
   return { nodes: { seeds: [], membership }, ca: { configured: "first", current: "rotated" } };
 }
 
-Deno.test("a router remembers its nodes across a token rotation, but not if it is pointed elsewhere", async () => {
+Deno.test("the state file survives a token rotation, but is ignored if --api names other nodes", async () => {
   const directory = await Deno.makeTempDir();
+  /** The state file as opened by a router with this token and these --api addresses. */
   const fileFor = (token: string, ...apis: string[]): RouterStateFile =>
     new RouterStateFile(join(directory, "state.json"), apis.map((api) => `https://${api}`), token);
   try {

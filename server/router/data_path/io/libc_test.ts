@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { decodeAddress, encodeAddress } from "./sockaddr.ts";
 
-const CASES: readonly (readonly [string, string])[] = [
+const CASES: readonly (readonly [host: string, decoded: string])[] = [
   ["127.0.0.1", "127.0.0.1"],
   ["0.0.0.0", "0.0.0.0"],
   ["::", "0:0:0:0:0:0:0:0"],
@@ -12,13 +12,13 @@ const CASES: readonly (readonly [string, string])[] = [
   ["::ffff:10.1.2.3", "10.1.2.3"],
 ];
 
-for (const [host, read] of CASES) {
-  Deno.test(`encodeAddress() writes ${host} as the kernel reads it`, () => {
+for (const [host, decoded] of CASES) {
+  Deno.test(`encodeAddress() and decodeAddress() round-trip ${host}`, () => {
     const bytes = encodeAddress({ host, port: 7432 });
-    assertEquals(bytes && decodeAddress(bytes), { host: read, port: 7432 });
+    assertEquals(bytes && decodeAddress(bytes), { host: decoded, port: 7432 });
   });
 }
 
-Deno.test("encodeAddress() takes no name", () => {
+Deno.test("encodeAddress() returns null for a host name", () => {
   assertEquals(encodeAddress({ host: "db.example", port: 1 }), null);
 });

@@ -1,3 +1,4 @@
+// Tests the router's OpenSSL binding with real handshakes over loopback sockets.
 import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { present, writeAll } from "../../../../base/mod.ts";
 import { bytesOfRawText, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
@@ -21,13 +22,14 @@ function handshake(groups: { client?: string; server?: string }): Promise<RawTex
     const authority = await makeAuthority(directory);
     const files = { ...await authority.issue("router", { names: `IP:${HOST}` }), ca: authority.ca };
     using stack = new DisposableStack();
-    const libc = stack.adopt(new Libc(), (one) => one.close());
+    const libc = stack.adopt(new Libc(), (resource) => resource.close());
     const openPoller = (list: string | undefined): Poller => {
-      const poller = stack.adopt(new Poller(libc), (one) => one.close());
+      const poller = stack.adopt(new Poller(libc), (resource) => resource.close());
       poller.openssl.configure(files, list ? { ssl_groups: list } : {});
       return poller;
     };
     const closeLater = (socket: Socket): Socket => stack.adopt(socket, () => socket.poller.remove(socket));
+
     const poller = openPoller(groups.server);
     let events = 0;
     const count = (): void => void events++;
@@ -73,10 +75,11 @@ function withConnection(run: (conn: Deno.Conn, server: Socket) => Promise<void>)
   return withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     using stack = new DisposableStack();
-    const libc = stack.adopt(new Libc(), (one) => one.close());
-    const poller = stack.adopt(new Poller(libc), (one) => one.close());
+    const libc = stack.adopt(new Libc(), (resource) => resource.close());
+    const poller = stack.adopt(new Poller(libc), (resource) => resource.close());
     poller.openssl.configure({ ...await authority.issue("router"), ca: authority.ca }, {});
-    const watch = (fd: number): Socket => stack.adopt(poller.add(fd, 0, () => {}), (one) => poller.remove(one));
+    const watch = (fd: number): Socket =>
+      stack.adopt(poller.add(fd, 0, () => {}), (resource) => poller.remove(resource));
     const listener = watch(poller.tcp.listen({ host: HOST, port: 0 }));
     const { port } = present(poller.tcp.localAddress(listener.fd), "its address");
     using conn = await Deno.connect({ hostname: HOST, port });
@@ -87,7 +90,7 @@ function withConnection(run: (conn: Deno.Conn, server: Socket) => Promise<void>)
   });
 }
 
-test("a read returns after one KeyUpdate, so that a stream of them cannot keep the thread", () =>
+test("a read returns after each KeyUpdate, so that a stream of them cannot block the thread", () =>
   withConnection(async (conn, server) => {
     using client = new TlsRecords();
     const connecting = client.handshake(conn);
@@ -103,12 +106,15 @@ test("a read returns after one KeyUpdate, so that a stream of them cannot keep t
 
 test("a handshake step returns before it has read a ClientHello that comes in thousands of records", () =>
   withConnection(async (conn, server) => {
+    // Each handshake record carries a single byte.
     const records = bytesOfRawText("\x16\x03\x01\x00\x01a".repeat(4000));
     await writeAll(conn, records);
+
     // The first record announces a message of 128 KB.
     const accepting = server.acceptTls(bytesOfRawText("\x16\x03\x01\x00\x06\x01\x02\x00\x00\x03\x03"));
     accepting.next();
     const tls = present(server.tls, "its TLS");
     assert(tls.bytesReceived() < records.length / 10);
+
     await waitFor("later steps read the rest", () => !accepting.next().done && tls.bytesReceived() === records.length);
   }));

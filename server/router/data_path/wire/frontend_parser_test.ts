@@ -1,3 +1,5 @@
+// Tests what the router learns from a client's messages: whether the session is idle, and which statements leave state
+// behind that matters when the session is moved. Input arrives in chunks of several sizes.
 import { assertEquals } from "@std/assert";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
 import { BackendParser } from "./backend_parser.ts";
@@ -31,7 +33,7 @@ for (
   const [what, steps, isIdle] of [
     ["a login", "", true],
     ["a query", ">Q", false],
-    ["its answer", ">Q <CZ", true],
+    ["a query and its response", ">Q <CZ", true],
     ["a BEGIN", ">Q <CT", false],
     ["a request without Sync", ">PDH <1t", false],
     ["half of a pipeline", ">PBESBES <12CZ", false],
@@ -49,7 +51,8 @@ for (
   });
 }
 
-function parsed(size: number, ...messages: (readonly [string, string])[]): FrontendParser {
+/** A parser that has read `messages` after the login, in chunks of `size` bytes. */
+function parsed(size: number, ...messages: (readonly [type: string, body: string])[]): FrontendParser {
   const parser = new FrontendParser();
   parser.responses = null;
   const text = messages.map(([type, body]) => encodeRawMessage(type, body)).join("");
@@ -59,6 +62,7 @@ function parsed(size: number, ...messages: (readonly [string, string])[]): Front
 
 Deno.test("the last unnamed statement is kept until a simple query replaces it", () => {
   const unnamed = ["P", "\0select 1\0\0\0"] as const;
+
   for (const size of PIECE_SIZES) {
     const after = (...messages: (readonly [string, string])[]): string =>
       parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages).unnamed;
@@ -68,7 +72,7 @@ Deno.test("the last unnamed statement is kept until a simple query replaces it",
   assertEquals(parsed(1000, unnamed, ["P", "\0".repeat(40_000)]).unnamed.length, 32_768);
 });
 
-/** The names that were noted, and the words by their cause or else their kind. */
+/** The custom settings that the parser noted, followed by its markers of other session state. */
 function summaryOf({ notes }: FrontendParser): string {
   return [...notes?.settings ?? [], ...[...notes?.markers ?? []].map(([kind, cause]) => cause || kind)].join(", ");
 }
@@ -100,7 +104,7 @@ for (
       "update t\nset -- why\na = 1",
       "execute q; raise notice E'done\\n'",
     ].map((body) => [`do $$ begin ${body}; end $$`, ""]),
-    // The two forms.
+    // Custom settings whose names can be read from the statement.
     ["do $$ begin execute format('set app.tenant = %L', v); end $$", "app.tenant"],
     ["set local app.tenant = 1", "app.tenant"],
     ["SET App.Tenant TO 1", "app.tenant"],
@@ -117,7 +121,7 @@ for (
     [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
     ["select run(E'select;\\nSET ctx.tenant TO 1')", "ctx.tenant"],
     ["do $$ begin execute format('SET ctx.tenant %s', v); end $$", "ctx.tenant"],
-    // Other setters.
+    // Settings whose names are computed or otherwise unreadable.
     ["do $$ begin execute format(E'SET ROLE app;\\nSET ctx.%I = 1', k); end $$", "computed"],
     [`do $$ begin execute format('-- ${"why ".repeat(40)}\nSET ctx.%I = 1', k); end $$`, "computed"],
     ["do $$ begin execute replace('SET SESSION a.K = 1', 'K', k); end $$", "a.k, computed"],
@@ -141,7 +145,7 @@ for (
     ["do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$", "computed"],
     ["do $$ begin execute replace('set a.K = 1', 'K', k); end $$", "a.k, computed"],
     ["do $$ begin execute replace('select set_config(''a.K'', 1, false)', 'K', k); end $$", "a.k, computed"],
-    // Commands.
+    // Commands and functions that leave other state in the backend.
     ["select 1; /* x */ load 'auto_explain'", "LOAD"],
     [`${HEADER} load 'auto_explain'`, "LOAD"],
     ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
@@ -171,18 +175,20 @@ for (
   });
 }
 
-Deno.test("a style that the extended protocol sets may have changed unreported under a statement", () => {
+Deno.test("a time zone that is set through the extended protocol is noted as possibly unreported", () => {
   assertEquals(summaryOf(parsed(1000, ["P", "a\0set time zone 'UTC'\0\0\0"])), "style, hidden_style");
 });
 
-Deno.test("a statement before the end of the login is not read, and that is noted", () => {
+Deno.test("a statement sent during the login is flagged instead of parsed", () => {
   const parser = new FrontendParser();
   const bytes = bytesOfRawText(encodeRawMessage("Q", "set app.tenant = 1\0"));
+
   parser.parse(bytes, bytes.length);
+
   assertEquals([parser.notes, parser.hasSentDuringLogin], [null, true]);
 });
 
-Deno.test("a word or a form is noted wherever a long statement is cut", () => {
+Deno.test("a setting or function is noted wherever a long statement is split for scanning", () => {
   for (
     const [end, expected] of [[`set${" ".repeat(900)}app.tenant = 1`, "app.tenant"], ["select setseed(1)", "setseed()"]]
   ) {
@@ -193,7 +199,7 @@ Deno.test("a word or a form is noted wherever a long statement is cut", () => {
   }
 });
 
-Deno.test("a flood of tiny statements is not searched to its end, and that is noted", () => {
+Deno.test("a flood of tiny statements is flagged instead of scanned to its end", () => {
   const flood = Array.from({ length: 8000 }, () => ["Q", "set\0"] as const);
   assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");
 });

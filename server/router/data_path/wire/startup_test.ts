@@ -2,6 +2,18 @@ import { assertEquals } from "@std/assert";
 import type { HbaLogin } from "../../../../pg/protocol/mod.ts";
 import { type FirstPacket, parseFirstPacket, readLogin } from "./startup.ts";
 
+/** The protocol versions and request codes that a client's first packet can carry. */
+const CODE = {
+  v2: 131_072,
+  v3: 196_608,
+  v3_2: 196_610,
+  v4: 262_144,
+  cancel: 80_877_102,
+  ssl: 80_877_103,
+  gss: 80_877_104,
+};
+
+/** A first packet that declares the length `size`, whatever its real length. */
 function packet(size: number, code: number, rest: readonly number[] = []): Uint8Array {
   const bytes = new Uint8Array(8 + rest.length);
   const view = new DataView(bytes.buffer);
@@ -11,41 +23,42 @@ function packet(size: number, code: number, rest: readonly number[] = []): Uint8
   return bytes;
 }
 
-const TEXT = [...new TextEncoder().encode("user\0u\0\0")];
-const SESSION = packet(8 + TEXT.length, 196_608, TEXT);
-const CANCEL = packet(16, 80_877_102, [0, 0, 1, 2, 0xab, 0xcd, 0, 1]);
+const PARAMETERS = [...new TextEncoder().encode("user\0u\0\0")];
+const STARTUP = packet(8 + PARAMETERS.length, CODE.v3, PARAMETERS);
+const CANCEL = packet(16, CODE.cancel, [0, 0, 1, 2, 0xab, 0xcd, 0, 1]);
 
 const CASES: readonly (readonly [string, Uint8Array, FirstPacket["kind"]])[] = [
   ["nothing", new Uint8Array(), "partial"],
-  ["three bytes of a length", SESSION.subarray(0, 3), "partial"],
-  ["half a startup packet", SESSION.subarray(0, 12), "partial"],
-  ["a startup packet", SESSION, "session"],
-  ["a startup packet and more", new Uint8Array([...SESSION, 1]), "session"],
-  ["protocol 3.2", packet(8 + TEXT.length, 196_610, TEXT), "session"],
-  ["protocol 2", packet(8 + TEXT.length, 131_072, TEXT), "session"],
-  ["protocol 4", packet(8 + TEXT.length, 262_144, TEXT), "bad"],
-  ["a request for TLS", packet(8, 80_877_103), "encryption"],
-  ["a request for GSS", packet(8, 80_877_104), "encryption"],
-  ["a request for TLS with more", packet(9, 80_877_103, [0]), "bad_length"],
+  ["three bytes of a length", STARTUP.subarray(0, 3), "partial"],
+  ["half a startup packet", STARTUP.subarray(0, 12), "partial"],
+  ["a startup packet", STARTUP, "session"],
+  ["a startup packet and more", new Uint8Array([...STARTUP, 1]), "session"],
+  ["protocol 3.2", packet(8 + PARAMETERS.length, CODE.v3_2, PARAMETERS), "session"],
+  ["protocol 2", packet(8 + PARAMETERS.length, CODE.v2, PARAMETERS), "session"],
+  ["protocol 4", packet(8 + PARAMETERS.length, CODE.v4, PARAMETERS), "bad"],
+  ["a request for TLS", packet(8, CODE.ssl), "encryption"],
+  ["a request for GSS", packet(8, CODE.gss), "encryption"],
+  ["a request for TLS with more", packet(9, CODE.ssl, [0]), "bad_length"],
   ["TLS from the first byte", Uint8Array.of(0x16, 3, 1), "tls"],
   ["HTTP", new TextEncoder().encode("GET / HTTP/1.1\r\n"), "bad_length"],
   ["two bytes of HTTP", new TextEncoder().encode("GE"), "bad_length"],
-  ["a length of 4", packet(4, 196_608), "bad_length"],
-  ["a length beyond all packets", packet(10_001, 196_608), "bad_length"],
+  ["a length of 4", packet(4, CODE.v3), "bad_length"],
+  ["a length above the maximum", packet(10_001, CODE.v3), "bad_length"],
   ["half a cancel request", CANCEL.subarray(0, 12), "partial"],
-  ["a cancel request without a key", packet(12, 80_877_102, [0, 0, 0, 1]), "bad_length"],
+  ["a cancel request without a key", packet(12, CODE.cancel, [0, 0, 0, 1]), "bad_length"],
 ];
 
 for (const [what, bytes, kind] of CASES) {
-  Deno.test(`parseFirstPacket() takes ${what} for ${kind}`, () => {
+  Deno.test(`parseFirstPacket() classifies ${what} as ${kind}`, () => {
     assertEquals(parseFirstPacket(bytes).kind, kind);
   });
 }
 
-Deno.test("parseFirstPacket() reads whom a cancel request aims at", () => {
+Deno.test("parseFirstPacket() reads the process ID and key of a cancel request", () => {
   assertEquals(parseFirstPacket(CANCEL), { kind: "cancel", pid: 258, key: "abcd0001" });
 });
 
+/** Longer than the 63 bytes to which PostgreSQL truncates names. */
 const LONG = "x".repeat(70);
 
 const LOGINS: readonly (readonly [string, HbaLogin | null])[] = [
@@ -64,12 +77,12 @@ for (const [text, expected] of LOGINS) {
   Deno.test(`readLogin() reads ${JSON.stringify(text)}`, () => {
     const bytes = [...new TextEncoder().encode(text)];
     assertEquals(
-      readLogin(packet(8 + bytes.length, 196_608, bytes)),
+      readLogin(packet(8 + bytes.length, CODE.v3, bytes)),
       expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text) },
     );
   });
 }
 
 Deno.test("readLogin() does not read protocol 2", () => {
-  assertEquals(readLogin(packet(8 + TEXT.length, 131_072, TEXT)), null);
+  assertEquals(readLogin(packet(8 + PARAMETERS.length, CODE.v2, PARAMETERS)), null);
 });
