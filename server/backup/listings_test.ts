@@ -1,3 +1,5 @@
+// Checks that the number of listing requests does not grow with the size of an archive. S3 returns 1,000 names per
+// request, so listing all WAL objects would take 200 requests.
 import { assert, assertEquals } from "@std/assert";
 import {
   NO_ARCHIVE,
@@ -23,6 +25,7 @@ import { readReach } from "./restore/reach.ts";
 const OBJECTS = 200_000;
 const OBJECT_BYTES = 64;
 const OBJECTS_PER_DAY = Math.ceil(OBJECTS / 21);
+/** The numbers of the WAL objects at which a new timeline begins. */
 const FAILOVERS = [70_500, 140_900];
 const NAMES_PER_REQUEST = 1000;
 const MAX_REQUESTS = 20;
@@ -44,6 +47,7 @@ async function writeLargeArchive(store: ObjectStore): Promise<WalArchive> {
       archive = { ...archive, position, claim, history: [...archive.history, head] };
       writer = new WalWriter(archive);
     }
+
     const flushed = { lsn: position.lsn + OBJECT_BYTES, atMs: backupDay(day) };
     await writer.upload(
       store,
@@ -51,6 +55,7 @@ async function writeLargeArchive(store: ObjectStore): Promise<WalArchive> {
       flushed,
       (range) => Promise.resolve(new Uint8Array(range.endLsn - range.startLsn)),
     );
+
     if (!Number.isInteger(day)) continue;
     await addSampleBackup(
       store,
@@ -101,11 +106,14 @@ Deno.test("with 200,000 WAL objects, a restore plan or a recovery needs at most 
     workers: { storeFor: (own, _delegation) => own } as WorkerPool,
     [Symbol.dispose]: () => {},
   };
+
+  /** Asserts the limit for the requests since the last call. */
   function assertFewRequests(what: string): void {
     assert(requests <= MAX_REQUESTS, `${what} needed ${requests} listing requests`);
     requests = 0;
   }
 
+  // Each restore target, with the day of the backup that it must start from.
   const cases: [RestoreTarget, day: number][] = [[{ kind: "latest" }, 20]];
   for (const day of [0, 6, 7, 13, 14, 20]) {
     cases.push([{ kind: "time", atMs: backupDay(day + 0.9) }, day], [{ kind: "name", name: `day${day}` }, day]);
@@ -122,14 +130,15 @@ Deno.test("with 200,000 WAL objects, a restore plan or a recovery needs at most 
     assertFewRequests(`Planning by ${to.kind} on day ${day}`);
   }
 
+  // A node that survived a disaster asks how far the archive reaches. It may not know the newest WAL folder.
   const cluster = { ...machine.get(CLUSTER), systemId: archive.systemId };
   for (const folder of [archive.position.folder, ""]) {
     const state = { ...NO_ARCHIVE, keys: KEYS, archive: { ...archive, position: { ...archive.position, folder } } };
     const survivor = { get: (part: StatePart) => part === CLUSTER ? cluster : state } as NodeMachine;
-    for (let survey = 0; survey < 3; survey++) {
+    for (let attempt = 0; attempt < 3; attempt++) {
       const { stretches, timeline } = await readReach(access, config, survivor);
       assertEquals([stretches.at(-1)?.endLsn, timeline], [OBJECTS * OBJECT_BYTES, 3]);
     }
-    assertFewRequests(`Three surveys by ${folder ? "a current" : "an outdated"} survivor`);
+    assertFewRequests(`Three checks by ${folder ? "a current" : "an outdated"} survivor`);
   }
 });

@@ -1,3 +1,5 @@
+// Tests the replicated state that holds the repository's credentials. A change is prepared first and committed later;
+// in between, the old and the new credentials must each go only to their own repository.
 import { assertEquals } from "@std/assert";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
@@ -7,18 +9,20 @@ import { applySetup, localSetup, locationKeyOf, setupOf, type SetupState } from 
 
 const EMPTY: SetupState = { credentials: null, next: null };
 
-function wayTo(target: string): string {
+function locationOf(target: string): string {
   return locationKeyOf({ "backup.repository": target });
 }
 
+/** The credentials that would be sent to each of these repositories. */
 function credentialsAt(state: SetupState, ...targets: string[]): (string | null)[] {
   return targets.map((target) => setupOf(state, { "backup.repository": target }).credentials);
 }
 
-Deno.test("new credentials count only with their target, also after an interrupted change", () => {
-  const first = applySetup(EMPTY, { type: "prepare", way: wayTo("s3://b"), credentials: "B", former: "A" });
+Deno.test("prepared credentials apply only to their repository, also after an interrupted change", () => {
+  const first = applySetup(EMPTY, { type: "prepare", way: locationOf("s3://b"), credentials: "B", former: "A" });
   assertEquals(credentialsAt(first, "s3://a", "s3://b"), ["A", "B"]);
-  const second = applySetup(first, { type: "prepare", way: wayTo("s3://c"), credentials: "C", former: "B" });
+
+  const second = applySetup(first, { type: "prepare", way: locationOf("s3://c"), credentials: "C", former: "B" });
   assertEquals(credentialsAt(second, "s3://b", "s3://c"), ["B", "C"]);
   assertEquals(applySetup(second, { type: "commit", credentials: "C" }), {
     ...EMPTY,
@@ -28,9 +32,15 @@ Deno.test("new credentials count only with their target, also after an interrupt
 });
 
 Deno.test("new credentials do not go to the former endpoint of a bucket with the same name", () => {
-  const at = (host: string) => ({ "backup.repository": "s3://a", "backup.s3_endpoint": `https://${host}` });
-  const state = applySetup(EMPTY, { type: "prepare", way: locationKeyOf(at("new")), credentials: "B", former: "A" });
-  assertEquals(["old", "new"].map((host) => setupOf(state, at(host)).credentials), ["A", "B"]);
+  const settingsFor = (host: string) => ({ "backup.repository": "s3://a", "backup.s3_endpoint": `https://${host}` });
+  const state = applySetup(EMPTY, {
+    type: "prepare",
+    way: locationKeyOf(settingsFor("new")),
+    credentials: "B",
+    former: "A",
+  });
+
+  assertEquals(["old", "new"].map((host) => setupOf(state, settingsFor(host)).credentials), ["A", "B"]);
 });
 
 Deno.test("the first shared credentials are a fallback until an operator sets or removes credentials", {
@@ -40,32 +50,33 @@ Deno.test("the first shared credentials are a fallback until an operator sets or
   const share = (state: SetupState, credentials: string): SetupState =>
     applySetup(state, { type: "share", credentials });
   const shared = share(EMPTY, "A");
-  const cases: [SetupState, ownFile: string | null, string | null][] = [
+  const cases: [state: SetupState, ownFile: string | null, sharedCredentialsUsed: string | null][] = [
     [shared, null, "A"],
     [shared, "/own", null],
     [share(shared, "B"), null, "A"],
     [applySetup(shared, { type: "commit", credentials: "C" }), "/own", "C"],
     [share(applySetup(shared, { type: "commit", credentials: null }), "B"), null, null],
   ];
-  for (const [state, s3CredentialsFile, want] of cases) {
+  for (const [state, s3CredentialsFile, expected] of cases) {
     const { local } = await idleNode();
     Object.assign(local.config.backup, { s3CredentialsFile });
     const node = { config: local.config, state: (_part: unknown) => state } as LocalNode;
-    assertEquals(localSetup(node, setupOf(state, {})).credentials, want);
+    assertEquals(localSetup(node, setupOf(state, {})).credentials, expected);
   }
 });
 
 Deno.test("a bootstrapping node shares its backup settings, and its repository replaces a restored one", async () => {
   const restored = { "backup.repository": "s3://old", "backup.s3_endpoint": "https://old", "backup.keep_full": "9" };
   const own = ["--backup-repository=/new", "--backup-keep-full=5", "--backup-key-file=/key"];
-  const cases: [string[], Record<string, string>, Record<string, string>][] = [
+  const cases: [args: string[], restored: Record<string, string>, expected: Record<string, string>][] = [
     [["--backup-keep-full=5"], {}, {}],
     [own, {}, { "backup.repository": "/new", "backup.keep_full": "5" }],
     [[], restored, restored],
     [own, restored, { "backup.repository": "/new", "backup.keep_full": "9" }],
   ];
-  for (const [args, shared, want] of cases) {
+
+  for (const [args, shared, expected] of cases) {
     const config = await configFrom({ args: [...MINIMAL_ARGS, ...args] });
-    assertEquals(initialSharedSettings({ ...config, cluster: { ...config.cluster, shared } }), want);
+    assertEquals(initialSharedSettings({ ...config, cluster: { ...config.cluster, shared } }), expected);
   }
 });

@@ -1,3 +1,4 @@
+// A demoted primary uploads its remaining WAL one last time. These tests check the time that it records as restorable.
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import type { FlushedWal, WalArchive } from "../../../pg/backup/archive/mod.ts";
@@ -36,7 +37,7 @@ async function finalUpload(...later: Partial<HistoryRecord>[]): Promise<FlushedW
   }
 }
 
-Deno.test("the final upload has all WAL, and is dated when the first successor was appointed", async () => {
+Deno.test("the final upload includes all WAL, and is dated when the first successor was chosen", async () => {
   const upload = await finalUpload(
     { epoch: 2, lostAtMs: 3000, grantedAtMs: null },
     { epoch: 3, lostAtMs: 3000, grantedAtMs: 4000 },

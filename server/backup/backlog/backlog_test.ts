@@ -1,3 +1,4 @@
+// The backlog is the WAL that a node keeps because it has not been archived yet.
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
@@ -11,19 +12,19 @@ import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { BackupMember, type ServingInstance } from "../member.ts";
 import { WalBacklog } from "./backlog.ts";
 
-const SEGMENT = 4096;
+const SEGMENT_BYTES = 4096;
 /** What a WAL file counts as on the disk, so that changes of the real free space do not affect the result. */
 const HUGE_BYTES = 2 ** 50;
-const COPY: ServingInstance = {
+const STANDBY: ServingInstance = {
   role: "standby",
   epoch: 2,
   systemId: "7",
-  segmentBytes: SEGMENT,
+  segmentBytes: SEGMENT_BYTES,
   history: [{ timeline: 2, beginLsn: 0 }],
 };
 
 /** The backlog of a standby with four segments, of which the first is archived. */
-async function keptBacklog(
+async function createBacklog(
   stack: AsyncDisposableStack,
   flags: string[] = [],
 ): Promise<{ backlog: WalBacklog; root: string; dataDir: string; names: string[] }> {
@@ -32,6 +33,7 @@ async function keptBacklog(
   const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`, ...flags]);
   Object.assign(local, { clock: manualClock() });
   Object.assign(local.config.node, { dataDir: root });
+
   const data = {
     path: dataDir,
     file: (name: string) => join(dataDir, name),
@@ -40,34 +42,42 @@ async function keptBacklog(
   const member = Object.assign(new BackupMember(sql.context.ha, { instance: { data } } as LocalPostgres), {
     state: () => ({
       ...NO_ARCHIVE,
-      archive: sampleArchive({ position: { timeline: 2, folder: "", lsn: SEGMENT + 8, atMs: 1 } }),
+      archive: sampleArchive({ position: { timeline: 2, folder: "", lsn: SEGMENT_BYTES + 8, atMs: 1 } }),
     }),
-    walEnd: () => Promise.resolve(3 * SEGMENT + 8),
+    walEnd: () => Promise.resolve(3 * SEGMENT_BYTES + 8),
     query: () => Promise.resolve([]),
   });
-  const names = [0, 1, 2, 3].map((segment) => walSegmentName(2, segment, SEGMENT));
+
+  const names = [0, 1, 2, 3].map((segment) => walSegmentName(2, segment, SEGMENT_BYTES));
   await Deno.mkdir(member.walPath(), { recursive: true });
-  for (const name of names) await Deno.writeFile(member.walPath(name), new Uint8Array(SEGMENT));
+  for (const name of names) await Deno.writeFile(member.walPath(name), new Uint8Array(SEGMENT_BYTES));
+
   const backlog = new WalBacklog(member);
-  await backlog.reconcile(COPY);
+  await backlog.reconcile(STANDBY);
   return { backlog, root, dataDir, names };
 }
 
 Deno.test("the backlog is limited to half of the available space, unless max_backlog is set (R41)", async () => {
   await using stack = new AsyncDisposableStack();
-  const { backlog } = await keptBacklog(stack);
+  const { backlog } = await createBacklog(stack);
   assertEquals(Math.round(backlog.limitBytes / HUGE_BYTES), 2, "half of the four WAL files");
   assert(backlog.limitBytes > 2 * HUGE_BYTES, "the free space counts too");
-  assertEquals((await keptBacklog(stack, ["--backup-max-backlog=64MB"])).backlog.limitBytes, 64 * 1024 ** 2);
+
+  const configured = await createBacklog(stack, ["--backup-max-backlog=64MB"]);
+  assertEquals(configured.backlog.limitBytes, 64 * 1024 ** 2);
 });
 
-Deno.test("a clone first saves the segments that wait, unless a rewind may have changed them", async () => {
+Deno.test("saveBeforeClone() saves unarchived segments, unless pg_rewind may have changed them", async () => {
   for (const isRewinding of [false, true]) {
     await using stack = new AsyncDisposableStack();
-    const { backlog, root, dataDir, names } = await keptBacklog(stack);
+    const { backlog, root, dataDir, names } = await createBacklog(stack);
     if (isRewinding) await Deno.writeTextFile(rewindMarker(dataDir), "");
+
     await backlog.saveBeforeClone();
+
     const saved = await listNames(join(root, BACKLOG_DIRECTORY));
-    assertEquals(saved.sort(), isRewinding ? [] : names.slice(1, 3).map((name) => `7-${name}`));
+    // The first segment is archived, and the last is incomplete. Saved files are prefixed with the system ID.
+    const unarchived = names.slice(1, 3).map((name) => `7-${name}`);
+    assertEquals(saved.sort(), isRewinding ? [] : unarchived);
   }
 });

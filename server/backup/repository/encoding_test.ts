@@ -1,3 +1,4 @@
+// Tests how objects are compressed, encrypted and authenticated on their way to the repository.
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { messageOf } from "../../../base/mod.ts";
@@ -8,7 +9,7 @@ import { generateBackupKey } from "../key_files.ts";
 import { type ObjectEncoding, withEncoding } from "./encoding.ts";
 import { Envelopes, type Protection } from "./envelope.ts";
 
-const BLOCK = 512 * 1024;
+const BLOCK_BYTES = 512 * 1024;
 const KEY = generateBackupKey();
 const ENCODINGS = [false, true].flatMap((encrypts) =>
   [false, true].map((compress) => ({ encrypts, ...encodingOf({ encrypts }), compress }))
@@ -22,8 +23,8 @@ function encodingOf(protection: Partial<Protection>): ObjectEncoding {
   };
 }
 
-/** Returns the last object under any name. */
-function oneObject(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
+/** A store that returns the last created object under any name. */
+function singleObjectStore(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
   return {
     create(_key, bytes): Promise<"created"> {
       stored = bytes;
@@ -35,16 +36,19 @@ function oneObject(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
   };
 }
 
-Deno.test("an object is read as it was stored, whatever compress is by then", async () => {
-  const mixed = randomObject(2 * BLOCK + 2).fill(0, BLOCK).subarray(1);
+Deno.test("an object round-trips, even if the compress setting has changed since", async () => {
+  // Half random and half zeros, across block boundaries, and not at the start of its buffer.
+  const mixed = randomObject(2 * BLOCK_BYTES + 2).fill(0, BLOCK_BYTES).subarray(1);
   for (const { encrypts, envelopes, compress } of ENCODINGS) {
-    for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK), mixed]) {
-      const raw = oneObject();
+    for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK_BYTES), mixed]) {
+      const raw = singleObjectStore();
       const reader = withEncoding(raw, { envelopes, compress: !compress });
       assertEquals(await reader.read("a"), null);
+
       let size = 0;
       await withEncoding(raw, { envelopes, compress }, (bytes) => size = bytes).create("a", content);
       assertEquals(Buffer.compare(await readObject(reader, "a"), content), 0);
+
       const stored = Buffer.from(await readObject(raw, "a"));
       assertEquals(stored.length, size);
       if (content === TEXT) assertEquals(stored.includes("a row"), !encrypts);
@@ -53,25 +57,34 @@ Deno.test("an object is read as it was stored, whatever compress is by then", as
   }
 });
 
-Deno.test("a changed, cut, lengthened or renamed object is refused", async () => {
+Deno.test("a modified, truncated, extended or renamed object is rejected", async () => {
   for (const encoding of ENCODINGS) {
-    const raw = oneObject();
+    const raw = singleObjectStore();
     await withEncoding(raw, encoding).create("a", TEXT);
-    const good = await readObject(raw, "a");
-    const damaged = [...good].flatMap((byte, at) => [good.with(at, byte ^ 0xff), good.slice(0, at)]);
-    for (const bytes of [...damaged, good.map(() => 0), good.with(0, (good[0] ?? 0) ^ 1), Uint8Array.of(...good, 0)]) {
-      const error = await assertRejects(() => withEncoding(oneObject(bytes), encoding).read("a"));
+    const intact = await readObject(raw, "a");
+
+    const flippedOrTruncated = [...intact].flatMap((
+      byte,
+      offset,
+    ) => [intact.with(offset, byte ^ 0xff), intact.slice(0, offset)]);
+    const zeroed = intact.map(() => 0);
+    const firstBitFlipped = intact.with(0, (intact[0] ?? 0) ^ 1);
+    const extended = Uint8Array.of(...intact, 0);
+    for (const bytes of [...flippedOrTruncated, zeroed, firstBitFlipped, extended]) {
+      const error = await assertRejects(() => withEncoding(singleObjectStore(bytes), encoding).read("a"));
       assertMatch(messageOf(error), /^The object a .*forged/);
     }
     await assertRejects(() => withEncoding(raw, encoding).read("b"), Error, "b is corrupted");
   }
 });
 
-Deno.test("only the key in use proves an object, unless an operator waives that", async () => {
+Deno.test("only the current key authenticates an object, unless --old-keys or --unverified is given", async () => {
   const other = generateBackupKey();
   const none = { oldKeys: false, unverified: false };
   const [oldKeys, unverified] = [{ ...none, oldKeys: true }, { ...none, unverified: true }];
-  const cases: [string, boolean, ObjectEncoding, RegExp][] = [
+
+  // Each object is written with KEY. A reader's last key is its current one. "read" means success.
+  const cases: [name: string, encrypts: boolean, reader: ObjectEncoding, expected: RegExp][] = [
     ["a", false, encodingOf({ keys: [other] }), /unknown key.*who has write access to the repository$/],
     ["a", false, encodingOf({ keys: [], waivers: none }), /may be forged.*add --unverified/],
     ["a", false, encodingOf({ keys: [other], waivers: oldKeys }), REPOSITORY.unknownKey],
@@ -82,9 +95,9 @@ Deno.test("only the key in use proves an object, unless an operator waives that"
     ["a", true, encodingOf({ keys: [KEY, other], waivers: oldKeys }), /^read$/],
     ["a/history/1", true, encodingOf({ keys: [KEY, other] }), /^read$/],
   ];
-  for (const [name, encrypts, reader, want] of cases) {
-    const raw = oneObject();
+  for (const [name, encrypts, reader, expected] of cases) {
+    const raw = singleObjectStore();
     await withEncoding(raw, encodingOf({ encrypts })).create(name, TEXT);
-    assertMatch(await withEncoding(raw, reader).read(name).then(() => "read", messageOf), want);
+    assertMatch(await withEncoding(raw, reader).read(name).then(() => "read", messageOf), expected);
   }
 });

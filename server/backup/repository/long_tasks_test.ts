@@ -1,3 +1,4 @@
+// Tests long tasks (backups, audits and test restores) in a real worker process, which calls back into its parent.
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { type Clock, listNames, sendSignal } from "../../../base/mod.ts";
@@ -30,13 +31,13 @@ const ARCHIVE = sampleArchive();
 const BACKUP_END = { endLsn: 2, endedAtMs: 3, hasChangedDatabases: false, label: "label" };
 const MINUTE_MS = 60_000;
 
-interface Scene {
+interface WorkerFixture {
   readonly root: string;
   /** The archive, as this process reads it. */
   readonly store: ObjectStore;
   /** Runs a task in a worker. It fails if this process touches the repository instead. */
   readonly run: RunLongTask;
-  /** Backs up a directory of two files as backup 1. */
+  /** Backs up a directory of two files as backup 1. The worker calls `stop` where it would call pg_backup_stop(). */
   backUp(stop: () => Promise<typeof BACKUP_END>): Promise<{ readonly manifestDigest: string }>;
   cancel(reason: Error): void;
   rotateKey(): void;
@@ -45,7 +46,7 @@ interface Scene {
   storedBytes(): number;
 }
 
-async function withWorker(test: (scene: Scene) => Promise<void>, clock?: Clock): Promise<void> {
+async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock?: Clock): Promise<void> {
   const root = await Deno.makeTempDir();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(root, { recursive: true }));
@@ -55,6 +56,7 @@ async function withWorker(test: (scene: Scene) => Promise<void>, clock?: Clock):
   for (const name of ["a", "b"]) await Deno.writeTextFile(join(dataDir, name), name);
 
   const { signal } = new AbortController();
+  // The shell records the worker's PID, so that tests can signal it.
   const command = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', pidFile, Deno.execPath(), ...RUN_PGRAFT];
   const pool = new WorkerPool(root, SETTINGS, signal, command, clock);
   stack.defer(() => pool.ended());
@@ -86,14 +88,16 @@ async function withWorker(test: (scene: Scene) => Promise<void>, clock?: Clock):
   });
 }
 
-Deno.test("a worker lists and stores a backup's files, and counts the bytes of its parts and its manifest", () =>
+Deno.test("a worker stores a backup's files, and reports the bytes that it has written", () =>
   withWorker(async ({ root, store, backUp, storedBytes }) => {
     const { manifestDigest } = await backUp(() => Promise.resolve(BACKUP_END));
     const { files, label } = await readManifest(store, { id: "1", manifestDigest });
     assertEquals([files.map(({ path }) => path).sort(), label], [["a", "b"], "label"]);
+
     const folder = join(root, "a/base/1");
     const sizes = (await listNames(folder)).map((name) => Deno.statSync(join(folder, name)).size);
-    assertEquals([sizes.length, storedBytes()], [3, sizes.reduce((sum, size) => sum + size)]);
+    assertEquals(sizes.length, 3, "one part and two copies of the manifest");
+    assertEquals(storedBytes(), sizes.reduce((sum, size) => sum + size));
   }));
 
 Deno.test("a long task uses a key that was rotated while it ran", () =>
@@ -105,7 +109,7 @@ Deno.test("a long task uses a key that was rotated while it ran", () =>
     assertEquals((await readManifest(store, { id: "1", manifestDigest })).label, "label");
   }));
 
-Deno.test("a callback's error fails the task, and keeps its class", () =>
+Deno.test("an error in a callback fails the task, and keeps its class", () =>
   withWorker(async ({ backUp }) => {
     await assertRejects(() => backUp(() => Promise.reject(new ArchiveDamage("Rotten"))), ArchiveDamage, "Rotten");
   }));
@@ -116,11 +120,12 @@ Deno.test("a cancelled backup stores no manifest, and fails with the reason", ()
       cancel(new Error("The primary has changed"));
       return Promise.resolve(BACKUP_END);
     };
+
     await assertRejects(() => backUp(stop), Error, "The primary has changed");
     assertEquals(await store.list("base/1"), ["00000000"]);
   }));
 
-Deno.test("a task whose worker is killed fails only after its calls have ended", () =>
+Deno.test("a task whose worker is killed fails only after its pending callbacks have returned", () =>
   withWorker(async ({ backUp, signalWorker, workerEnded }) => {
     let hasCallEnded = false;
     const stop = async (): Promise<typeof BACKUP_END> => {
@@ -131,6 +136,7 @@ Deno.test("a task whose worker is killed fails only after its calls have ended",
       hasCallEnded = true;
       return BACKUP_END;
     };
+
     await assertRejects(() => backUp(stop), Error, "SIGKILL");
     assert(hasCallEnded);
   }));
@@ -154,6 +160,7 @@ Deno.test("a test restore whose worker is killed is inconclusive, and not eviden
 Deno.test("a long task may run for any time, but a worker that is frozen for three minutes is killed", async () => {
   const clock = manualClock();
   await withWorker(async ({ run, backUp, signalWorker }) => {
+    // Each of the task's two callbacks takes two minutes.
     const currentArchive = (): Promise<typeof ARCHIVE> => {
       clock.pass(2 * MINUTE_MS);
       return Promise.resolve(ARCHIVE);

@@ -1,3 +1,5 @@
+// The monitor checks a node's access to the backup repository. The marker (pgraft-target.json) tells the repository
+// from an empty mount point.
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { listNames, readTextFileIfExists } from "../../../base/mod.ts";
 import {
@@ -27,9 +29,9 @@ const NOT_MOUNTED = "mount it";
 
 const KEYS = [generateBackupKey()];
 
-/** A member that has just started, with an archive in a directory. */
+/** Runs a test with the monitor of a newly started node, whose archive is in a directory. */
 async function withArchive(
-  run: (check: RepositoryMonitor, archive: WalArchive, problems: () => string) => Promise<void>,
+  run: (monitor: RepositoryMonitor, archive: WalArchive, problems: () => string) => Promise<void>,
 ): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   try {
@@ -56,64 +58,76 @@ async function withArchive(
   }
 }
 
-Deno.test("a lost marker is written again only if an object proves that the archive is there", async () => {
-  const cases: [(id: string) => string, boolean][] = [
+Deno.test("a lost marker is rewritten only if an authentic object of the archive exists", async () => {
+  const cases: [keyOf: (id: string) => string, isGenuine: boolean][] = [
     [(id) => `${ARCHIVES_FOLDER}/${id}`, true],
     [(id) => `${id}/history/00000002`, true],
     [(id) => `${id}/catalog/1`, true],
     [(id) => `${id}/catalog/1`, false],
   ];
   for (const [keyOf, isGenuine] of cases) {
-    await withArchive(async (check, { id, target, marker }, problems) => {
+    await withArchive(async (monitor, { id, target, marker }, problems) => {
       const writer = await openAsWriter(target, isGenuine ? KEYS : [generateBackupKey()]);
       await createJsonObject(writer.store, keyOf(id), {});
       await Deno.remove(`${target}/pgraft-target.json`);
-      await check.run();
+
+      await monitor.run();
+
       assertMatch(problems(), isGenuine ? /^$/ : REPOSITORY.markerLost);
-      assertEquals((await readTextFileIfExists(`${target}/pgraft-target.json`))?.includes(marker) ?? false, isGenuine);
+      const markerText = await readTextFileIfExists(`${target}/pgraft-target.json`);
+      assertEquals(markerText?.includes(marker) ?? false, isGenuine);
     });
   }
 });
 
-Deno.test("a copy of the repository can be read, but is not the archive's until the move is committed", () =>
-  withArchive(async (check, archive) => {
-    await check.run();
-    assertEquals(check.copyOf(archive), null);
+Deno.test("a copy of the repository is readable, but is not used for the archive until the move is committed", () =>
+  withArchive(async (monitor, archive) => {
+    await monitor.run();
+
+    assertEquals(monitor.copyOf(archive), null);
     for (const elsewhere of [{ ...archive, target: "/old" }, { ...archive, endpoint: "https://old.example" }]) {
-      assertEquals(check.copyOf(elsewhere)?.location.target, archive.target);
-      await assertRejects(() => check.require(elsewhere), Error, "has not been moved");
-      await check.requireAnyLocation(elsewhere);
+      assertEquals(monitor.copyOf(elsewhere)?.location.target, archive.target);
+      await assertRejects(() => monitor.require(elsewhere), Error, "has not been moved");
+      await monitor.requireAnyLocation(elsewhere);
     }
   }));
 
-Deno.test("a target that takes no object is reported, and can still be emptied", () =>
-  withArchive(async (check, archive, problems) => {
+Deno.test("an unwritable repository is reported, and objects can still be removed from it", () =>
+  withArchive(async (monitor, archive, problems) => {
     const { store } = await openAsWriter(archive.target, KEYS);
     await createJsonObject(store, "old/part", {});
+
     // No draft can be written from now on, not even by root.
     await Deno.remove(`${archive.target}/.drafts`);
     await Deno.writeTextFile(`${archive.target}/.drafts`, "");
-    await check.run();
+
+    await monitor.run();
     assertMatch(problems(), /Could not use the (?:bucket|directory)/);
-    const target = await check.require(archive);
+
+    const target = await monitor.require(archive);
     await assertRejects(() => createJsonObject(target.store, "old/other", {}));
     await target.store.remove("old/part");
     assertEquals(await store.list("old"), []);
   }));
 
-Deno.test("neither an object nor the marker gets into a directory that has just been unmounted", () =>
-  withArchive(async (check, archive, problems) => {
+Deno.test("nothing is written to a repository directory that has just been unmounted", () =>
+  withArchive(async (monitor, archive, problems) => {
     const { id, target } = archive;
     const store = (await openAsWriter(target, KEYS)).archive(id);
     await createJsonObject(store, IDENTITY_KEY, {});
+
+    // An unmounted file system leaves an empty directory.
     for (const name of await listNames(target)) await Deno.remove(`${target}/${name}`, { recursive: true });
-    // An upload that was under way would leave what passes for the archive.
+
+    // An upload that succeeded now would make that directory look like the archive.
     for (const key of [IDENTITY_KEY, historyKey(2)]) {
       await assertRejects(() => createJsonObject(store, key, {}), Error, NOT_MOUNTED);
     }
-    await check.run();
+
+    await monitor.run();
     assertMatch(problems(), REPOSITORY.markerLost);
-    // A member that has seen the archive a moment ago.
+
+    // A node that saw the archive a moment ago must not create the marker either.
     using access = await accessRepository(target, {} as NodeConfig["backup"], new AbortController().signal);
     await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, NOT_MOUNTED);
     assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);

@@ -1,3 +1,5 @@
+// Tests the checks of a backup repository in a directory: its marker (pgraft-target.json), its format, its storage,
+// and the choice of a backup to restore.
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { listNames, messageOf } from "../../../base/mod.ts";
@@ -53,7 +55,8 @@ const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];
 const { signal } = new AbortController();
 
-function testTarget(title: string, run: (access: RepositoryAccess) => Promise<void>): void {
+/** Registers a test that gets an empty repository. */
+function testRepository(title: string, run: (access: RepositoryAccess) => Promise<void>): void {
   Deno.test(title, async () => {
     const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
     try {
@@ -71,12 +74,12 @@ interface Setup {
   readonly keyFile?: string;
 }
 
-/** Lets one member after the other check its target. */
+/** Has one node for each setup check its repository. Returns the problems that the cluster then reports. */
 async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARCHIVE): Promise<string> {
-  for (const [at, { cluster = "shop", ...backup }] of setups.entries()) {
+  for (const [index, { cluster = "shop", ...backup }] of setups.entries()) {
     const { local, sql } = await idleNode([
-      `--node-id=${at + 1}`,
-      `--cluster-members=${at + 1}@127.0.0.1:7400`,
+      `--node-id=${index + 1}`,
+      `--cluster-members=${index + 1}@127.0.0.1:7400`,
       `--cluster-name=${cluster}`,
     ]);
     Object.assign(local.config.backup, backup);
@@ -90,78 +93,96 @@ async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARC
     });
     await new RepositoryMonitor(member).run();
   }
-  return repositoryProblems(state, setups.map((_, at) => at + 1), (id) => `node ${id}`).join();
+  return repositoryProblems(state, setups.map((_, index) => index + 1), (id) => `node ${id}`).join();
 }
 
-testTarget(
-  "members must agree on the directory and the cluster, and a key file must have random keys",
+testRepository(
+  "nodes must agree on the repository and the cluster's name, and a key file must hold random keys",
   async ({ name }) => {
-    const keyOf = async (file: string, text = generateBackupKey().secret): Promise<Partial<Setup>> => {
+    const writeKeyFile = async (file: string, text = generateBackupKey().secret): Promise<Partial<Setup>> => {
       const keyFile = `${name}/${file}`;
       await Deno.writeTextFile(keyFile, text, { mode: 0o600 });
       return { keyFile };
     };
-    const key = await keyOf("0");
-    const cases: [Partial<Setup>, Partial<Setup>, RegExp][] = [
+    const key = await writeKeyFile("0");
+    const cases: [node1: Partial<Setup>, node2: Partial<Setup>, problems: RegExp][] = [
       [{}, {}, /^$/],
       [key, key, /^$/],
       [{}, { repository: name }, /^The nodes are using different/],
       [{}, { cluster: "blog" }, /^node 2: .* belongs to the cluster shop/],
       [key, {}, /^$/],
-      [key, await keyOf("1", "sixteen letters or more"), WEAK_KEY],
-      [key, await keyOf("2", "ab".repeat(32)), WEAK_KEY],
+      [key, await writeKeyFile("1", "sixteen letters or more"), WEAK_KEY],
+      [key, await writeKeyFile("2", "ab".repeat(32)), WEAK_KEY],
       [{ keyFile: `${name}/absent` }, key, /^node 1: (?!.*node 2).*absent/],
     ];
-    for (const [first, second, want] of cases) {
+
+    for (const [first, second, expected] of cases) {
       const repository = await Deno.makeTempDir({ dir: name });
-      assertMatch(await problemsOf([{ repository, ...first }, { repository, ...second }]), want);
+      assertMatch(await problemsOf([{ repository, ...first }, { repository, ...second }]), expected);
     }
   },
 );
 
-testTarget("a target that has lost its marker is refused, and gets no new one", async (access) => {
+testRepository("a repository that has lost its marker is rejected, and gets no new one", async (access) => {
   const { name, raw } = access;
   await createRepositoryMarker(access, "shop");
   const { marker, confirm } = await openAsWriter(name, KEYS);
   await confirm();
+
   await raw.remove("pgraft-target.json");
   assertMatch((await assertRejects(confirm, Error)).message, REPOSITORY.markerLost);
+
   const archive = sampleArchive({ target: name, marker });
   assertMatch(await problemsOf([{ repository: name }], { ...NO_ARCHIVE, archive }), REPOSITORY.markerLost);
   assertEquals(await raw.read("pgraft-target.json"), null);
+
   await createJsonObject(raw, "pgraft-target.json", { format: 2 });
   await assertRejects(() => openAsWriter(name, KEYS), Error, "is corrupted");
 });
 
-testTarget("a recovery does not judge a target of a newer format", async ({ name, raw }) => {
-  await createJsonObject(raw, "pgraft-target.json", { format: 3, since: "0.7.0" });
-  await raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
-  const { local: { config, machine } } = await idleNode();
-  const state = { ...machine.get(CLUSTER), systemId: "1" };
-  const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
-  const reach = await readArchiveReach({ ...config, backup: { ...config.backup, repository: name } }, survivor);
-  assertMatch(JSON.stringify(reach), /require pgraft 0\.7\.0 or later/);
-});
+testRepository(
+  "readArchiveReach() reports a repository of a newer format instead of reading it",
+  async ({ name, raw }) => {
+    await createJsonObject(raw, "pgraft-target.json", { format: 3, since: "0.7.0" });
+    await raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
+    const { local: { config, machine } } = await idleNode();
+    const state = { ...machine.get(CLUSTER), systemId: "1" };
+    const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
 
-testTarget("storage without create-if-absent is recognized, and storage that forgets is refused", async (access) => {
+    const reach = await readArchiveReach({ ...config, backup: { ...config.backup, repository: name } }, survivor);
+    assertMatch(JSON.stringify(reach), /require pgraft 0\.7\.0 or later/);
+  },
+);
+
+testRepository("probeRepository() detects storage without an atomic create-if-absent", async (access) => {
   const { raw } = access;
   const create: ObjectStore["create"] = (key, bytes) => raw.remove(key).then(() => raw.create(key, bytes));
+
   assertEquals(await probeRepository(access), { hasAtomicCreate: true });
   assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), { hasAtomicCreate: false });
   assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), { hasAtomicCreate: false });
-  const cases: [Partial<ObjectStore>, string][] = [
-    [{ read: () => Promise.resolve(null) }, PROBE_LOST],
-    [{ list: () => Promise.resolve([]) }, PROBE_LOST],
-  ];
-  for (const [flaw, want] of cases) {
-    await assertRejects(() => probeRepository({ ...access, raw: { ...raw, ...flaw } }), Error, want);
-  }
   assertEquals(await listNames(`${access.name}/probes`), []);
 });
 
-/** Adds an archive with WAL up to day 5, and more after a gap. */
-async function addArchive(target: BackupRepository, id: string, days: number[]): Promise<void> {
-  const [archive, store] = [sampleArchive({ id }), target.archive(id)];
+testRepository(
+  "probeRepository() rejects storage that loses a new object, and leaves no probe behind",
+  async (access) => {
+    const { raw } = access;
+    const cases: [Partial<ObjectStore>, string][] = [
+      [{ read: () => Promise.resolve(null) }, PROBE_LOST],
+      [{ list: () => Promise.resolve([]) }, PROBE_LOST],
+    ];
+
+    for (const [flaw, expected] of cases) {
+      await assertRejects(() => probeRepository({ ...access, raw: { ...raw, ...flaw } }), Error, expected);
+    }
+    assertEquals(await listNames(`${access.name}/probes`), []);
+  },
+);
+
+/** Adds an archive with a backup on each of `days`, WAL up to day 5, and more WAL after a missing segment. */
+async function addArchive(repository: BackupRepository, id: string, days: number[]): Promise<void> {
+  const [archive, store] = [sampleArchive({ id }), repository.archive(id)];
   await createArchiveMetadata(store, archive);
   for (const day of days) await addSampleBackup(store, archive, sampleBackup(day));
   for (const [startLsn, day] of [[0, 5], [8192, 9]] as const) {
@@ -169,11 +190,12 @@ async function addArchive(target: BackupRepository, id: string, days: number[]):
   }
 }
 
-testTarget("findRestorePlan() takes the newest backup that fits, or says what would work", async (access) => {
-  const find = (to: RestoreTarget, only: string | null = null): Promise<string> =>
+testRepository("findRestorePlan() picks the newest suitable backup, or lists the alternatives", async (access) => {
+  /** Returns the plan's notes, or the message of the error. */
+  const find = (to: RestoreTarget, archiveId: string | null = null): Promise<string> =>
     findRestorePlan(access, KEYS, {
       to,
-      archive: only,
+      archive: archiveId,
       from: null,
       oldKeys: false,
       unverified: false,
@@ -183,11 +205,15 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
       messageOf,
     );
   const latest = { kind: "latest" } as const;
+
+  // An empty repository.
   assertMatch(await find(latest), NO_ARCHIVE_MESSAGE);
   await createRepositoryMarker(access, "shop");
   assertMatch(await find(latest), NO_ARCHIVE_MESSAGE);
-  const target = await openAsWriter(access.name, KEYS);
-  await addArchive(target, "a", [1, 3]);
+
+  // One archive, with backups on the days 1 and 3.
+  const repository = await openAsWriter(access.name, KEYS);
+  await addArchive(repository, "a", [1, 3]);
   const cases: [RestoreTarget, RegExp][] = [
     [latest, /^Backup 3 .* is missing WAL from 0\/1000/],
     [{ kind: "time", atMs: backupDay(1) }, OFFERS_RANGE],
@@ -199,68 +225,83 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
     [{ kind: "name", name: "1" }, usesBackupMessage(1)],
     [{ kind: "name", name: "unknown" }, OFFERS_RANGE],
   ];
-  for (const [to, want] of cases) assertMatch(await find(to), want);
-  await addSampleBackup(target.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
+  for (const [to, expected] of cases) assertMatch(await find(to), expected);
+
+  await addSampleBackup(repository.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
   assertMatch(await find(latest), /--from 1 to start from an older backup/, "backup 2 is not on this history");
-  await addArchive(target, "b", [4]);
+
+  // A second archive.
+  await addArchive(repository, "b", [4]);
   assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
   assertMatch(await find(latest, "a"), /newer archive b is not used/);
   assertMatch(await find(latest, "c"), /Archive c does not exist in .*Available archives: a, b/);
+
+  // Objects that were written with another key.
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
   await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
   assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 uses the unknown key/);
+
   for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
   await addArchive(forger, "c", [4]);
   assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
   assertMatch(await find(latest, "a"), usesBackupMessage(3));
 });
 
-testTarget("a repository of format 1 is rejected and left untouched, with or without its marker", async (access) => {
-  const { name, raw } = access;
-  await createRepositoryMarker(access, "shop");
-  const store = (await openAsWriter(name, KEYS)).archive("a");
-  const identity = storedIdentityOf(sampleArchive());
-  await createArchiveMetadata(store, sampleArchive());
-  await createJsonObject(store, "catalog/1", { ...sampleBackup(1), walFolder: undefined, identity, history: [] });
-  await store.create("wal/00000002-0000000000000000-0000000000001000-1", new Uint8Array(4096));
-  const choice = { to: { kind: "latest" }, archive: null, from: null, oldKeys: false, unverified: false } as const;
-  const listFiles = async (): Promise<string[]> => (await readdir(name, { recursive: true })).sort();
-  for (const hasMarker of [true, false]) {
-    await raw.remove("pgraft-target.json");
-    if (hasMarker) await createJsonObject(raw, "pgraft-target.json", { format: 1, id: "m", cluster: "shop" });
-    const before = await listFiles();
-    assertMatch(
-      (await assertRejects(() => findRestorePlan(access, KEYS, choice), Error)).message,
-      FORMAT_TOO_OLD,
-    );
-    assertMatch(await problemsOf([{ repository: name }]), FORMAT_TOO_OLD);
-    assertEquals(await listFiles(), before);
-  }
-});
+testRepository(
+  "a repository of format 1 is rejected and left untouched, with or without its marker",
+  async (access) => {
+    const { name, raw } = access;
+    await createRepositoryMarker(access, "shop");
+    const store = (await openAsWriter(name, KEYS)).archive("a");
+    const identity = storedIdentityOf(sampleArchive());
+    await createArchiveMetadata(store, sampleArchive());
+    await createJsonObject(store, "catalog/1", { ...sampleBackup(1), walFolder: undefined, identity, history: [] });
+    await store.create("wal/00000002-0000000000000000-0000000000001000-1", new Uint8Array(4096));
 
-testTarget("readArchiveReach() reports a later archive of the same cluster as the successor", async (access) => {
+    const choice = { to: { kind: "latest" }, archive: null, from: null, oldKeys: false, unverified: false } as const;
+    const listFiles = async (): Promise<string[]> => (await readdir(name, { recursive: true })).sort();
+
+    for (const hasMarker of [true, false]) {
+      await raw.remove("pgraft-target.json");
+      if (hasMarker) await createJsonObject(raw, "pgraft-target.json", { format: 1, id: "m", cluster: "shop" });
+      const before = await listFiles();
+
+      assertMatch(
+        (await assertRejects(() => findRestorePlan(access, KEYS, choice), Error)).message,
+        FORMAT_TOO_OLD,
+      );
+      assertMatch(await problemsOf([{ repository: name }]), FORMAT_TOO_OLD);
+      assertEquals(await listFiles(), before);
+    }
+  },
+);
+
+testRepository("readArchiveReach() reports a later archive of the same cluster as the successor", async (access) => {
   await createRepositoryMarker(access, "shop");
-  const target = await openAsWriter(access.name, KEYS);
+  const repository = await openAsWriter(access.name, KEYS);
   const foreign = await openAsWriter(access.name, [generateBackupKey()]);
-  await addArchive(target, "b", []);
+  await addArchive(repository, "b", []);
+
   const { local: { config, machine } } = await idleNode([`--backup-repository=${access.name}`]);
   const states = new Map<unknown, unknown>([
     [CLUSTER, { ...machine.get(CLUSTER), systemId: "1", bootstrappedAtMs: backupDay(0) }],
     [ARCHIVE, { ...NO_ARCHIVE, keys: KEYS, archive: sampleArchive({ id: "b" }) }],
   ]);
   const survivor = { get: (part: StatePart) => states.get(part) } as NodeMachine;
-  const cases: [string, BackupRepository, Partial<WalArchive>, string | null][] = [
-    ["earlier", target, { id: "a" }, null],
-    ["later", target, { id: "c" }, "c"],
-    ["started with a slow clock", target, { id: "a", origin: { id: "b", closedBy: "recovery" } }, "a"],
-    ["of a restored cluster", target, { id: "c", bootstrappedAtMs: backupDay(3) }, null],
+
+  const cases: [title: string, writer: BackupRepository, other: Partial<WalArchive>, successor: string | null][] = [
+    ["earlier", repository, { id: "a" }, null],
+    ["later", repository, { id: "c" }, "c"],
+    ["started with a slow clock", repository, { id: "a", origin: { id: "b", closedBy: "recovery" } }, "a"],
+    ["of a restored cluster", repository, { id: "c", bootstrappedAtMs: backupDay(3) }, null],
     ["with an unknown key", foreign, { id: "c" }, "c"],
   ];
-  for (const [title, writer, identity, want] of cases) {
+  for (const [title, writer, identity, expected] of cases) {
     const other = sampleArchive(identity);
     await createArchiveMetadata(writer.archive(other.id), other);
+
     const reach = await readArchiveReach(config, survivor);
-    assertEquals(reach?.ok ? reach.value.successor : reach?.reason, want, title);
+    assertEquals(reach?.ok ? reach.value.successor : reach?.reason, expected, title);
     await access.raw.remove(`${ARCHIVES_FOLDER}/${other.id}`);
   }
 });

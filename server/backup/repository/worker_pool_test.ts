@@ -16,10 +16,10 @@ const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];
 const PROTECTION: Protection = { keys: [generateBackupKey()], encrypts: true, waivers: null };
 const MB = 1024 * 1024;
 
-const COMMANDS = { "a worker": [Deno.execPath(), ...RUN_PGRAFT], "this process, if no worker starts": ["false"] };
+const COMMANDS = { "a worker process": [Deno.execPath(), ...RUN_PGRAFT], "the parent, if no worker starts": ["false"] };
 
 for (const [who, command] of Object.entries(COMMANDS)) {
-  Deno.test(`tasks are run by ${who}`, async () => {
+  Deno.test(`a worker pool's tasks are run by ${who}`, async () => {
     const root = await Deno.makeTempDir();
     await using stack = new AsyncDisposableStack();
     stack.defer(() => Deno.remove(root, { recursive: true }));
@@ -28,18 +28,21 @@ for (const [who, command] of Object.entries(COMMANDS)) {
     const pool = new WorkerPool(root, SETTINGS, signal, command);
     stack.defer(() => pool.ended());
     stack.defer(pool.close);
-    let [storedHere, storedThere] = [0, 0];
+
+    let [storedByParent, storedByWorker] = [0, 0];
     const encoding = { compress: true, envelopes: new Envelopes(() => PROTECTION) };
-    const own = withEncoding(createDirectoryStore(root, signal), encoding, (bytes) => storedHere += bytes);
-    const store = pool.storeFor(storeOfArchive(own, "a"), {
+    const parentStore = withEncoding(createDirectoryStore(root, signal), encoding, (bytes) => storedByParent += bytes);
+    const store = pool.storeFor(storeOfArchive(parentStore, "a"), {
       archive: "a",
       protection: () => PROTECTION,
       retry: null,
-      onStored: (bytes) => storedThere += bytes,
+      onStored: (bytes) => storedByWorker += bytes,
     });
 
     const content = new Uint8Array(18 * MB);
-    for (let at = 0; at < content.length; at += 1000) content[at] = at % 251;
+    for (let offset = 0; offset < content.length; offset += 1000) content[offset] = offset % 251;
+
+    // WAL objects round-trip.
     assertEquals(await store.create("wal/1", content.subarray(0, MB)), "created");
     assert(Buffer.from(content.subarray(0, MB)).equals(await readObject(store, "wal/1")));
     assertEquals(await store.read("wal/2"), null);
@@ -58,6 +61,8 @@ for (const [who, command] of Object.entries(COMMANDS)) {
     assert(Buffer.from(content).equals(await Deno.readFile(join(copy, "file"))));
 
     await assertRejects(() => runDataTask(store, { kind: "check_object", key: "base/2" }, signal), ArchiveDamage);
-    assertEquals([storedThere > 0, storedHere > 0], command.length > 1 ? [true, false] : [false, true]);
+
+    const hasWorker = command.length > 1;
+    assertEquals([storedByWorker > 0, storedByParent > 0], [hasWorker, !hasWorker]);
   });
 }

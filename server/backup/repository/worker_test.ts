@@ -1,3 +1,4 @@
+// Tests a real worker process, which uploads to S3 on behalf of the node.
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { makeAuthority, withCertificates } from "../../../tests/kits/certificates/mod.ts";
@@ -67,6 +68,7 @@ Deno.test("a worker trusts the default CAs for S3 only if s3_ca_file is not set"
       requestCount += 1;
       return new Response(null, { status: 403 });
     });
+
     const upload = { s3Endpoint: `https://127.0.0.1:${server.addr.port}`, env: { DENO_CERT: publicCa.ca } };
     const reachesServer = async (upload: Upload): Promise<boolean> => {
       requestCount = 0;
@@ -76,7 +78,6 @@ Deno.test("a worker trusts the default CAs for S3 only if s3_ca_file is not set"
       return requestCount > 0;
     };
 
-    const outcomes = [await reachesServer(upload), await reachesServer({ ...upload, s3CaFile: ownCa.ca })];
-
-    assertEquals(outcomes, [true, false]);
+    assertEquals(await reachesServer(upload), true);
+    assertEquals(await reachesServer({ ...upload, s3CaFile: ownCa.ca }), false);
   }));

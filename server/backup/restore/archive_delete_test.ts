@@ -1,3 +1,5 @@
+// Tests `pgraft archive delete` on a repository with the archives `a` and `b`. Only `a` has a backup that is marked as
+// kept.
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { join, relative } from "node:path";
@@ -27,7 +29,7 @@ import { deleteArchive } from "./archive_delete.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-interface Scene {
+interface ArchivesFixture {
   /** The archive `a`. Beside it is `b`. */
   readonly store: ObjectStore;
   readonly env: Record<string, string>;
@@ -36,7 +38,8 @@ interface Scene {
   remove(archive: string, meanwhile?: () => Promise<unknown>): Promise<boolean>;
 }
 
-function hurriedClock(meanwhile: () => Promise<unknown>): Clock {
+/** A clock that skips each delay, and runs `meanwhile` instead. */
+function fastForwardClock(meanwhile: () => Promise<unknown>): Clock {
   let nowMs = 0;
   return {
     nowMs: () => nowMs,
@@ -47,7 +50,7 @@ function hurriedClock(meanwhile: () => Promise<unknown>): Clock {
   };
 }
 
-async function withTwoArchives(run: (scene: Scene) => Promise<void>): Promise<void> {
+async function withTwoArchives(run: (fixture: ArchivesFixture) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-delete-" });
   try {
     const [path, keyFile, key] = [join(root, "target"), join(root, "key"), generateBackupKey()];
@@ -63,6 +66,7 @@ async function withTwoArchives(run: (scene: Scene) => Promise<void>): Promise<vo
       ...await loadBackupSettings([], env, () => Promise.resolve("")),
       signal: new AbortController().signal,
     };
+
     using access = await accessRepository(path, source.backup, source.signal);
     await createRepositoryMarker(access, "shop");
     const repository = await openAsWriter(path, [key]);
@@ -76,12 +80,15 @@ async function withTwoArchives(run: (scene: Scene) => Promise<void>): Promise<vo
       await updateKeptMarks(store, archive);
     }
     await writeEndNotice(access, { archive: "a", next: "", movedAtClaim: null });
+
     await run({
       store: repository.archive("a"),
       env,
       async files(): Promise<string[]> {
         const entries = await readdir(path, { recursive: true, withFileTypes: true });
-        return entries.filter((one) => one.isFile()).map((one) => relative(path, join(one.parentPath, one.name)))
+        return entries.filter((entry) => entry.isFile()).map((entry) =>
+          relative(path, join(entry.parentPath, entry.name))
+        )
           .sort();
       },
       remove: (archive, meanwhile = () => Promise.resolve()) =>
@@ -89,7 +96,7 @@ async function withTwoArchives(run: (scene: Scene) => Promise<void>): Promise<vo
           archive,
           oldKeys: false,
           unverified: false,
-          clock: hurriedClock(meanwhile),
+          clock: fastForwardClock(meanwhile),
           confirm: () => Promise.resolve(true),
           onProgress: () => {},
         }),
@@ -103,13 +110,16 @@ function withoutArchiveA(files: readonly string[]): string[] {
   return files.filter((file) => !/^(?:a\/|(?:archives|ended)\/a\b)/.test(file));
 }
 
-Deno.test("archive delete names the kept backups first, and deletes nothing without a confirmation", (t) =>
+Deno.test("archive delete lists the kept backups first, and deletes nothing without confirmation", (t) =>
   withTwoArchives(async ({ env, files }) => {
     const before = await files();
+
     const dryRun = await runMain(["archive", "delete", "a", "--dry-run"], { env });
     const declined = await runMain(["archive", "delete", "a"], { env, typed: "n" });
     const withoutTerminal = await runMain(["archive", "delete", "a"], { env });
-    assertEquals([dryRun.code, declined.code, withoutTerminal.code, await files()], [0, 1, 2, before]);
+
+    assertEquals([dryRun.code, declined.code, withoutTerminal.code], [0, 1, 2]);
+    assertEquals(await files(), before);
     for (const text of [dryRun.out, declined.err]) assertMatch(text, ARCHIVE.keptBeforeDeletion("end-of-year"));
     await assertWording(t, dryRun.out);
   }));
@@ -117,6 +127,7 @@ Deno.test("archive delete names the kept backups first, and deletes nothing with
 Deno.test("deleting an archive removes all of its objects and no others, but never the last restorable one", () =>
   withTwoArchives(async ({ files, remove }) => {
     const others = withoutArchiveA(await files());
+
     assert(await remove("a"));
     assertMatch(messageOf(await assertRejects(() => remove("b"))), /No other archive .* has a restorable backup/);
     assertEquals(await files(), others);
@@ -129,17 +140,20 @@ Deno.test("an archive is not deleted while a cluster renews its claim or uploads
       () => store.create(claimKey(3), new Uint8Array(1)),
       () => addSampleWal(store, { timeline: 2, startLsn: 200, endLsn: 300, atMs: 1 }),
     ];
+
     for (const write of writes) assertMatch(messageOf(await assertRejects(() => remove("a", write))), ARCHIVE.inUse);
-    assertEquals(new Set(before).difference(new Set(await files())), new Set());
+    const deleted = new Set(before).difference(new Set(await files()));
+    assertEquals(deleted, new Set());
   }));
 
-Deno.test("an interrupted deletion of an archive leaves nothing behind when it is repeated", async () => {
+Deno.test("repeating an interrupted deletion removes the rest of the archive", async () => {
   for (const failingKey of ["base/0/00000000", "catalog/1", claimKey(2), "kept/0"]) {
     await withTwoArchives(async ({ store, files, remove }) => {
       const others = withoutArchiveA(await files());
       const failing = { ...store };
       failing.remove = (key) => key === failingKey ? Promise.reject(new Error("Away")) : store.remove(key);
       await assertRejects(() => removeArchive(failing, []), Error, "Away");
+
       await remove("a");
       assertEquals(await files(), others, failingKey);
     });

@@ -5,16 +5,17 @@ import { createDirectoryStore } from "./directory.ts";
 
 const { signal } = new AbortController();
 
-Deno.test("a directory is a backup target", async (t) => {
+Deno.test("the directory store fulfills the contract of an object store", async (t) => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-store-" });
   try {
+    // Runs the checks that all stores share. The callback plants a file behind the store's back.
     await checkStoreContract(t, createDirectoryStore(root, signal), (key) => Deno.writeTextFile(join(root, key), ""));
   } finally {
     await Deno.remove(root, { recursive: true });
   }
 });
 
-Deno.test("a link in a directory target leads no write or removal out of it", async () => {
+Deno.test("the directory store does not follow a symbolic link out of the repository", async () => {
   const top = await Deno.makeTempDir({ prefix: "pgraft-store-" });
   try {
     const [root, outside] = [join(top, "target"), join(top, "outside")];
@@ -22,15 +23,11 @@ Deno.test("a link in a directory target leads no write or removal out of it", as
     await Deno.writeTextFile(join(outside, "precious"), "");
     await Deno.symlink(outside, join(root, "base"));
     const store = createDirectoryStore(root, signal);
-    for (
-      const call of [
-        () => store.remove("base/precious"),
-        () => store.list("base"),
-        () => store.create("base/new/part", new Uint8Array(1)),
-      ]
-    ) {
-      await assertRejects(call, Error, "symbolic link");
-    }
+
+    await assertRejects(() => store.remove("base/precious"), Error, "symbolic link");
+    await assertRejects(() => store.list("base"), Error, "symbolic link");
+    await assertRejects(() => store.create("base/new/part", new Uint8Array(1)), Error, "symbolic link");
+
     assertEquals((await Array.fromAsync(Deno.readDir(outside))).map(({ name }) => name), ["precious"]);
   } finally {
     await Deno.remove(top, { recursive: true });

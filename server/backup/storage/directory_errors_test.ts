@@ -4,7 +4,7 @@ import { constants } from "node:os";
 import { RepositoryUnavailable } from "../../../pg/backup/archive/mod.ts";
 import { directoryError, nullIfNotFound } from "./directory_errors.ts";
 
-Deno.test("the errors of node:fs and of Deno are classified and described alike", async () => {
+Deno.test("directoryError() classifies and describes the errors of node:fs and Deno alike", async () => {
   for (const call of [open, Deno.lstat]) {
     const missing = await assertRejects(() => call(`${import.meta.dirname}/missing`));
     assertEquals(nullIfNotFound(missing), null);
@@ -18,7 +18,7 @@ Deno.test("the errors of node:fs and of Deno are classified and described alike"
   }
 });
 
-Deno.test("the outage of a network file system is transient, and a full disk is not", () => {
+Deno.test("directoryError() treats the outage of a network file system as transient, but not a full disk", () => {
   const { EIO, ENOSPC, ENOTCONN, ESTALE, ETIMEDOUT } = constants.errno;
   for (const errno of [EIO, ENOTCONN, ESTALE, ETIMEDOUT, ENOSPC]) {
     const error = directoryError("/mnt", new Error(`Failed (os error ${errno}): lstat '/mnt/a'`));

@@ -2,7 +2,7 @@
 import { assertEquals } from "@std/assert";
 import { rcloneReason } from "./rclone.ts";
 
-Deno.test("rclone's reason has no secret, and nothing that differs between tries", () => {
+Deno.test("rcloneReason() strips secrets, and details that differ between attempts", () => {
   for (
     const [text, expected] of [
       ['Get "https://a.example/b?sig=secret": EOF', 'Get "https://a.example/b": EOF'],

@@ -3,7 +3,7 @@ import { parseS3Credentials } from "./s3_credentials.ts";
 
 const KEYS = "aws_access_key_id = id\naws_secret_access_key = s/+=\n";
 
-Deno.test("parseS3Credentials() takes the default or the only profile", () => {
+Deno.test("parseS3Credentials() reads the default profile, or the only one", () => {
   for (
     const [text, sessionToken] of [
       [KEYS, null],
@@ -16,7 +16,7 @@ Deno.test("parseS3Credentials() takes the default or the only profile", () => {
   }
 });
 
-Deno.test("parseS3Credentials() says what is missing, and quotes no secret", () => {
+Deno.test("parseS3Credentials() names what is missing without quoting a secret", () => {
   for (
     const [text, expected] of [
       ["s/+=", "aws_access_key_id"],
