@@ -8,21 +8,24 @@ import { MemberCall, PeriodicMemberCall } from "./member_call.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async (t) => {
+Deno.test("a MemberCall that changes state is a conflict if the member forbids it, and otherwise has an unknown outcome", async (t) => {
   const refusal = (code: string): Uint8Array =>
     new TextEncoder().encode(JSON.stringify({ ok: false, code, detail: "" }));
-  for (
-    const [call, code] of [
-      [() => Promise.resolve(refusal("forbidden")), "conflict"],
-      [() => Promise.resolve(refusal("of_a_later_version")), "outcome_unknown"],
-      [() => Promise.reject(new Error("timeout")), "outcome_unknown"],
-    ] as const
-  ) {
+  const cases = [
+    // A member that is still starting responds like this.
+    { call: () => Promise.resolve(refusal("forbidden")), code: "conflict" },
+    { call: () => Promise.resolve(refusal("of_a_later_version")), code: "outcome_unknown" },
+    { call: () => Promise.reject(new Error("timeout")), code: "outcome_unknown" },
+  ];
+
+  for (const { call, code } of cases) {
     const status = { members: [{ id: 2, address: "b:7" }] } as unknown as RaftStatus;
     const { node } = runOn(await idleNode(), { status: () => status });
     callPeersBy(node, call);
     const signal = new MemberCall(node, "signal", (_input: null) => null, { isChange: true });
+
     const problem = await assertRejects(() => signal.ask(2, null), Problem);
+
     assertEquals(problem.code, code);
     await assertWording(t, problem.message);
   }
@@ -30,7 +33,7 @@ Deno.test("a signal to a starting member is refused, and one to a silent member 
 
 const PERIOD_MS = 5000;
 
-Deno.test("a periodic question sends its own answer, and calls only a member that has sent nothing new", async () => {
+Deno.test("a PeriodicMemberCall pushes its own result, and calls only a member that has pushed nothing recent", async () => {
   let nowMs = 0;
   let receive = (_answer: string, _from: number): void => {};
   const sent: unknown[] = [];
@@ -41,27 +44,29 @@ Deno.test("a periodic question sends its own answer, and calls only a member tha
     otherMembers: () => others,
     peers: {
       define: () => () => Promise.resolve("called"),
-      defineNote(_name: string, given: typeof receive): unknown {
-        receive = given;
+      defineNote(_name: string, handler: typeof receive): unknown {
+        receive = handler;
         return (...note: unknown[]) => sent.push(note);
       },
     },
   };
-  const question = new PeriodicMemberCall(
+  const periodicCall = new PeriodicMemberCall(
     node as unknown as LocalNode,
     "vitals",
     () => Promise.resolve("own"),
     PERIOD_MS,
   );
 
-  assertEquals([await question.ask(1), await question.ask(2)], ["own", "called"]);
+  assertEquals([await periodicCall.ask(1), await periodicCall.ask(2)], ["own", "called"]);
   assertEquals(sent, [[others, "own"]]);
 
+  // A pushed result is used once.
   receive("sent", 2);
   nowMs += PERIOD_MS;
-  assertEquals([await question.ask(2), await question.ask(2)], ["sent", "called"]);
+  assertEquals([await periodicCall.ask(2), await periodicCall.ask(2)], ["sent", "called"]);
 
+  // One that is older than the period is not used.
   receive("old", 2);
   nowMs += PERIOD_MS + 1;
-  assertEquals(await question.ask(2), "called");
+  assertEquals(await periodicCall.ask(2), "called");
 });

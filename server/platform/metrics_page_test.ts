@@ -4,15 +4,16 @@ import { MetricsPage } from "./metrics_page.ts";
 
 const UNAUTHENTICATED = { from: "10.0.0.9", identity: { caller: "nobody", permission: null } } as const;
 
-Deno.test("metrics are rendered once a second however many ask, and few clients get them at once", async () => {
-  let written = 0;
+Deno.test("MetricsPage renders at most once a second, and rate-limits each unauthenticated address", async () => {
+  let renderCount = 0;
   let nowMs = 0;
-  const page = new MetricsPage(() => `text ${++written}`, () => nowMs);
-  const askMany = async (): Promise<number> => {
+  const page = new MetricsPage(() => `text ${++renderCount}`, () => nowMs);
+  /** Reads the page 500 times. */
+  const countRefusalsOfFlood = async (): Promise<number> => {
     let refused = 0;
     for (let n = 0; n < 500; n++) {
       try {
-        assertEquals(await page.read(UNAUTHENTICATED), `text ${written}`);
+        assertEquals(await page.read(UNAUTHENTICATED), `text ${renderCount}`);
       } catch (error) {
         if (!(error instanceof Problem)) throw error;
         assertEquals([error.code, error.status], ["busy", 429]);
@@ -21,13 +22,19 @@ Deno.test("metrics are rendered once a second however many ask, and few clients 
     }
     return refused;
   };
-  assertEquals([await askMany(), written], [450, 1]);
+
+  assertEquals([await countRefusalsOfFlood(), renderCount], [450, 1]);
+
+  // Within the same second, only other addresses and authenticated callers are served.
   nowMs = 999;
   assertThrows(() => page.read(UNAUTHENTICATED), Problem);
   await page.read({ ...UNAUTHENTICATED, from: "10.0.0.1" });
   await page.read({ ...UNAUTHENTICATED, identity: { caller: "token a", permission: "read" } });
+
+  // The next second has a new rendering and a new allowance.
   nowMs = 1000;
-  assertEquals([await askMany(), written], [450, 2]);
+  assertEquals([await countRefusalsOfFlood(), renderCount], [450, 2]);
+
   page.invalidate();
   assertEquals(await page.read(UNAUTHENTICATED), "text 3");
 });

@@ -69,7 +69,7 @@ const PEERS: PeersStats = new Map([
   }],
 ]);
 
-function create(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
+function createMetrics(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
   return new NodeMetrics({
     node: { id: 1, name: "node1", cluster: "c", version: "1.2.3" },
     status: () => STATUS,
@@ -78,6 +78,7 @@ function create(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
   });
 }
 
+/** Renders the metrics, and asserts that they are valid in Prometheus' text format. */
 function render({ collectors }: NodeMetrics): string {
   const text = collectors.render();
   assertEquals(checkExposition(text), []);
@@ -90,7 +91,7 @@ function assertLines(text: string, lines: readonly string[]): void {
 
 Deno.test("a node's metrics show its Raft status at the time of the scrape", () => {
   let status: RaftStatus | null = null;
-  const metrics = create({ status: () => status });
+  const metrics = createMetrics({ status: () => status });
   assertEquals(render(metrics).includes("pgraft_term"), false);
 
   status = STATUS;
@@ -132,7 +133,8 @@ Deno.test("a node's metrics show its Raft status at the time of the scrape", () 
 });
 
 Deno.test("a node's metrics show the traffic with its peers", () => {
-  const text = render(create());
+  const text = render(createMetrics());
+
   assertLines(text, [
     'pgraft_peer_connected{peer="2",direction="in"} 1',
     'pgraft_peer_connected{peer="2",direction="out"} 0',
@@ -146,9 +148,10 @@ Deno.test("a node's metrics show the traffic with its peers", () => {
   assertEquals(text.includes('round_trip_seconds{peer="3"}'), false);
 });
 
-Deno.test("a node's observer counts the driver's events", () => {
-  const metrics = create();
+Deno.test("a node's metrics count the events of the Raft driver", () => {
+  const metrics = createMetrics();
   const { observer } = metrics;
+  // The arguments are a count or size, and a duration in milliseconds.
   observer.persisted?.(3, 1.5);
   observer.persisted?.(2, 9000);
   observer.applied?.(4, 250);
@@ -174,15 +177,17 @@ Deno.test("a node's observer counts the driver's events", () => {
 });
 
 Deno.test("observeLeader() counts each term's leader once, and no term without one", () => {
-  const metrics = create();
+  const metrics = createMetrics();
+  // Term 1 has a leader, which is lost and found again; term 2 has none; term 4 has one.
   for (const [term, leaderId] of [[1, 0], [1, 1], [1, 1], [1, 0], [1, 1], [2, 0], [4, 3]] as const) {
     metrics.observeLeader({ term, leaderId });
   }
+
   assertLines(render(metrics), ["pgraft_leader_changes_total 2"]);
 });
 
-Deno.test("proposals are counted by outcome, all from 0", () => {
-  const metrics = create();
+Deno.test("proposals are counted by outcome, and every outcome starts at 0", () => {
+  const metrics = createMetrics();
   metrics.proposals.applied.add();
   metrics.proposals[PROPOSAL_OUTCOMES.busy].add();
   metrics.proposals[PROPOSAL_OUTCOMES.not_leader].add();
@@ -202,7 +207,7 @@ Deno.test("an unknown outcome never counts as refused", () => {
 });
 
 Deno.test("HTTP responses are counted by method and status class", () => {
-  const metrics = create();
+  const metrics = createMetrics();
   metrics.requestsInFlight.add(1);
   metrics.recordResponse("PUT", 200, 3);
   metrics.recordResponse("PUT", 204, 3);
@@ -219,16 +224,18 @@ Deno.test("HTTP responses are counted by method and status class", () => {
 });
 
 Deno.test("HTTP metrics have a bounded number of series, whatever clients send", () => {
-  const metrics = create();
+  const metrics = createMetrics();
   for (let i = 0; i < 50; i++) {
     metrics.recordResponse(`M${i}`, i * 37, 1);
   }
   const counters = render(metrics).match(/\npgraft_http_requests_total\{/g);
+
+  // One series for each status class.
   assertEquals(counters?.length, 5);
 });
 
 Deno.test("a node's metrics show the process's resource use", () => {
-  const text = render(create());
+  const text = render(createMetrics());
   for (
     const name of [
       "process_resident_memory_bytes",
@@ -241,6 +248,7 @@ Deno.test("a node's metrics show the process's resource use", () => {
     const value = new RegExp(`\n${name} (\\S+)\n`).exec(text)?.[1];
     assert(Number(value) > 0, `${name} ${value}`);
   }
+
   if (Deno.build.os === "linux") {
     assert(/\nprocess_open_fds [1-9]/.test(text));
   }
@@ -276,9 +284,9 @@ function manualClock(): ManualClock {
   };
 }
 
-Deno.test("the event loop's delay is how late its timer runs, until it is stopped", () => {
+Deno.test("the event loop delay is sampled as the lateness of a single timer, until stop()", () => {
   const clock = manualClock();
-  const metrics = create();
+  const metrics = createMetrics();
   assertEquals(clock.armed(), 0);
   metrics.start(clock);
   metrics.start(clock);

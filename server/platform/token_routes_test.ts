@@ -2,34 +2,38 @@ import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { MAX_AUDIT_ENTRIES } from "./http/schemas.ts";
 
-async function create(
+/** Creates a token, and returns its secret. */
+async function createToken(
   { ask }: ApiTestNode,
   name: string,
   permission: string,
-  more: Readonly<Record<string, unknown>> = {},
+  options: Readonly<Record<string, unknown>> = {},
 ): Promise<string> {
-  const body = { name, permission, ...more };
-  const answer = await ask("POST", "/v1/tokens", body);
-  assertEquals(answer.status, 201, JSON.stringify(answer.body));
-  return String(answer.body.token);
+  const body = { name, permission, ...options };
+  const response = await ask("POST", "/v1/tokens", body);
+  assertEquals(response.status, 201, JSON.stringify(response.body));
+  return String(response.body.token);
 }
 
-async function askWith({ ask }: ApiTestNode, token: string, line: string): Promise<ApiTestResponse> {
-  const [method = "", path = ""] = line.split(" ");
+/** Sends a request such as "GET /v1/status" with a token. */
+async function requestWith({ ask }: ApiTestNode, token: string, route: string): Promise<ApiTestResponse> {
+  const [method = "", path = ""] = route.split(" ");
   const headers = { authorization: `Bearer ${token}` };
   return await ask(method, path, method === "GET" ? undefined : {}, headers);
 }
 
-Deno.test("a token lets its bearer do what its right says, and no more", () =>
+Deno.test("a token grants exactly its permission", () =>
   withNode(async (node) => {
-    const lines = ["GET /v1/status", "POST /v1/snapshot", "GET /v1/tokens"];
+    const routes = ["GET /v1/status", "POST /v1/snapshot", "GET /v1/tokens"];
+    // The status that each permission gets for the three routes.
     const cases = [["read", [200, 403, 403]], ["operate", [200, 202, 403]], ["administer", [200, 202, 200]]] as const;
-    for (const [permission, want] of cases) {
-      const token = await create(node, permission, permission);
+
+    for (const [permission, expected] of cases) {
+      const token = await createToken(node, permission, permission);
       assertMatch(token, /^pgraft_[\w-]{43}$/);
-      for (const [at, line] of lines.entries()) {
-        const { status, body } = await askWith(node, token, line);
-        assertEquals(status, want[at], `${permission}: ${line}`);
+      for (const [index, route] of routes.entries()) {
+        const { status, body } = await requestWith(node, token, route);
+        assertEquals(status, expected[index], `${permission}: ${route}`);
         if (status === 403) {
           assertStringIncludes(String(body.detail), `(token ${permission})`);
         }
@@ -37,18 +41,19 @@ Deno.test("a token lets its bearer do what its right says, and no more", () =>
     }
   }));
 
-Deno.test("tokens that are wrong, expired or revoked get the same answer", () =>
+Deno.test("wrong, expired and revoked tokens get the same response", () =>
   withNode(async (node) => {
-    const expired = await create(node, "short", "read", { expires_in_ms: 1 });
-    const revoked = await create(node, "gone", "read");
-    const late = await create(node, "late", "read", { expires_in_ms: 1e9 });
-    assertEquals((await askWith(node, revoked, "GET /v1/status")).status, 200);
-    assertEquals((await askWith(node, late, "GET /v1/status")).status, 200);
+    const expired = await createToken(node, "short", "read", { expires_in_ms: 1 });
+    const revoked = await createToken(node, "gone", "read");
+    const longLived = await createToken(node, "late", "read", { expires_in_ms: 1e9 });
+    assertEquals((await requestWith(node, revoked, "GET /v1/status")).status, 200);
+    assertEquals((await requestWith(node, longLived, "GET /v1/status")).status, 200);
     assertEquals((await node.ask("DELETE", "/v1/tokens/gone")).status, 200);
     assertEquals((await node.ask("DELETE", "/v1/tokens/gone")).status, 404);
+
     const bodies = new Set<string>();
     for (const token of [expired, revoked, "pgraft_wrong"]) {
-      const { status, body } = await askWith(node, token, "GET /v1/status");
+      const { status, body } = await requestWith(node, token, "GET /v1/status");
       assertEquals(status, 401);
       assertStringIncludes(String(body.detail), "pgraft ctl token create");
       bodies.add(JSON.stringify({ ...body, request_id: "" }));
@@ -56,11 +61,12 @@ Deno.test("tokens that are wrong, expired or revoked get the same answer", () =>
     assertEquals(bodies.size, 1);
   }));
 
-Deno.test("the list has names, rights and expiries, and no secret", () =>
+Deno.test("GET /v1/tokens lists names, permissions and expiry times, but no secret", () =>
   withNode(async (node) => {
-    await create(node, "ci", "operate", { expires_in_ms: 1000 });
+    await createToken(node, "ci", "operate", { expires_in_ms: 1000 });
     const { body } = await node.ask("GET", "/v1/tokens");
     const [token] = body.tokens as [{ readonly created_at_ms: number }];
+
     assertEquals<unknown>(token, {
       name: "ci",
       permission: "operate",
@@ -70,66 +76,68 @@ Deno.test("the list has names, rights and expiries, and no secret", () =>
     });
   }));
 
-Deno.test("names of tokens are plain and unique", () =>
+Deno.test("a token's name must be valid, unique and not reserved", () =>
   withNode(async ({ ask }) => {
     const cases = [["ci", 201], ["ci", 409], ["token_file", 400], ["", 400]];
-    for (const [name, want] of cases) {
+    for (const [name, expected] of cases) {
       const body = { name, permission: "read" };
       const { status } = await ask("POST", "/v1/tokens", body);
-      assertEquals(status, want, String(name));
+      assertEquals(status, expected, String(name));
     }
   }));
 
-Deno.test("a token for keys reaches nothing beyond its prefix", () =>
+Deno.test("a token with the keys permission can access only keys under its prefix", () =>
   withNode(async (node) => {
-    const headers = { authorization: `Bearer ${await create(node, "app", "keys", { prefix: "app/" })}` };
+    const headers = { authorization: `Bearer ${await createToken(node, "app", "keys", { prefix: "app/" })}` };
     const [own, other] = [{ key: btoa("app/a") }, { key: btoa("bpp/a") }];
-    const cases: [line: string, body: object | undefined, status: number][] = [
-      ["PUT /v1/kv/app/a", { value: "1" }, 200],
-      ["GET /v1/kv/app/a", undefined, 200],
-      ["GET /v1/kv?prefix=app/", undefined, 200],
-      ["POST /v3/kv/put", own, 200],
-      ["DELETE /v1/kv/app/a", undefined, 200],
-      ...[
-        ...[
-          "GET /v1/kv/bpp/a",
-          "DELETE /v1/kv/bpp/a",
-          "GET /v1/kv",
-          "GET /v1/kv?prefix=app",
-          "GET /v1/watch",
-          "GET /v1/watch?prefix=app",
-          "GET /v1/watch?key=bpp/a",
-          "GET /v1/status",
-          "GET /v1/log",
-        ].map((line) => [line]),
-        ["PUT /v1/kv/app", { value: "1" }],
-        ["PUT /v1/kv/app", { value: "1", if_revision: 0 }],
-        ["POST /v3/kv/put", other],
-        ...["/v3/kv/compaction", "/v1/log", "/v1/pause"].map((path) => [`POST ${path}`, {}]),
-      ].map(([line, body]) => [line, body, 403] as typeof cases[number]),
+    const allowed: [route: string, body?: object][] = [
+      ["PUT /v1/kv/app/a", { value: "1" }],
+      ["GET /v1/kv/app/a"],
+      ["GET /v1/kv?prefix=app/"],
+      ["POST /v3/kv/put", own],
+      ["DELETE /v1/kv/app/a"],
     ];
-    for (const [line, body, status] of cases) {
-      const [method = "", path = ""] = line.split(" ");
-      assertEquals((await node.ask(method, path, body, headers)).status, status, `${line} ${JSON.stringify(body)}`);
+    const forbidden: typeof allowed = [
+      ["GET /v1/kv/bpp/a"],
+      ["DELETE /v1/kv/bpp/a"],
+      ["GET /v1/kv"],
+      ["GET /v1/kv?prefix=app"],
+      ["GET /v1/watch"],
+      ["GET /v1/watch?prefix=app"],
+      ["GET /v1/watch?key=bpp/a"],
+      ["GET /v1/status"],
+      ["GET /v1/log"],
+      ["PUT /v1/kv/app", { value: "1" }],
+      ["PUT /v1/kv/app", { value: "1", if_revision: 0 }],
+      ["POST /v3/kv/put", other],
+      ["POST /v3/kv/compaction", {}],
+      ["POST /v1/log", {}],
+      ["POST /v1/pause", {}],
+    ];
+
+    for (const [requests, status] of [[allowed, 200], [forbidden, 403]] as const) {
+      for (const [route, body] of requests) {
+        const [method = "", path = ""] = route.split(" ");
+        const response = await node.ask(method, path, body, headers);
+        assertEquals(response.status, status, `${route} ${JSON.stringify(body)}`);
+      }
     }
   }));
 
-Deno.test("the audit trail names refused tokens and reads of secrets, and no flood pushes a call out", () =>
+Deno.test("the audit trail keeps denied calls and reads of the secret during a flood of other calls", () =>
   withNode(async (node) => {
-    const token = await create(node, "ops", "operate");
-    for (const line of ["POST /v1/snapshot", "GET /v1/secret"]) {
-      await askWith(node, token, line);
+    const token = await createToken(node, "ops", "operate");
+    for (const route of ["POST /v1/snapshot", "GET /v1/secret"]) {
+      await requestWith(node, token, route);
     }
     await node.ask("GET", "/v1/secret");
+
     for (let count = 0; count <= MAX_AUDIT_ENTRIES; count++) {
-      await askWith(node, token, "POST /v1/metrics/reset");
+      await requestWith(node, token, "POST /v1/metrics/reset");
     }
+
     const trail = JSON.stringify((await node.ask("GET", "/v1/audit?limit=1000")).body);
-    for (
-      const entry of [
-        /"token ops"[^}]*POST \/v1\/snapshot/,
-        /"token ops"[^}]*GET \/v1\/secret[^}]*forbidden/,
-        /GET \/v1\/secret[^}]*done/,
-      ]
-    ) assertMatch(trail, entry);
+    assertMatch(trail, /"token ops"[^}]*POST \/v1\/snapshot/);
+    assertMatch(trail, /"token ops"[^}]*GET \/v1\/secret[^}]*forbidden/);
+    assertMatch(trail, /GET \/v1\/secret[^}]*done/);
   }));

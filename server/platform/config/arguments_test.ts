@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { formatArgument, splitArguments } from "./arguments.ts";
 
-Deno.test("splitArguments() pairs flags with values, and keeps every word as it is written", () => {
+Deno.test("splitArguments() pairs flags with their values, and leaves other arguments unchanged", () => {
+  // Only -a and --a take a value. The expected arguments are written as `flag=value`.
   const table = [
     ["--a=b=c d", ["--a=b=c", "d"]],
     ["--a= d", ["--a=", "d"]],
@@ -16,8 +17,8 @@ Deno.test("splitArguments() pairs flags with values, and keeps every word as it 
     ["-bax=1 -ba y -a=z", ["-b", "-a=x=1", "-b", "-a=y", "-a=z"]],
   ] as const;
   for (const [line, expected] of table) {
-    const found = splitArguments(line.split(" "), (flag) => flag.endsWith("a"));
-    assertEquals(found.map(formatArgument), [...expected], line);
+    const parsed = splitArguments(line.split(" "), (flag) => flag.endsWith("a"));
+    assertEquals(parsed.map(formatArgument), [...expected], line);
   }
 });
 
@@ -32,8 +33,8 @@ Deno.test("splitArguments() keeps every line of a value, however it is attached 
   }
 });
 
-Deno.test("splitArguments() does not take a word that starts with hyphens as a value", () => {
-  const found = splitArguments(["-c", "---x"], () => true);
+Deno.test("splitArguments() does not take an argument that starts with hyphens as a value", () => {
+  const parsed = splitArguments(["-c", "---x"], () => true);
 
-  assertEquals(found, [{ flag: "-c", value: null }, { flag: "---x", value: null }]);
+  assertEquals(parsed, [{ flag: "-c", value: null }, { flag: "---x", value: null }]);
 });

@@ -5,18 +5,19 @@ import { loadSettingTexts, type SettingTexts } from "./setting_texts.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const OWN = "/var/lib/pgraft/tls/node.crt";
+/** The certificate that pgraft generates. */
+const GENERATED = "/var/lib/pgraft/tls/node.crt";
 const NODE = { "node.id": "1", "cluster.members": "1@10.0.0.1:7400" };
-const OPERATORS = { "raft.tls_cert": "/c", "raft.tls_key": "/k", "raft.tls_ca": "/a" };
+const OPERATOR_CERTIFICATE = { "raft.tls_cert": "/c", "raft.tls_key": "/k", "raft.tls_ca": "/a" };
 
-Deno.test("peers and PostgreSQL have TLS unless the node is on loopback, or the operator decides", async () => {
-  const cases: [SettingTexts, (string | null)[]][] = [
-    [{}, [OWN, OWN, null]],
-    [{ "api.auto_tls": "true" }, [OWN, OWN, OWN]],
+Deno.test("Raft and PostgreSQL use a generated certificate, unless the node is on loopback or configured otherwise", async () => {
+  const cases: [SettingTexts, [raft: string | null, postgresql: string | null, api: string | null]][] = [
+    [{}, [GENERATED, GENERATED, null]],
+    [{ "api.auto_tls": "true" }, [GENERATED, GENERATED, GENERATED]],
     [{ "cluster.members": "1@127.0.0.1:7400" }, [null, null, null]],
     [{ "raft.auto_tls": "false" }, [null, null, null]],
-    [{ "postgresql.auto_tls": "false" }, [OWN, null, null]],
-    [OPERATORS, ["/c", "/c", null]],
+    [{ "postgresql.auto_tls": "false" }, [GENERATED, null, null]],
+    [OPERATOR_CERTIFICATE, ["/c", "/c", null]],
   ];
   for (const [settings, expected] of cases) {
     const loaded = await loadSettingTexts({ ...NODE, ...settings });
@@ -26,8 +27,9 @@ Deno.test("peers and PostgreSQL have TLS unless the node is on loopback, or the 
   }
 });
 
-Deno.test("auto_tls of the API is refused while there is no certificate to use", async (t) => {
+Deno.test("api.auto_tls is rejected if there is no certificate to use", async (t) => {
   const loaded = await loadSettingTexts({ ...NODE, "raft.auto_tls": "false", "api.auto_tls": "true" });
+
   assert(!loaded.ok);
   await assertWording(t, present(loaded.errors[0]?.message, "the message"));
 });

@@ -1,3 +1,4 @@
+// Tests the errors and warnings for an invalid configuration. Their texts are compared with snapshots.
 import { assert, assertEquals } from "@std/assert";
 import { MINIMAL_ARGS, problemsFrom, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -39,19 +40,20 @@ work-mem = 4MB
 level = info
 `;
 
-Deno.test("loadConfiguration() reports everything that is wrong at once, each at its place", async (t) => {
+Deno.test("loadConfiguration() reports all errors at once, each with its source", async (t) => {
   const { errors, warnings } = await problemsFrom({
     files: { [TEST_FILE]: EVERYTHING_WRONG },
     env: { PGRAFT_LOG_LEVEL: "loud", PGRAFT_ROUTR_READ_ONLY: "x", PGRAFT_SOMETHING_ELSE: "x" },
     args: ["--raft-election-timout", "1s", "extra", "--set", "x", "--api-listen"],
   });
+
   assertEquals([errors.length, warnings.length], [25, 2]);
   assert(!errors.join().includes("hunter2"));
   await assertWording(t, { errors, warnings });
 });
 
-/** Errors that a minimal, right configuration gets from further flags. */
-const FROM_FLAGS: readonly (readonly [args: string[], errorCount: number])[] = [
+/** Flags that are added to a minimal valid configuration, and the number of errors that they cause. */
+const EXTRA_FLAGS: readonly (readonly [args: string[], errorCount: number])[] = [
   [[], 0],
   [["--raft-heartbeat-interval=400ms"], 1],
   [["--raft-heartbeat-interval=333ms"], 0],
@@ -96,9 +98,10 @@ const FROM_FLAGS: readonly (readonly [args: string[], errorCount: number])[] = [
   [["--set", "log.level=info", "--set", "log.level=debug"], 1],
 ];
 
-Deno.test("loadConfiguration() refuses what contradicts itself and says what is allowed", async (t) => {
+Deno.test("loadConfiguration() rejects invalid or conflicting flags", async (t) => {
   const messages: Record<string, readonly string[]> = {};
-  for (const [args, errorCount] of FROM_FLAGS) {
+
+  for (const [args, errorCount] of EXTRA_FLAGS) {
     const { errors } = await problemsFrom({ args: [...MINIMAL_ARGS, ...args] });
     assertEquals(errors.length, errorCount, args.join(" "));
     if (errorCount > 0) messages[args.join(" ")] = errors;
@@ -106,11 +109,11 @@ Deno.test("loadConfiguration() refuses what contradicts itself and says what is 
   await assertWording(t, messages);
 });
 
-/** Errors of whole command lines. */
-const FROM_SCRATCH: readonly (readonly [args: string[], errorCount: number])[] = [
+/** Whole command lines, and the number of errors that they cause. */
+const INCOMPLETE_COMMAND_LINES: readonly (readonly [args: string[], errorCount: number])[] = [
   [["--raft-listen=127.0.0.1:7400"], 2],
   [["--node-id=4", "--raft-listen=127.0.0.1:2", "--cluster-members=1@a:2, 2@b:2", "--cluster-secret-file=/s"], 1],
-  // Who bootstraps alone makes the secret.
+  // A node that bootstraps alone generates the secret.
   [["--node-id=1", "--cluster-members=1@a:7400"], 0],
   [["--node-id=1", "--cluster-members=1@127.0.0.1:7400, 2@127.0.0.1:7401"], 1],
   [["--node-id=1", "--cluster-members=1@a:7400, 2@b:7400", "--cluster-secret-file="], 1],
@@ -121,9 +124,10 @@ const FROM_SCRATCH: readonly (readonly [args: string[], errorCount: number])[] =
   [["--node-id=1", "--cluster-join=a:7400", "--cluster-secret-file=/s"], 1],
 ];
 
-Deno.test("loadConfiguration() says what a node lacks and where to set it", async (t) => {
+Deno.test("loadConfiguration() names a missing setting and where to set it", async (t) => {
   const messages: Record<string, readonly string[]> = {};
-  for (const [args, errorCount] of FROM_SCRATCH) {
+
+  for (const [args, errorCount] of INCOMPLETE_COMMAND_LINES) {
     const { errors } = await problemsFrom({ args });
     assertEquals(errors.length, errorCount, args.join(" "));
     if (errorCount > 0) messages[args.join(" ")] = errors;
@@ -131,12 +135,13 @@ Deno.test("loadConfiguration() says what a node lacks and where to set it", asyn
   await assertWording(t, messages);
 });
 
-Deno.test("loadConfiguration() reports a file that cannot be read or is none", async (t) => {
+Deno.test("loadConfiguration() reports a file that is unreadable or too large", async (t) => {
   const table: readonly (readonly [string, () => Promise<string>])[] = [
     ["unreadable", () => Promise.reject(new Error("Permission denied"))],
     ["too large", () => Promise.resolve("x".repeat(2 ** 21))],
   ];
   const messages: Record<string, readonly string[]> = {};
+
   for (const [name, readFile] of table) {
     const result = await loadConfiguration({ args: [...MINIMAL_ARGS, "--config=/f"], env: {}, readFile });
     assert(!result.ok, name);
@@ -145,12 +150,13 @@ Deno.test("loadConfiguration() reports a file that cannot be read or is none", a
   await assertWording(t, messages);
 });
 
-Deno.test("loadConfiguration() warns of keys without meaning and never shows their values", async (t) => {
+Deno.test("loadConfiguration() warns about ignored settings without showing their values", async (t) => {
   const { errors, warnings } = await problemsFrom({
     files: { [TEST_FILE]: "database_password = hunter2\n" },
     env: { PGRAFT_CLUSTER_SIZE: "3" },
     args: [...MINIMAL_ARGS, "-D", "--pid-file", "/run/x", "--daemonize=false"],
   });
+
   assertEquals(errors, []);
   assertEquals(warnings.length, 4);
   assert(!warnings.join().includes("hunter2"));

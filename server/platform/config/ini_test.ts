@@ -4,7 +4,7 @@ import { parseIni, quoteIniValue } from "./ini.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const VALUES: readonly (readonly [string, string])[] = [
+const VALUES: readonly (readonly [written: string, value: string])[] = [
   ["plain", "plain"],
   ["  spaces around  ", "spaces around"],
   ["", ""],
@@ -42,7 +42,7 @@ Deno.test("parseIni() reads values with their comments, quotes and escapes", () 
   }
 });
 
-Deno.test("parseIni() keeps line numbers and order, and merges sections of one name", () => {
+Deno.test("parseIni() keeps line numbers and order, and merges sections with the same name", () => {
   const text = [
     "\uFEFFtop = 1",
     "; comment",
@@ -68,12 +68,13 @@ Deno.test("parseIni() keeps line numbers and order, and merges sections of one n
 
 Deno.test("parseIni() names both lines of a repeated key, also across merged sections", async (t) => {
   const file = parseIni("[a]\nk = 1\n[b]\nk = 2\n[a]\nk = 3\n[]\n");
+
   assertEquals(file.errors.map(({ line }) => line), [6, 7]);
   await assertWording(t, file.errors);
   assertEquals(file.entries.map((entry) => entry.value), ["1", "2"]);
 });
 
-Deno.test("parseIni() reports every line that it cannot read and reads the others", async (t) => {
+Deno.test("parseIni() reports a malformed line, and continues with the next", async (t) => {
   const lines = [
     "no equals",
     "[open",
@@ -85,6 +86,7 @@ Deno.test("parseIni() reports every line that it cannot read and reads the other
     'k = "C:\\new"',
   ];
   const messages: Record<string, readonly string[]> = {};
+
   for (const line of lines) {
     const file = parseIni(`[s]\n${line}\nlast = 1`);
     assertEquals(file.errors.map((error) => error.line), [2], line);
@@ -94,7 +96,7 @@ Deno.test("parseIni() reports every line that it cannot read and reads the other
   await assertWording(t, messages);
 });
 
-Deno.test("quoteIniValue() writes what parseIni() reads back", () => {
+Deno.test("quoteIniValue() round-trips through parseIni()", () => {
   const values = [
     ...VALUES.map(([, value]) => value),
     'a "quote" ; and \\ more',
@@ -109,6 +111,9 @@ Deno.test("quoteIniValue() writes what parseIni() reads back", () => {
     assertEquals(file.errors, [], value);
     assertEquals(file.entries[0]?.value, value);
   }
+});
+
+Deno.test("quoteIniValue() adds quotes only where they are needed", () => {
   assertEquals(quoteIniValue("plain text"), "plain text");
   assertEquals(quoteIniValue("a ; b"), '"a ; b"');
 });

@@ -21,6 +21,7 @@ async function rejectionOf(read: (path: string) => Promise<string>, path: string
 
 const SECRET = "0123456789abcdef";
 
+/** A file, and the secret that is read from it; null if the file is rejected. */
 const CONTENTS: readonly (readonly [content: string, mode: number, outcome: string | null])[] = [
   [SECRET, 0o600, SECRET],
   [`\n  ${SECRET} \r\n`, 0o400, SECRET],
@@ -35,7 +36,7 @@ const CONTENTS: readonly (readonly [content: string, mode: number, outcome: stri
 ];
 
 Deno.test({
-  name: "readSecretFile() trims a good secret, and refuses a bad one or one that others can read",
+  name: "readSecretFile() trims a valid secret, and rejects one of the wrong length or with open permissions",
   ignore: Deno.build.os === "windows",
   fn: (t) =>
     withDirectory(async (directory) => {
@@ -49,9 +50,10 @@ Deno.test({
     }),
 });
 
-Deno.test("readSecretFile() refuses a directory and a file that is not there", (t) =>
+Deno.test("readSecretFile() rejects a directory and a missing file", (t) =>
   withDirectory(async (directory) => {
     await Deno.mkdir(`${directory}/d`, { mode: 0o700 });
+
     await assertWording(t, await rejectionOf(readSecretFile, `${directory}/d`));
     assertMatch(
       await rejectionOf(readSecretFile, `${directory}/missing`),
@@ -59,16 +61,17 @@ Deno.test("readSecretFile() refuses a directory and a file that is not there", (
     );
   }));
 
-Deno.test("readConfigFileIfExists() tells a missing file from one that cannot be read", () =>
+Deno.test("readConfigFileIfExists() returns null for a missing file, and throws for an unreadable one", () =>
   withDirectory(async (directory) => {
     await Deno.writeTextFile(`${directory}/f`, "text");
     assertEquals(await readConfigFileIfExists(`${directory}/f`), "text");
     assertEquals(await readConfigFileIfExists(`${directory}/none`), null);
+
     const failed = await readConfigFileIfExists(directory).then(() => false, () => true);
     assertEquals(failed, true);
   }));
 
-Deno.test("readPasswordFile() reads one line verbatim, and no file that others can read", (t) =>
+Deno.test("readPasswordFile() reads a single line verbatim, and rejects a file that others can read", (t) =>
   withDirectory(async (directory) => {
     const path = `${directory}/password`;
     const cases: readonly (readonly [content: string, mode: number, outcome: string | null])[] = [
@@ -78,6 +81,7 @@ Deno.test("readPasswordFile() reads one line verbatim, and no file that others c
       ["a\nb\n", 0o600, null],
       ["pw", 0o644, null],
     ];
+
     for (const [content, mode, outcome] of cases) {
       await Deno.writeTextFile(path, content);
       await Deno.chmod(path, mode);

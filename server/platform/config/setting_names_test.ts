@@ -2,6 +2,10 @@ import { assert, assertEquals } from "@std/assert";
 import { suggestSettingName } from "./mistyped_names.ts";
 import { ALL_SETTING_NAMES, KNOWN_SETTINGS, lookUpSettingName, nameOfVariable } from "./setting_names.ts";
 
+/**
+ * Describes what a name resolves to: a setting (or its host or port), `section:key` for a free-form key such as a
+ * PostgreSQL parameter, "inert" for a name that is accepted but ignored, or "unknown".
+ */
 function targetOf(name: string, key = name): string {
   const target = lookUpSettingName(name, key);
   if (target === null) return "unknown";
@@ -14,13 +18,14 @@ function targetOf(name: string, key = name): string {
 Deno.test("no two settings share a name, a flag, a variable or an alias", () => {
   const names = ALL_SETTING_NAMES.map(([name]) => name);
   const repeated = names.filter((name, index) => names.indexOf(name) !== index);
+
   assertEquals(repeated, []);
   for (const property of ["flag", "variable"] as const) {
     assertEquals(new Set(KNOWN_SETTINGS.map((known) => known[property])).size, KNOWN_SETTINGS.length);
   }
 });
 
-Deno.test("every default is allowed and read as itself", () => {
+Deno.test("every default is valid and in canonical form", () => {
   for (const { name, definition } of KNOWN_SETTINGS) {
     if (definition.default === undefined) continue;
     const parsed = definition.type.parse(definition.default);
@@ -29,7 +34,7 @@ Deno.test("every default is allowed and read as itself", () => {
   }
 });
 
-Deno.test("every setting has a help of one line and either a default or a reason for none", () => {
+Deno.test("every setting has one line of help, and only node.id is required", () => {
   for (const { name, definition } of KNOWN_SETTINGS) {
     assert(definition.help.length > 10 && !/\n|\.$/.test(definition.help), `help of ${name}`);
     const isRequired = definition.default === undefined && definition.derived === undefined;
@@ -37,14 +42,15 @@ Deno.test("every setting has a help of one line and either a default or a reason
   }
 });
 
-Deno.test("flags and variables follow from section and key", () => {
+Deno.test("a setting's flag and environment variable are derived from its section and key", () => {
   const setting = KNOWN_SETTINGS.find(({ name }) => name === "postgresql.data_dir");
+
   assertEquals(setting?.flag, "--postgresql-data-dir");
   assertEquals(setting?.variable, "PGRAFT_POSTGRESQL_DATA_DIR");
 });
 
-Deno.test("lookUpSettingName() finds settings by their own and their other names", () => {
-  const table: readonly (readonly [string, string, string])[] = [
+Deno.test("lookUpSettingName() resolves names and aliases", () => {
+  const table: readonly (readonly [name: string, key: string, expected: string])[] = [
     ["raft.listen", "listen", "raft.listen"],
     ["raft_node_id", "raft_node_id", "node.id"],
     ["cluster.node_id", "node_id", "node.id"],
@@ -84,7 +90,7 @@ Deno.test("lookUpSettingName() finds settings by their own and their other names
   }
 });
 
-Deno.test("nameOfVariable() finds settings, older names and free keys", () => {
+Deno.test("nameOfVariable() resolves the variables of settings, aliases and PostgreSQL parameters", () => {
   const table: Readonly<Record<string, string>> = {
     PGRAFT_NODE_ID: "node.id",
     PGRAFT_POSTGRESQL_DATA_DIR: "postgresql.data_dir",
@@ -100,7 +106,7 @@ Deno.test("nameOfVariable() finds settings, older names and free keys", () => {
   }
 });
 
-Deno.test("suggestSettingName() names the setting that was meant", () => {
+Deno.test("suggestSettingName() suggests the closest name for a typo", () => {
   const table: readonly (readonly [string, string | null])[] = [
     ["raft.electoin_timeout", "raft.election_timeout"],
     ["node.nam", "node.name"],

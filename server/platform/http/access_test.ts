@@ -1,3 +1,4 @@
+// Tests the API's authentication and authorization. In these tests, each token is the name of its permission.
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
 import type { Permission, RouteAccess } from "./contract.ts";
@@ -17,78 +18,78 @@ interface Case {
   /** @default {"127.0.0.1"} */
   readonly from?: string;
   readonly headers?: Record<string, string>;
-  readonly want: string;
+  readonly expected: string;
 }
 
 const JSON_TYPE = { "content-type": "application/json" };
 const bearer = (token: string): Record<string, string> => ({ authorization: `Bearer ${token}` });
 
 const CASES: Case[] = [
-  { name: "health from afar", access: "open", from: "10.0.0.9", want: "in" },
+  { name: "a remote health check", access: "open", from: "10.0.0.9", expected: "allowed" },
   {
-    name: "health with a strange token and host",
+    name: "a health check with an unknown token and host",
     access: "open",
     headers: { host: "evil", ...bearer("x") },
-    want: "in",
+    expected: "allowed",
   },
   ...["10.0.0.9", "127.0.0.1", "::1", "::ffff:127.0.0.1"].flatMap((from): Case[] => [
-    { name: `a read from ${from} without a token`, access: "read", from, want: "unauthorized" },
+    { name: `a read from ${from} without a token`, access: "read", from, expected: "unauthorized" },
     {
       name: `a change from ${from} without a token`,
       access: "operate",
       from,
       headers: JSON_TYPE,
-      want: "unauthorized",
+      expected: "unauthorized",
     },
   ]),
-  ...(["read", "operate", "administer"] as const).flatMap((permission, own) =>
-    (["read", "operate", "administer"] as const).map((access, needed): Case => ({
-      name: `what needs the right to ${access} with a token to ${permission}`,
+  ...(["read", "operate", "administer"] as const).flatMap((permission, grantedLevel) =>
+    (["read", "operate", "administer"] as const).map((access, requiredLevel): Case => ({
+      name: `a route that needs ${access} and a token with ${permission}`,
       access,
       from: "10.0.0.9",
       headers: { host: "db.example", ...bearer(permission) },
-      want: own >= needed ? "in" : "forbidden",
+      expected: grantedLevel >= requiredLevel ? "allowed" : "forbidden",
     }))
   ),
-  { name: "a wrong token", access: "read", headers: bearer("wrong"), want: "unauthorized" },
-  { name: "a token's beginning", access: "read", headers: bearer("administe"), want: "unauthorized" },
+  { name: "a wrong token", access: "read", headers: bearer("wrong"), expected: "unauthorized" },
+  { name: "a prefix of a token", access: "read", headers: bearer("administe"), expected: "unauthorized" },
   {
-    name: "a token by another scheme",
+    name: "a token in another scheme",
     access: "read",
     headers: { authorization: "Basic administer" },
-    want: "unauthorized",
+    expected: "unauthorized",
   },
   ...([
-    ["a token as the password", "ann:operate", {}, "in"],
-    ["a password with too small a right", "ann:read", {}, "forbidden"],
+    ["a token as the password", "ann:operate", {}, "allowed"],
+    ["a password with too low a permission", "ann:read", {}, "forbidden"],
     ["a token as the user", "operate:", {}, "unauthorized"],
     ["a password without a colon", "operate", {}, "unauthorized"],
-    ["a password from a page", ":operate", { origin: "null" }, "forbidden"],
+    ["a password from a web page", ":operate", { origin: "null" }, "forbidden"],
     ["a password from a browser", ":operate", { "sec-fetch-site": "none" }, "forbidden"],
-  ] as const).map(([name, login, more, want]): Case => ({
+  ] as const).map(([name, login, extraHeaders, expected]): Case => ({
     name,
     access: "operate",
-    headers: { authorization: `Basic ${btoa(login)}`, ...more },
-    want,
+    headers: { authorization: `Basic ${btoa(login)}`, ...extraHeaders },
+    expected,
   })),
-  { name: "an empty token", access: "read", headers: { authorization: "Bearer " }, want: "unauthorized" },
+  { name: "an empty token", access: "read", headers: { authorization: "Bearer " }, expected: "unauthorized" },
 ];
 
-for (const { name, want, from: host = "127.0.0.1", ...one } of CASES) {
-  Deno.test(`the API answers ${name} with "${want}"`, () => {
-    assertEquals(verdictOf(RULES, one, { kind: "tcp", host }), want);
+for (const { name, expected, from: host = "127.0.0.1", ...testCase } of CASES) {
+  Deno.test(`access is "${expected}" for ${name}`, () => {
+    assertEquals(verdictOf(RULES, testCase, { kind: "tcp", host }), expected);
   });
 }
 
-Deno.test("a client of the socket may do everything, whatever the headers say", () => {
+Deno.test("a client of the Unix socket has every permission, whatever its headers", () => {
   const headers = { host: "evil.example", origin: "null", ...bearer("wrong") };
   for (const access of ["open", "read", "operate", "administer"] as const) {
     const from = { kind: "socket" } as const;
-    assertEquals(verdictOf(RULES, { access, headers }, from), "in");
+    assertEquals(verdictOf(RULES, { access, headers }, from), "allowed");
   }
 });
 
-Deno.test("a refused client is told how to authenticate, and nothing about a token", () => {
+Deno.test("a rejection explains how to authenticate, and reveals nothing about the token", () => {
   const details = [{}, bearer("wrong"), bearer("administe")].map((headers) => {
     const request = new Request("http://a/", { headers });
     const from = { kind: "tcp", host: "10.0.0.9" } as const;
@@ -97,20 +98,26 @@ Deno.test("a refused client is told how to authenticate, and nothing about a tok
     } catch (error) {
       if (error instanceof Problem) return error.message;
     }
-    return "in";
+    return "allowed";
   });
-  const [without = "", wrong = "", almost] = details;
+  const [without = "", wrong = "", nearlyRight] = details;
+
   assertStringIncludes(without, "ask at the socket");
   assertStringIncludes(wrong, "ask at the socket");
-  assertEquals(wrong, almost);
+  assertEquals(wrong, nearlyRight);
 });
 
-function verdictOf(rules: AccessRules, one: Omit<Case, "name" | "want" | "from">, from: RequestSource): string {
-  const { access, headers = {} } = one;
+/** Returns "allowed", or the code of the error. */
+function verdictOf(
+  rules: AccessRules,
+  testCase: Omit<Case, "name" | "expected" | "from">,
+  from: RequestSource,
+): string {
+  const { access, headers = {} } = testCase;
   const request = new Request("http://127.0.0.1:8008/", { headers });
   try {
     authorize(authenticate(rules, { access }, request, from), { access });
-    return "in";
+    return "allowed";
   } catch (error) {
     if (error instanceof Problem) return error.code;
     throw error;

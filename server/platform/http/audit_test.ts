@@ -17,11 +17,11 @@ const CALL: AuditedCall = {
   requestId: "c0ffee",
 };
 
-/** The lines that calls leave in a log, without their times. */
+/** Records `calls`, each after its `tookMs`, and returns the log's lines without their timestamps. */
 async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promise<string[]> {
   const written: Uint8Array[] = [];
   const logging = configureLogging({
-    // The level must not matter: a caller with the right to operate can change it.
+    // The level must not matter: a caller with the permission to operate can change it.
     level: "error",
     format: "text",
     node: { id: 1, name: "node1" },
@@ -33,6 +33,7 @@ async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promi
       writeSync: (bytes: Uint8Array) => bytes.length,
     },
   });
+
   let nowMs = 0;
   const audit = new AuditTrail(mode, () => nowMs);
   for (const call of calls) {
@@ -40,36 +41,37 @@ async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promi
     audit.record({ ...CALL, ...call });
   }
   await logging.dispose();
-  const text = written.map((one) => new TextDecoder().decode(one)).join("");
+
+  const text = written.map((chunk) => new TextDecoder().decode(chunk)).join("");
   return text.split("\n").filter((line) => line !== "").map((line) =>
     line.slice(line.indexOf(" ") + 1).replace(/ +/g, " ")
   );
 }
 
-Deno.test("a mutating call is one line with caller, address, call and outcome", async (t) => {
+Deno.test("a mutating call is logged as one line with its caller, address, route and outcome", async (t) => {
   await assertWording(t, await linesOf("control", {}));
 });
 
 const DATA = { kind: "data" } as const;
-const TURNED_AWAY = { caller: "nobody", outcome: "forbidden" } as const;
+const DENIED = { caller: "nobody", outcome: "forbidden" } as const;
 
-const CASES: [AuditMode, string, Partial<AuditedCall>, number][] = [
+const CASES: [mode: AuditMode, what: string, call: Partial<AuditedCall>, lineCount: number][] = [
   ["control", "a change of the cluster", {}, 1],
   ["control", "a change of a key", DATA, 0],
-  ["control", "a change of a key that was turned away", { ...DATA, ...TURNED_AWAY }, 1],
+  ["control", "a change of a key that was denied", { ...DATA, ...DENIED }, 1],
   ["control", "a change of a key that failed", { ...DATA, outcome: "no_quorum" }, 0],
   ["all", "a change of a key", DATA, 1],
   ["off", "a change of the cluster", {}, 0],
-  ["off", "a change that was turned away", TURNED_AWAY, 0],
+  ["off", "a change that was denied", DENIED, 0],
 ];
 
 for (const [mode, what, call, count] of CASES) {
-  Deno.test(`audit = ${mode} writes ${what} ${count} times`, async () => {
+  Deno.test(`audit = ${mode} ${count > 0 ? "logs" : "does not log"} ${what}`, async () => {
     assertEquals((await linesOf(mode, call)).length, count);
   });
 }
 
-const SUMMARIES: [unknown, string | null][] = [
+const SUMMARIES: [request: unknown, summary: string | null][] = [
   ["", null],
   ["{}", null],
   ["no JSON", null],
@@ -82,19 +84,25 @@ const SUMMARIES: [unknown, string | null][] = [
   [`{"mode":"${"x".repeat(1000)}"}`, `mode=${"x".repeat(100)}`],
 ];
 
-for (const [request, want] of SUMMARIES) {
+for (const [request, expected] of SUMMARIES) {
   const shown = JSON.stringify(request).slice(0, 60);
-  Deno.test(`summarizeRequest() says of ${shown} no more than may be read`, () => {
-    assertEquals(summarizeRequest(request), want);
+  Deno.test(`summarizeRequest() keeps only the harmless parts of ${shown}`, () => {
+    assertEquals(summarizeRequest(request), expected);
   });
 }
 
-Deno.test("callers without a token can't fill the log, and hide no call of others", async () => {
-  const call = { ...TURNED_AWAY, call: `PUT /v1/kv/${"x".repeat(10_000)}` };
+Deno.test("a flood of unauthenticated calls is throttled without hiding authenticated ones", async () => {
+  const call = { ...DENIED, call: `PUT /v1/kv/${"x".repeat(10_000)}` };
   const flood = Array.from({ length: 100 }, () => call);
-  const lines = await linesOf("control", ...flood, {}, { ...call, tookMs: 1000 });
+  const authenticated = {};
+  const oneSecondLater = { ...call, tookMs: 1000 };
+
+  const lines = await linesOf("control", ...flood, authenticated, oneSecondLater);
+
+  // Ten calls of the flood are logged. The first line of the next second counts the other 90.
+  const [authenticatedLine, laterLine] = lines.slice(10);
   assertEquals(lines.length, 12);
   assertEquals(lines.filter((line) => line.length > 500), []);
-  assertEquals(lines[10]?.includes("/v1/switchover"), true);
-  assertEquals(lines[11]?.includes("suppressed=90"), true);
+  assertEquals(authenticatedLine?.includes("/v1/switchover"), true);
+  assertEquals(laterLine?.includes("suppressed=90"), true);
 });

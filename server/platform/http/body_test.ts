@@ -5,31 +5,32 @@ import { readBodyText } from "./request_body.ts";
 import { parseJsonObject } from "./route.ts";
 
 const TIMEOUT_MS = 30_000;
+const LIMIT_BYTES = 5;
 
-/** Reads, and leaves no timer behind. */
+/** Calls readBodyText() with a limit of five bytes, and cleans up its timer. */
 async function read(request: Request, timeoutMs = TIMEOUT_MS): Promise<string> {
   const deadlines = new Deadlines(systemClock(), timeoutMs);
   try {
-    return await readBodyText(request, 5, deadlines);
+    return await readBodyText(request, LIMIT_BYTES, deadlines);
   } finally {
     deadlines.stop();
   }
 }
 
-/** A request whose body says how long it is, or not. */
+/** A request with a streamed body, which has a Content-Length if `sized`. */
 function requestOf(
   text: string,
   { sized }: { readonly sized: boolean },
 ): { request: Request; wasCancelled: () => boolean } {
   let cancelled = false;
   const bytes = new TextEncoder().encode(text);
-  let at = 0;
+  let offset = 0;
   const body = new ReadableStream<Uint8Array>({
     pull(controller): void {
-      if (at >= bytes.length) return controller.close();
-      // One byte at a time cuts letters of several bytes apart.
-      controller.enqueue(bytes.slice(at, at + 1));
-      at += 1;
+      if (offset >= bytes.length) return controller.close();
+      // One byte at a time splits multi-byte characters.
+      controller.enqueue(bytes.slice(offset, offset + 1));
+      offset += 1;
     },
     cancel(): void {
       cancelled = true;
@@ -43,20 +44,23 @@ function requestOf(
 for (const sized of [true, false]) {
   const kind = sized ? "with a length" : "in chunks";
 
-  Deno.test(`readBodyText() takes a body ${kind} up to its limit`, async () => {
+  Deno.test(`readBodyText() accepts a body ${kind} up to its limit`, async () => {
+    // Five bytes in UTF-8.
     const { request } = requestOf("büß", { sized });
     assertEquals(await read(request), "büß");
   });
 
   Deno.test(`readBodyText() refuses a body ${kind} over its limit`, async () => {
-    const { request } = requestOf("x".repeat(6), { sized });
+    const { request } = requestOf("x".repeat(LIMIT_BYTES + 1), { sized });
     const error = await assertRejects(() => read(request), Problem);
+
     assertEquals([error.code, error.status], ["too_large", 413]);
   });
 }
 
 Deno.test("readBodyText() stops reading at its limit", async () => {
   const { request, wasCancelled } = requestOf("x".repeat(1000), { sized: false });
+
   await assertRejects(() => read(request), Problem);
   assert(wasCancelled());
 });
@@ -64,7 +68,7 @@ Deno.test("readBodyText() stops reading at its limit", async () => {
 for (const headers of [{}, { "content-length": "5" }]) {
   const kind = "content-length" in headers ? "with a length" : "in chunks";
 
-  Deno.test(`readBodyText() gives up on a body ${kind} that does not come`, async () => {
+  Deno.test(`readBodyText() times out on a stalled body ${kind}`, async () => {
     let end = (): void => {};
     const body = new ReadableStream<Uint8Array>({
       start: (controller) => {
@@ -74,7 +78,9 @@ for (const headers of [{}, { "content-length": "5" }]) {
     });
     const request = new Request("http://a/", { method: "POST", body, headers });
     const error = await assertRejects(() => read(request, 1), Problem);
+
     end();
+
     assertEquals([error.code, error.status], ["request_timeout", 408]);
   });
 }
@@ -83,7 +89,7 @@ Deno.test("readBodyText() treats a missing body as empty", async () => {
   assertEquals(await read(new Request("http://a/")), "");
 });
 
-Deno.test("parseJsonObject() takes objects, and nothing for an empty one", () => {
+Deno.test("parseJsonObject() parses an object, and treats an empty text as an empty object", () => {
   assertEquals(parseJsonObject('{"a":1}'), { a: 1 });
   assertEquals(parseJsonObject(""), {});
 });

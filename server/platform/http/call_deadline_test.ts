@@ -9,52 +9,58 @@ import {
 } from "./call_deadline.ts";
 import { Problem } from "./problem.ts";
 
-interface Bench {
+interface DeadlineFixture {
   nowMs: number;
   readonly caller: AbortController;
   readonly deadline: CallDeadline;
 }
 
-function createBench(): Bench {
+/** A call with 50 ms left until its deadline. */
+function createFixture(): DeadlineFixture {
   const caller = new AbortController();
-  const bench = { nowMs: 100 };
-  const deadline = createCallDeadline({ nowMs: () => bench.nowMs, endMs: 150, signal: caller.signal, id: "change 1" });
-  return Object.assign(bench, { caller, deadline });
+  const fixture = { nowMs: 100 };
+  const deadline = createCallDeadline({
+    nowMs: () => fixture.nowMs,
+    endMs: 150,
+    signal: caller.signal,
+    id: "change 1",
+  });
+  return Object.assign(fixture, { caller, deadline });
 }
 
-Deno.test("no step of a call starts after its deadline", () => {
-  const bench = createBench();
-  requireTimeLeft(bench.deadline);
-  assertEquals(bench.deadline.remainingMs(), 50);
+Deno.test("requireTimeLeft() throws once the deadline has passed", () => {
+  const fixture = createFixture();
+  requireTimeLeft(fixture.deadline);
+  assertEquals(fixture.deadline.remainingMs(), 50);
 
-  bench.nowMs = 150;
-  const { code } = assertThrows(() => requireTimeLeft(bench.deadline), Problem);
-  assertEquals([code, bench.deadline.remainingMs()], ["no_quorum", 0]);
+  fixture.nowMs = 150;
+  const { code } = assertThrows(() => requireTimeLeft(fixture.deadline), Problem);
+  assertEquals([code, fixture.deadline.remainingMs()], ["no_quorum", 0]);
 });
 
-Deno.test("no step of a call starts once its caller has hung up", () => {
-  const { caller, deadline } = createBench();
+Deno.test("requireTimeLeft() throws once the caller has disconnected", () => {
+  const { caller, deadline } = createFixture();
   caller.abort();
 
   assertMatch(assertThrows(() => requireTimeLeft(deadline), Problem).message, SERVE.requestHadNoEffect);
 });
 
-Deno.test("the steps after a committed one run without the caller", () => {
-  const bench = createBench();
-  bench.deadline.markCommitted();
-  bench.nowMs = 1000;
-  bench.caller.abort();
+Deno.test("requireTimeLeft() does not throw once a step has been committed, or without a deadline", () => {
+  const fixture = createFixture();
+  fixture.deadline.markCommitted();
+  fixture.nowMs = 1000;
+  fixture.caller.abort();
 
-  requireTimeLeft(bench.deadline);
+  requireTimeLeft(fixture.deadline);
   requireTimeLeft(NO_CALL_DEADLINE);
 });
 
-Deno.test("clientTimeoutOf() takes whole milliseconds, and refuses what is none", () => {
-  const asked = (value?: string): number =>
+Deno.test("clientTimeoutOf() accepts only a whole number of milliseconds", () => {
+  const timeoutOf = (value?: string): number =>
     clientTimeoutOf(new Request("http://a/", { headers: value === undefined ? {} : { "X-Pgraft-Timeout-Ms": value } }));
 
-  assertEquals([asked(), asked("0"), asked("4750")], [Infinity, 0, 4750]);
+  assertEquals([timeoutOf(), timeoutOf("0"), timeoutOf("4750")], [Infinity, 0, 4750]);
   for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {
-    assertThrows(() => asked(value), Problem, "an integer");
+    assertThrows(() => timeoutOf(value), Problem, "an integer");
   }
 });

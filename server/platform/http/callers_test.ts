@@ -1,13 +1,14 @@
+// Tests who may call the API of a running node, over TCP and over its Unix socket.
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { type ApiTestNode, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 
-/** Asks as somebody who has no token. */
-async function askBare(
+/** Sends a request such as "GET /v1/config" without a token. */
+async function fetchWithoutToken(
   { api }: Pick<ApiTestNode, "api">,
-  line: string,
+  route: string,
   headers: Record<string, string> = {},
 ): Promise<readonly [status: number, text: string]> {
-  const [method = "", path = ""] = line.split(" ");
+  const [method = "", path = ""] = route.split(" ");
   const response = await fetch(`http://${api}${path}`, {
     method,
     headers: method === "GET" ? headers : { "content-type": "application/json", ...headers },
@@ -16,8 +17,8 @@ async function askBare(
   return [response.status, await response.text()];
 }
 
-/** What any program on the machine, and a proxy's clients, could do once. */
-const TAKEN = [
+/** Routes that no local program, and no client of a local proxy, may call without a token. */
+const PROTECTED_ROUTES = [
   "GET /v1/config",
   "POST /v1/config",
   "PUT /v1/kv/stolen",
@@ -25,24 +26,26 @@ const TAKEN = [
   "POST /v1/pause",
 ];
 
-Deno.test("a local address alone admits nobody, with or without a proxy", () =>
+Deno.test("a client on loopback needs a token, except for health checks and metrics", () =>
   withNode(async (node) => {
-    for (const line of TAKEN) {
+    for (const route of PROTECTED_ROUTES) {
       for (const headers of [{}, { "x-forwarded-for": "203.0.113.9" }]) {
-        const [status, text] = await askBare(node, line, headers);
-        assertEquals(status, 401, line);
+        const [status, text] = await fetchWithoutToken(node, route, headers);
+        assertEquals(status, 401, route);
         assertStringIncludes(text, `--unix-socket ${node.socket}`);
       }
     }
     for (const path of ["/livez", "/readyz", "/metrics"]) {
-      assertEquals((await askBare(node, `GET ${path}`))[0], 200, path);
+      const [status] = await fetchWithoutToken(node, `GET ${path}`);
+      assertEquals(status, 200, path);
     }
   }));
 
-Deno.test("the socket lets in its owner alone, who may do everything", () =>
+Deno.test("the Unix socket is accessible only to its owner, who needs no token", () =>
   withNode(async ({ socket }) => {
     const { mode } = await Deno.lstat(socket);
     assertEquals((mode ?? 0) & 0o777, 0o600);
+
     using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socket } });
     const response = await fetch("http://any.name/v1/kv/a", {
       client,

@@ -1,3 +1,4 @@
+// Tests single HTTP exchanges over real sockets: streaming, and what happens when either side gives up.
 import { assertEquals, assertMatch } from "@std/assert";
 import { writeAll } from "../../../base/mod.ts";
 import { waitFor } from "../../../tests/kits/base/wait.ts";
@@ -5,7 +6,7 @@ import { connect, readAll, withHttpListener } from "../../../tests/kits/server/h
 
 const GET = "GET / HTTP/1.0\r\nhost: a\r\n\r\n";
 
-/** A body that a test writes, and knows the end of. */
+/** A response body that the test writes piece by piece. */
 function createBody(): {
   readonly body: ReadableStream<Uint8Array>;
   send(text: string): void;
@@ -36,7 +37,7 @@ async function readSome(conn: Deno.Conn): Promise<string> {
   return new TextDecoder().decode(buffer.subarray(0, count ?? 0));
 }
 
-Deno.test("a streamed answer arrives piece by piece", () => {
+Deno.test("a streamed response arrives chunk by chunk", () => {
   const { body, send, end } = createBody();
   return withHttpListener(
     {},
@@ -47,29 +48,32 @@ Deno.test("a streamed answer arrives piece by piece", () => {
       const head = await readSome(conn);
       assertMatch(head, /^HTTP\/1\.1 200 /);
       assertMatch(head, /x-from: y\r\n/);
+
       for (const chunk of ["one", "two"]) {
         send(chunk);
         assertEquals(await readSome(conn), chunk);
       }
+
       end();
       assertEquals(await readAll(conn), "");
     },
   );
 });
 
-Deno.test("a streamed answer is cancelled when its caller hangs up", () => {
+Deno.test("a streamed response is cancelled when the client disconnects", () => {
   const { body, isCancelled } = createBody();
   return withHttpListener({}, () => new Response(body), async (httpListener) => {
     const conn = await connect(httpListener);
     await writeAll(conn, GET);
     await readSome(conn);
+
     conn.close();
     await waitFor("the body is cancelled", isCancelled);
-    await waitFor("its place is free", () => httpListener.stats().connections === 0);
+    await waitFor("its slot is free", () => httpListener.stats().connections === 0);
   });
 });
 
-Deno.test("a client that hangs up before a whole request frees its slot at once", () =>
+Deno.test("a client that disconnects frees its slot at once, however much of a request it has sent", () =>
   withHttpListener({}, () => new Response(null), async (httpListener) => {
     const conns: Deno.Conn[] = [];
     for (const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]) {
@@ -78,34 +82,37 @@ Deno.test("a client that hangs up before a whole request frees its slot at once"
       await writeAll(conn, text);
       if (text.endsWith("\n")) await readSome(conn);
     }
-    await waitFor("all are in", () => httpListener.stats().connections === 3);
+    await waitFor("all three are connected", () => httpListener.stats().connections === 3);
+
     for (const conn of conns) conn.close();
-    await waitFor("all have left", () => httpListener.stats().connections === 0);
+    await waitFor("all slots are free", () => httpListener.stats().connections === 0);
     assertEquals(httpListener.stats().disconnects.no_request, 0);
   }));
 
-Deno.test("a request whose caller hangs up before the answer is aborted", () => {
+Deno.test("a request is aborted if its client disconnects before the response", () => {
   const { body, isCancelled } = createBody();
-  const asked = Promise.withResolvers<void>();
+  const handlerCalled = Promise.withResolvers<void>();
   return withHttpListener({}, async (request) => {
-    asked.resolve();
+    handlerCalled.resolve();
     await new Promise((resolve) => request.signal.addEventListener("abort", resolve));
     return new Response(body);
   }, async (httpListener) => {
     const conn = await connect(httpListener);
     await writeAll(conn, GET);
-    await asked.promise;
+    await handlerCalled.promise;
+
     conn.close();
     await waitFor("the body is cancelled", isCancelled);
   });
 });
 
-Deno.test("a request that fails ends its connection, and frees its slot", () =>
+Deno.test("a handler that throws closes the connection, and frees its slot", () =>
   withHttpListener({}, () => {
     throw new Error("It fails");
   }, async (httpListener) => {
     using conn = await connect(httpListener);
     await writeAll(conn, GET);
+
     assertEquals(await readAll(conn), "");
-    await waitFor("its place is free", () => httpListener.stats().connections === 0);
+    await waitFor("its slot is free", () => httpListener.stats().connections === 0);
   }));

@@ -1,3 +1,5 @@
+// Floods the API port and the peer port with input that never becomes a valid request. The server must disconnect the
+// client by the amount of input alone.
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
@@ -25,7 +27,8 @@ const ENDLESS_LENGTH = "content-length: 9999999999";
 
 /** Encodes an HTTP/2 frame of the connection itself. */
 const frame = (type: number, body: string): string => `\0\0${String.fromCharCode(body.length, type)}\0\0\0\0\0${body}`;
-const HTTP2_PREFACE = `PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n${frame(4, "")}`;
+const FRAME_TYPE = { settings: 4, ping: 6, unknown: 0xee };
+const HTTP2_PREFACE = `PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n${frame(FRAME_TYPE.settings, "")}`;
 
 const CERTIFICATE: TlsSource = await withCertificates(async (directory) => {
   const files = await (await makeAuthority(directory)).issue("node");
@@ -42,7 +45,7 @@ interface Port extends AsyncDisposable {
   requests(): number;
 }
 
-async function openApi(hasTls: boolean): Promise<Port> {
+async function openApi({ hasTls }: { hasTls: boolean }): Promise<Port> {
   let requests = 0;
   const clock = manualClock();
   const listener = await listenHttp1({
@@ -67,7 +70,7 @@ async function openApi(hasTls: boolean): Promise<Port> {
   };
 }
 
-async function openPeerPort(hasTls: boolean): Promise<Port> {
+async function openPeerPort({ hasTls }: { hasTls: boolean }): Promise<Port> {
   let stats = (): HttpListenerStats | null => null;
   const clock = manualClock();
   const listener = await createPeerDialer({
@@ -86,15 +89,15 @@ async function openPeerPort(hasTls: boolean): Promise<Port> {
 }
 
 /** A client that reads nothing. */
-class Stranger implements Disposable {
+class HostileClient implements Disposable {
   readonly tls = new TlsRecords();
 
   private constructor(readonly conn: Deno.Conn, private readonly hasTls: boolean) {}
 
-  static async connect({ port }: Port, hasTls: boolean): Promise<Stranger> {
-    const stranger = new Stranger(await Deno.connect({ hostname: HOST, port }), hasTls);
-    if (hasTls) await stranger.tls.handshake(stranger.conn);
-    return stranger;
+  static async connect({ port }: Port, { hasTls }: { hasTls: boolean }): Promise<HostileClient> {
+    const attacker = new HostileClient(await Deno.connect({ hostname: HOST, port }), hasTls);
+    if (hasTls) await attacker.tls.handshake(attacker.conn);
+    return attacker;
   }
 
   encode(text: string): Uint8Array {
@@ -106,7 +109,7 @@ class Stranger implements Disposable {
   }
 
   /** Asks for responses that back up, which makes `node:http` pause the socket. */
-  async clog(api: Port): Promise<void> {
+  async leaveResponsesUnread(api: Port): Promise<void> {
     for (const count of [1, 2]) {
       await this.send(get());
       await waitFor("the request is answered", () => api.requests() === count);
@@ -133,10 +136,12 @@ class Stranger implements Disposable {
   }
 }
 
+/** Asserts that the one client was disconnected for its input. */
 function assertCountedOnce(port: Port): void {
   assertEquals([port.stats()?.disconnects.bad_input, port.stats()?.connections], [1, 0]);
 }
 
+/** Each flood's description, its port, what is sent once, and what is then repeated. */
 const FLOODS = [
   ["requests with an unknown expectation", openApi, "", get("expect: a\r\n")],
   ["requests that expect 100 Continue", openApi, "", get("expect: 100-continue\r\n")],
@@ -147,47 +152,54 @@ const FLOODS = [
   ["an endless body", openApi, post("/", ENDLESS_LENGTH), "a"],
   ["tiny chunks", openApi, CHUNKED, "1\r\na\r\n"],
   ["an endless chunk extension", openApi, `${CHUNKED}1;`, "a"],
-  ["HTTP/2 PING frames", openPeerPort, HTTP2_PREFACE, frame(6, "12345678")],
-  ["HTTP/2 SETTINGS frames", openPeerPort, HTTP2_PREFACE, frame(4, "")],
-  ["HTTP/2 frames of an unknown type", openPeerPort, HTTP2_PREFACE, frame(0xee, "a")],
+  ["HTTP/2 PING frames", openPeerPort, HTTP2_PREFACE, frame(FRAME_TYPE.ping, "12345678")],
+  ["HTTP/2 SETTINGS frames", openPeerPort, HTTP2_PREFACE, frame(FRAME_TYPE.settings, "")],
+  ["HTTP/2 frames of an unknown type", openPeerPort, HTTP2_PREFACE, frame(FRAME_TYPE.unknown, "a")],
 ] as const;
 
 for (const [what, open, start, repeated] of FLOODS) {
   for (const hasTls of [true, false]) {
-    Deno.test(`a stranger that sends ${what} ${hasTls ? "with" : "without"} TLS is disconnected`, async () => {
-      await using port = await open(hasTls);
-      using stranger = await Stranger.connect(port, hasTls);
-      await stranger.send(start);
-      await stranger.assertCutOff(repeated);
+    Deno.test(`an unauthenticated client that sends ${what} ${hasTls ? "with" : "without"} TLS is disconnected`, async () => {
+      await using port = await open({ hasTls });
+      using attacker = await HostileClient.connect(port, { hasTls });
+
+      await attacker.send(start);
+      await attacker.assertCutOff(repeated);
+
       assertCountedOnce(port);
     });
   }
 }
 
 for (const [what, repeated] of [["garbage", "a"], ["empty lines", "\r\n"], ["requests", get()]] as const) {
-  Deno.test(`a stranger that leaves responses unread and then sends ${what} is disconnected`, async () => {
-    await using api = await openApi(true);
-    using stranger = await Stranger.connect(api, true);
-    await stranger.clog(api);
-    await stranger.assertCutOff(repeated);
+  Deno.test(`an unauthenticated client that leaves responses unread and then sends ${what} is disconnected`, async () => {
+    await using api = await openApi({ hasTls: true });
+    using attacker = await HostileClient.connect(api, { hasTls: true });
+
+    await attacker.leaveResponsesUnread(api);
+    await attacker.assertCutOff(repeated);
+
     assertCountedOnce(api);
   });
 }
 
-Deno.test("a stranger that leaves responses unread cannot keep sending after its close_notify", async () => {
-  await using api = await openApi(true);
-  using stranger = await Stranger.connect(api, true);
-  await stranger.clog(api);
-  await writeAll(stranger.conn, stranger.tls.closeNotify());
-  await stranger.assertCutOff(() => new Uint8Array(WRITE_BYTES));
+Deno.test("an unauthenticated client that leaves responses unread cannot keep sending after its close_notify", async () => {
+  await using api = await openApi({ hasTls: true });
+  using attacker = await HostileClient.connect(api, { hasTls: true });
+
+  await attacker.leaveResponsesUnread(api);
+  await writeAll(attacker.conn, attacker.tls.closeNotify());
+  await attacker.assertCutOff(() => new Uint8Array(WRITE_BYTES));
 });
 
-Deno.test("a stranger that sends TLS KeyUpdate messages between its data is disconnected", async () => {
-  await using port = await openPeerPort(true);
-  using stranger = await Stranger.connect(port, true);
+Deno.test("an unauthenticated client that sends TLS KeyUpdate messages between its data is disconnected", async () => {
+  await using port = await openPeerPort({ hasTls: true });
+  using attacker = await HostileClient.connect(port, { hasTls: true });
+
   // The start of a frame of 16 KB, which is to be ignored. Deno itself refuses more than 32 KeyUpdates in a row.
-  await stranger.send(`${HTTP2_PREFACE}\0\x40\0\xee\0\0\0\0\0`);
-  await stranger.assertCutOff(() => Buffer.concat([stranger.tls.keyUpdates(20), stranger.encode("a")]));
+  await attacker.send(`${HTTP2_PREFACE}\0\x40\0\xee\0\0\0\0\0`);
+  await attacker.assertCutOff(() => Buffer.concat([attacker.tls.keyUpdates(20), attacker.encode("a")]));
+
   assertCountedOnce(port);
 });
 
@@ -195,41 +207,48 @@ Deno.test("a stranger that sends TLS KeyUpdate messages between its data is disc
 const ENDLESS_HELLO = { start: "\x16\x03\x01\x00\x04\x01\x00\xff\x00", record: "\x16\x03\x01\x00\x01a" };
 
 for (const [name, open] of [["the API", openApi], ["the peer port", openPeerPort]] as const) {
-  Deno.test(`a stranger whose TLS handshake with ${name} causes no event is disconnected before a sweep`, async () => {
-    await using port = await open(true);
-    using stranger = await Stranger.connect(port, false);
+  Deno.test(`an unauthenticated client whose TLS handshake with ${name} causes no event is disconnected before a sweep`, async () => {
+    await using port = await open({ hasTls: true });
+    using attacker = await HostileClient.connect(port, { hasTls: false });
+
     const timers = port.clock.timers();
-    await stranger.send(ENDLESS_HELLO.start);
+    await attacker.send(ENDLESS_HELLO.start);
     // If the records came in the same read, Deno would fail the handshake.
     await waitFor("the handshake has begun", () => port.clock.timers() > timers);
-    const records = stranger.encode(ENDLESS_HELLO.record.repeat(WRITE_BYTES / ENDLESS_HELLO.record.length + 1));
-    await stranger.assertCutOff(() => {
+
+    const records = attacker.encode(ENDLESS_HELLO.record.repeat(WRITE_BYTES / ENDLESS_HELLO.record.length + 1));
+    await attacker.assertCutOff(() => {
       // The whole flood takes less than the second between two sweeps.
       port.clock.pass(1);
       return records;
     });
+
     await waitFor("the connection is closed", () => port.stats()?.connections === 0);
     assertCountedOnce(port);
   });
 }
 
-Deno.test("a stranger cannot keep sending after its redirect to HTTPS", async () => {
-  await using api = await openApi(true);
-  using stranger = await Stranger.connect(api, false);
-  await stranger.send(get("sec-fetch-dest: document\r\n"));
-  await stranger.assertCutOff("a");
+Deno.test("an unauthenticated client cannot keep sending after its redirect to HTTPS", async () => {
+  await using api = await openApi({ hasTls: true });
+  using attacker = await HostileClient.connect(api, { hasTls: false });
+
+  await attacker.send(get("sec-fetch-dest: document\r\n"));
+  await attacker.assertCutOff("a");
+
   assertCountedOnce(api);
 });
 
-Deno.test("a client with a token cannot pile up a body that nobody reads", async () => {
-  await using api = await openApi(true);
-  using client = await Stranger.connect(api, true);
+Deno.test("an authenticated client that keeps sending a body that no handler reads is disconnected", async () => {
+  await using api = await openApi({ hasTls: true });
+  using client = await HostileClient.connect(api, { hasTls: true });
+
   await client.send(post("/wait", `authorization: a\r\n${ENDLESS_LENGTH}`));
   await client.assertCutOff("a");
+
   assertCountedOnce(api);
 });
 
-Deno.test("a health check is asked to reconnect before it reaches the limit on input, and a token has no limit", () =>
+Deno.test("an unauthenticated client is asked to reconnect before its input limit, and an authenticated one never", () =>
   withHttpListener({ unauthenticatedInputBytes: 16 << 10 }, ({ headers }, { trust }) => {
     if (headers.has("authorization")) trust("token a");
     return new Response("hello");

@@ -1,3 +1,5 @@
+// Tests the API against its OpenAPI document, by sending a sample request for every route to a single node without
+// PostgreSQL. A new route needs a sample here.
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
@@ -8,7 +10,7 @@ import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
 import { isMutatingRoute } from "./route.ts";
 
-/** A request for each route of Patroni and ramd, and its status on a node alone without PostgreSQL. */
+/** A request for each route that imitates Patroni or ramd. */
 const FOREIGN_ROUTE_SAMPLES = [
   ["GET /liveness", { status: 200 }],
   ["GET /prometheus", { status: 200 }],
@@ -44,16 +46,16 @@ interface Sample {
   /** @default {the route's path} */
   readonly path?: string;
   readonly body?: unknown;
-  /** What comes of it on a node alone without PostgreSQL. */
+  /** The expected status. */
   readonly status: number;
-  /** Whether the answer is a stream, of which the first part is looked at. */
+  /** Whether the response is an endless stream, of which only the first line is read. */
   readonly endless?: boolean;
 }
 
-/** `askSample` starts this node, and gives its address instead. */
+/** `sendSample()` starts this node, and substitutes its real address. */
 const LEARNER = { id: 2, raft_address: "127.0.0.1:8", role: "learner" };
 
-/** A request for every route, in an order in which they get on with each other. */
+/** A request for every route. The order matters, because later requests depend on earlier ones. */
 const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /livez", { status: 200 }],
   ["GET /readyz", { status: 200 }],
@@ -204,8 +206,8 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["DELETE /v1/nodes/:id", { path: "/v1/nodes/2?force=true", status: 200 }],
 ];
 
-/** Changes of the asked node alone: no entry of the group's log stands for them. */
-const LOCAL: ReadonlySet<string> = new Set([
+/** Routes that change only the node that receives the request, and so write nothing to the Raft log. */
+const LOCAL_CHANGES: ReadonlySet<string> = new Set([
   "PUT /v1/log-level",
   "POST /v1/metrics/reset",
   "POST /v1/ui/links",
@@ -218,7 +220,7 @@ const LOCAL: ReadonlySet<string> = new Set([
   "POST /v1/snapshot",
 ]);
 
-/** What of OpenAPI's document these tests read. */
+/** The parts of the OpenAPI document that these tests read. */
 interface Document extends JsonSchema {
   readonly openapi: string;
   readonly paths: Record<string, Record<string, Operation>>;
@@ -237,6 +239,7 @@ async function documentOf({ ask }: ApiTestNode): Promise<Document> {
   return body as unknown as Document;
 }
 
+/** The description of a route such as "GET /v1/nodes/:id". Fails if there is none. */
 function operationOf({ paths }: Document, route: string): Operation {
   const [method = "", path = ""] = route.split(" ");
   const template = path.replaceAll(/:(\w+)\*?/g, "{$1}");
@@ -249,22 +252,24 @@ function nameOf({ method, path }: { method: string; path: string }): string {
   return `${method} ${path}`;
 }
 
-async function askSample(
+async function sendSample(
   node: ApiTestNode,
   route: string,
   { path, body, endless = false }: Omit<Sample, "status">,
-  more: Record<string, string> = {},
+  extraHeaders: Record<string, string> = {},
 ): Promise<ApiTestResponse> {
-  const [method = "", own = ""] = route.split(" ");
+  const [method = "", routePath = ""] = route.split(" ");
   if (body === LEARNER) {
     body = { ...LEARNER, raft_address: await node.newcomer(LEARNER.id) };
   }
-  if (!endless) return await node.ask(method, path ?? own, body, more);
-  const response = await node.fetch(path ?? own, {
+
+  if (!endless) return await node.ask(method, path ?? routePath, body, extraHeaders);
+  const response = await node.fetch(path ?? routePath, {
     method,
     headers: body === undefined ? {} : { "content-type": "application/json" },
     body: body === undefined ? null : JSON.stringify(body),
   });
+
   const reader = response.body?.getReader();
   const { value } = await reader?.read() ?? {};
   await reader?.cancel();
@@ -275,77 +280,86 @@ async function askSample(
   return { status, headers, body: isJson ? JSON.parse(first) : { text } };
 }
 
-Deno.test("every route is described, and nothing else", () =>
+Deno.test("the OpenAPI document describes every route once, with its path parameters", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
     assertMatch(document.openapi, /^3\.1\./);
-    const described = Object.values(document.paths).flatMap((one) => Object.values(one));
+    const described = Object.values(document.paths).flatMap((methods) => Object.values(methods));
+
     for (const route of ROUTES) operationOf(document, nameOf(route));
     assertEquals(described.length, ROUTES.length);
     const ids = described.map(({ operationId }) => operationId);
     assertEquals(new Set(ids).size, ids.length);
+
     for (const { path, method } of ROUTES) {
       const operation = operationOf(document, `${method} ${path}`);
-      const inPath = (operation.parameters ?? []).filter((one) => one.in === "path");
+      const inPath = (operation.parameters ?? []).filter((parameter) => parameter.in === "path");
       assertEquals(inPath.map(({ name }) => name), [...path.matchAll(/:(\w+)/g)].map(([, name]) => name ?? ""));
     }
   }));
 
-Deno.test("every route answers as its description says", () =>
+Deno.test("every route's response matches the OpenAPI document", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
     const sampled = SAMPLES.map(([route]) => route);
     assertEquals(ROUTES.map(nameOf).filter((name) => !sampled.includes(name)), [], "these routes have no sample");
+
     for (const [route, sample] of SAMPLES) {
-      const answer = await askSample(node, route, sample);
-      assertEquals(answer.status, sample.status, `${route}: ${JSON.stringify(answer.body)}`);
-      checkAnswer(document, route, answer);
+      const response = await sendSample(node, route, sample);
+      assertEquals(response.status, sample.status, `${route}: ${JSON.stringify(response.body)}`);
+      assertMatchesDocument(document, route, response);
     }
   }));
 
-Deno.test("a change that was cancelled before it arrived does not happen, and all others report their commit", () =>
+Deno.test("every replicated change can be cancelled in advance, and otherwise reports its commit", () =>
   withNode(async ({ ask, ...node }) => {
-    const changing = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
+    const mutatingRoutes = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
     const stateOf = async (method: string, id: string): Promise<unknown> =>
       (await ask(method, `/v1/changes/${id}`)).body.state;
     let checked = 0;
     for (const [route, sample] of SAMPLES) {
-      const happens = changing.has(route) && sample.status < 300;
-      if (!happens || LOCAL.has(route) || route.includes("/changes/")) continue;
+      const isChange = mutatingRoutes.has(route) && sample.status < 300;
+      if (!isChange || LOCAL_CHANGES.has(route) || route.includes("/changes/")) continue;
+
       checked += 1;
       const send = (id: string): Promise<ApiTestResponse> =>
-        askSample({ ask, ...node }, route, sample, { "idempotency-key": id });
-      const [early, done] = [`early-${checked}`, `done-${checked}`];
-      assertEquals(await stateOf("DELETE", early), "cancelled");
-      const refused = await send(early);
+        sendSample({ ask, ...node }, route, sample, { "idempotency-key": id });
+      const [cancelledId, completedId] = [`early-${checked}`, `done-${checked}`];
+
+      // DELETE /v1/changes/:id cancels the change with that idempotency key, and returns its state.
+      assertEquals(await stateOf("DELETE", cancelledId), "cancelled");
+      const refused = await send(cancelledId);
       assertMatch(JSON.stringify(refused.body), /was canceled/, route);
-      assertEquals((await send(done)).status, sample.status, route);
-      const state = String(await stateOf("DELETE", done));
+
+      // Once the change is done, it is too late to cancel.
+      assertEquals((await send(completedId)).status, sample.status, route);
+      const state = String(await stateOf("DELETE", completedId));
       assertMatch(state, /^(committed|started)$/, route);
-      assertEquals(await stateOf("GET", early), "cancelled", route);
+
+      assertEquals(await stateOf("GET", cancelledId), "cancelled", route);
     }
     assert(checked > 15);
   }));
 
-/** Sees that an answer is one of those described: its status, its type and what it holds. */
-function checkAnswer(document: Document, route: string, answer: ApiTestResponse): void {
+/** Asserts that the document describes a response's status, content type and body. */
+function assertMatchesDocument(document: Document, route: string, response: ApiTestResponse): void {
   const { responses } = operationOf(document, route);
-  const type = answer.headers.get("content-type") ?? "";
-  const told = responses[answer.status];
+  const type = response.headers.get("content-type") ?? "";
+  const described = responses[response.status];
   const isProblem = type === "application/problem+json";
-  const { content } = told && !isProblem
-    ? told
-    : (document.components as { responses: Operation["responses"] }).responses.problem ?? { content: {} };
+  const problem = (document.components as { responses: Operation["responses"] }).responses.problem;
+  const { content } = described && !isProblem ? described : problem ?? { content: {} };
   const schema = content[type]?.schema;
-  assert(schema, `${route} answers ${answer.status} with ${type}`);
+  assert(schema, `${route} answers ${response.status} with ${type}`);
   if (!type.includes("json")) return;
-  assertEquals(schemaViolations(schema, answer.body, "$", document), [], route);
+  assertEquals(schemaViolations(schema, response.body, "$", document), [], route);
 }
 
-Deno.test("every body that is described is checked", () =>
+Deno.test("every route rejects a request body that violates its schema", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
     let checked = 0;
+
     for (const [route, sample] of SAMPLES) {
       const { requestBody } = operationOf(document, route);
       const schema = requestBody?.content["application/json"]?.schema;
@@ -354,9 +368,13 @@ Deno.test("every body that is described is checked", () =>
       assertEquals(schemaViolations(schema, sample.body, "$", document), [], route);
       for (const body of wrongBodies(schema)) {
         const wrong = { ...sample, body };
-        const answer = await askSample(node, route, wrong);
-        assertEquals([answer.status, answer.body.code], [400, "bad_request"], `${route} took ${JSON.stringify(body)}`);
-        checkAnswer(document, route, answer);
+        const response = await sendSample(node, route, wrong);
+        assertEquals(
+          [response.status, response.body.code],
+          [400, "bad_request"],
+          `${route} took ${JSON.stringify(body)}`,
+        );
+        assertMatchesDocument(document, route, response);
       }
     }
     assert(checked > 20);
@@ -368,30 +386,31 @@ function wrongBodies(schema: JsonSchema): unknown[] {
   const wrong: unknown[] = [[], ...properties.map((name) => ({ [name]: [{}] }))];
   if (schema.required) wrong.push({});
   if (schema.additionalProperties === false) wrong.push({ no_such_field: 1 });
-  return wrong.filter((one) => schemaViolations(schema, one).length > 0);
+  return wrong.filter((body) => schemaViolations(schema, body).length > 0);
 }
 
-Deno.test("every number and flag of a path or query that is described is checked", () =>
+Deno.test("every route rejects a malformed number or boolean in its path or query", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
     let checked = 0;
+
     for (const [route, sample] of SAMPLES) {
       for (const parameter of operationOf(document, route).parameters ?? []) {
         if (parameter.schema.type === "string") continue;
         checked += 1;
         const { name } = parameter;
-        const [, own = ""] = route.split(" ");
-        const plain = (sample.path ?? own).split("?")[0] ?? "";
-        const path = parameter.in === "query" ? `${plain}?${name}=x&index=1` : own.replace(`:${name}`, "x");
-        const answer = await askSample(node, route, { ...sample, path });
-        assertEquals(answer.status, 400, `${route} took ${name}=x`);
-        assertMatch(String(answer.body.detail), new RegExp(`^${name}: `));
+        const [, routePath = ""] = route.split(" ");
+        const plain = (sample.path ?? routePath).split("?")[0] ?? "";
+        const path = parameter.in === "query" ? `${plain}?${name}=x&index=1` : routePath.replace(`:${name}`, "x");
+        const response = await sendSample(node, route, { ...sample, path });
+        assertEquals(response.status, 400, `${route} took ${name}=x`);
+        assertMatch(String(response.body.detail), new RegExp(`^${name}: `));
       }
     }
     assert(checked > 12);
   }));
 
-Deno.test("jsonSchemaOf() says what a schema takes in", () => {
+Deno.test("jsonSchemaOf() converts a Valibot schema to JSON Schema", () => {
   const schema = v.strictObject({
     id: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(9)),
     name: v.optional(v.pipe(v.string(), v.maxLength(5)), "x"),
@@ -412,7 +431,7 @@ Deno.test("jsonSchemaOf() says what a schema takes in", () => {
   });
 });
 
-Deno.test("every contract that ctl and the page may call has exactly one handler", () => {
+Deno.test("every route that pgraft ctl and the web UI may call has exactly one handler", () => {
   const served = ROUTES.map(nameOf).filter((name) => name in API);
   assertEquals(served.toSorted(), Object.keys(API).toSorted());
 });

@@ -4,7 +4,7 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const CASES = [
+const PATRONI_MUTATING_ROUTES = [
   ["PATCH", "/config"],
   ["PUT", "/config"],
   ["POST", "/switchover"],
@@ -16,10 +16,11 @@ const CASES = [
   ["DELETE", "/restart"],
 ] as const;
 
-Deno.test("a route of Patroni that changes something fails with pgraft's name for it", (t) =>
+Deno.test("a mutating route of Patroni returns 404, and names pgraft's equivalent", (t) =>
   withNode(async ({ ask }) => {
     const messages: Record<string, string> = {};
-    for (const [method, path] of CASES) {
+
+    for (const [method, path] of PATRONI_MUTATING_ROUTES) {
       const { status, body } = await ask(method, path);
       assertEquals(status, 404, path);
       messages[`${method} ${path}`] = String(body.detail);

@@ -1,3 +1,4 @@
+// Tests the request handler without a socket: error responses, limits for each caller, auditing and deadlines.
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -24,11 +25,12 @@ const RULES: AccessRules = {
   authenticationHint: "",
 };
 
+/** A handler with the routes GET /a, POST /a and GET /open (which needs no token), and a body limit of 10 bytes. */
 function handlerOf(
   handle: Handle,
   options: Partial<RequestHandlerOptions> = {},
   from: RequestSource = { kind: "socket" },
-  isStopping = false,
+  { isStopping = false } = {},
 ): Handler {
   const route = (method: Route["method"], access: Route["access"]): Route => ({
     method,
@@ -72,7 +74,8 @@ function failing(error: unknown): Handle {
   return () => Promise.reject(error);
 }
 
-const RAFT: [RaftErrorCode, read: [number, string], change: [number, string]][] = [
+/** Each error of Raft, and the status and code that it becomes for a read and for a change. */
+const RAFT_ERRORS: [RaftErrorCode, read: [number, string], change: [number, string]][] = [
   ["not_leader", [503, "not_leader"], [503, "not_leader"]],
   ["no_quorum", [503, "no_quorum"], [503, "no_quorum"]],
   ["busy", [429, "busy"], [429, "busy"]],
@@ -80,27 +83,28 @@ const RAFT: [RaftErrorCode, read: [number, string], change: [number, string]][] 
   ["outcome_unknown", [504, "outcome_unknown"], [504, "outcome_unknown"]],
   ["membership", [409, "conflict"], [409, "conflict"]],
   ["bad_call", [503, "no_quorum"], [503, "no_quorum"]],
-  // A change that was under way when the node ended may have happened.
+  // A change that was in progress when the node stopped may have been committed.
   ["stopped", [503, "stopping"], [504, "outcome_unknown"]],
   ["apply_failed", [503, "stopping"], [504, "outcome_unknown"]],
   ["storage_failed", [503, "stopping"], [504, "outcome_unknown"]],
 ];
 
-for (const [code, read, change] of RAFT) {
-  Deno.test(`"${code}" of Raft is ${read.join(" ")} to a read and ${change.join(" ")} to a change`, async () => {
-    const handler = handlerOf(failing(new RaftError(code, "In words")));
-    for (const [request, want] of [[get(), read], [post("{}"), change]] as const) {
+for (const [code, read, change] of RAFT_ERRORS) {
+  Deno.test(`the Raft error "${code}" is ${read.join(" ")} for a read and ${change.join(" ")} for a change`, async () => {
+    const handler = handlerOf(failing(new RaftError(code, "The reason")));
+    for (const [request, expected] of [[get(), read], [post("{}"), change]] as const) {
       const response = await handler(request);
       const body = await response.json();
-      assertEquals([response.status, body.code], want);
-      assertEquals([body.status, body.detail], [want[0], "In words"]);
+      assertEquals([response.status, body.code], expected);
+      const [expectedStatus] = expected;
+      assertEquals([body.status, body.detail], [expectedStatus, "The reason"]);
     }
   });
 }
 
-Deno.test("an answer to a problem follows RFC 9457, with the request's id and the leader", async () => {
+Deno.test("an error response follows RFC 9457, and includes the request ID and the leader", async () => {
   const leader = { id: 2, address: "b:1" };
-  const error = new RaftError("not_leader", "In words", { leader });
+  const error = new RaftError("not_leader", "The reason", { leader });
   const response = await handlerOf(failing(error))(get("/a", { "x-request-id": "c0ffee" }));
 
   assertEquals(response.headers.get("content-type"), "application/problem+json");
@@ -110,44 +114,45 @@ Deno.test("an answer to a problem follows RFC 9457, with the request's id and th
     title: "Service Unavailable",
     status: 503,
     code: "not_leader",
-    detail: "In words",
+    detail: "The reason",
     request_id: "c0ffee",
     leader: { id: 2, api: "api-2" },
   });
 });
 
 Deno.test("an unexpected error is 500, and is reported with the request's id", async () => {
-  const told: unknown[] = [];
+  const recorded: unknown[] = [];
   const error = new Error("A defect");
-  const handler = handlerOf(failing(error), { onError: (...args) => told.push(args) });
+  const handler = handlerOf(failing(error), { onError: (...args) => recorded.push(args) });
 
   const response = await handler(get("/a", { "x-request-id": "r1" }));
 
   const { status, code, detail } = await response.json();
   assertEquals([status, code], [500, "internal"]);
   assertMatch(detail, /A defect/);
-  assertEquals(told, [[error, "r1"]]);
+  assertEquals(recorded, [[error, "r1"]]);
 });
 
 Deno.test("X-Request-Id is kept if it is valid, and otherwise a unique one is generated", async () => {
   const handler = handlerOf(() => jsonResponse({}));
-  const idOf = async (given: string | null): Promise<string> => {
-    const headers = given === null ? {} : { "x-request-id": given };
+  const idOf = async (requestId: string | null): Promise<string> => {
+    const headers = requestId === null ? {} : { "x-request-id": requestId };
     return (await handler(get("/a", headers))).headers.get("x-request-id") ?? "";
   };
 
   assertEquals(await idOf("aZ09._-"), "aZ09._-");
   assertEquals(await idOf("a".repeat(64)), "a".repeat(64));
-  const made = [];
-  for (const given of [null, "a".repeat(65), "a b", "<script>", ""]) {
-    made.push(await idOf(given));
+  const generated = [];
+  for (const requestId of [null, "a".repeat(65), "a b", "<script>", ""]) {
+    generated.push(await idOf(requestId));
   }
-  for (const id of made) assertMatch(id, /^[0-9a-f]{8}-[0-9a-z]+$/);
-  assertEquals(new Set(made).size, made.length);
+  for (const id of generated) assertMatch(id, /^[0-9a-f]{8}-[0-9a-z]+$/);
+  assertEquals(new Set(generated).size, generated.length);
 });
 
-Deno.test("a route that does not know the method names those it knows", async () => {
+Deno.test("an unsupported method is 405, with the allowed methods", async () => {
   const response = await handlerOf(() => jsonResponse({}))(new Request("http://a/a", { method: "DELETE" }));
+
   assertEquals(response.status, 405);
   assertEquals(response.headers.get("allow"), "GET, HEAD, POST");
   assertEquals((await response.json()).code, "method_not_allowed");
@@ -161,14 +166,16 @@ Deno.test("an unknown path is 404", async () => {
 Deno.test("HEAD is answered as GET, without the body", async () => {
   const handler = handlerOf(() => jsonResponse({ a: 1 }));
   const response = await handler(new Request("http://a/a", { method: "HEAD" }));
+
   assertEquals([response.status, response.body], [200, null]);
   assertEquals(response.headers.get("content-type"), "application/json");
 });
 
-Deno.test("a handler is given the path's query and body", async () => {
+Deno.test("a route's handler receives the query and the body", async () => {
   const handler = handlerOf(({ query, body }) => jsonResponse({ q: query.get("q"), body }));
   const read = await handler(get("/a?q=%C3%BC&q=2"));
   assertEquals(await read.json(), { q: "ü", body: "" });
+
   const change = await handler(post("{}"));
   assertEquals(await change.json(), { q: null, body: "{}" });
 });
@@ -178,10 +185,11 @@ Deno.test("a body over the limit never reaches its handler", async () => {
     throw new Problem("conflict", "The handler was called");
   });
   const response = await handler(post("x".repeat(11)));
+
   assertEquals((await response.json()).code, "too_large");
 });
 
-Deno.test("a caller with too many requests is refused as busy, and neither others nor health checks are", async (t) => {
+Deno.test("a caller with too many concurrent requests gets 429, while other callers and health checks are served", async (t) => {
   const held = Promise.withResolvers<void>();
   const handle: Handle = async ({ identity }) => {
     if (identity.permission === "read") await held.promise;
@@ -190,113 +198,124 @@ Deno.test("a caller with too many requests is refused as busy, and neither other
   const route = { method: "GET", path: "/a", access: "read", summary: "", responseBytes: 0, handle } as const;
   const routes = [route, { ...route, path: "/open", access: "open" } as const];
   const handler = handlerOf(handle, { routes }, { kind: "tcp", host: "10.0.0.9" });
-  const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
-  const first = Array.from({ length: MAX_CALLER_REQUESTS }, () => ask(READER));
+  const getAs = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
+  const first = Array.from({ length: MAX_CALLER_REQUESTS }, () => getAs(READER));
 
-  const refused = await ask(READER);
+  const refused = await getAs(READER);
   assertEquals([refused.status, refused.headers.get("retry-after")], [429, "1"]);
   await assertWording(t, (await refused.json()).detail);
-  assertEquals([(await ask(ADMIN)).status, (await handler(get("/open"))).status], [200, 200]);
+  assertEquals([(await getAs(ADMIN)).status, (await handler(get("/open"))).status], [200, 200]);
   held.resolve();
 
   assertEquals(new Set((await Promise.all(first)).map(({ status }) => status)), new Set([200]));
-  assertEquals((await ask(READER)).status, 200);
+  assertEquals((await getAs(READER)).status, 200);
 });
 
-Deno.test("no more responses are made for a caller than it has room for, until it reads them", async () => {
+Deno.test("a caller's next request waits until its large response has been sent", async () => {
   const unread: (() => void)[] = [];
   const handler = handlerOf(() => jsonResponse("x".repeat(MAX_CALLER_BYTES)), {}, {
     kind: "tcp",
     host: "10.0.0.9",
     onSent: (run) => unread.push(run),
   });
-  const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
-  await ask(READER);
-  const second = ask(READER);
-  await ask(ADMIN);
+  const getAs = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
+
+  await getAs(READER);
+  const second = getAs(READER);
+  await getAs(ADMIN);
+
+  // Only the reader's first response and the administrator's exist so far.
   assertEquals(unread.length, 2);
-  unread[0]?.();
+
+  const [markFirstAsSent] = unread;
+  markFirstAsSent?.();
   assertEquals((await second).status, 200);
 });
 
-Deno.test("a caller's large reads begin only as far as their responses will fit", async () => {
+Deno.test("only as many of a caller's large reads run at once as fit its memory limit", async () => {
   const held = Promise.withResolvers<void>();
-  let begun = 0;
+  let started = 0;
   const handle: Handle = async ({ identity }) => {
-    if (identity.permission !== "read") return jsonResponse({ begun });
-    begun += 1;
+    if (identity.permission !== "read") return jsonResponse({ started });
+    started += 1;
     await held.promise;
     return jsonResponse({});
   };
+
+  // Two such responses fill the limit.
   const responseBytes = MAX_CALLER_BYTES / RESPONSE_COPIES / 2;
   const routes = [{ method: "GET", path: "/a", access: "read", summary: "", responseBytes, handle } as const];
   const handler = handlerOf(handle, { routes }, { kind: "tcp", host: "10.0.0.9" });
-  const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
-  const reads = Array.from({ length: 5 }, () => ask(READER));
-  const seen = await (await ask(ADMIN)).json();
+  const getAs = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
+
+  const reads = Array.from({ length: 5 }, () => getAs(READER));
+  const observed = await (await getAs(ADMIN)).json();
+
   held.resolve();
   assertEquals((await Promise.all(reads)).map(({ status }) => status), [200, 200, 200, 200, 200]);
-  assertEquals(seen, { begun: 2 });
+  assertEquals(observed, { started: 2 });
 });
 
-Deno.test("OPTIONS announces no body, and HEAD that of GET", async () => {
+Deno.test("Content-Length is 0 for OPTIONS, and that of the GET response for HEAD", async () => {
   const handler = handlerOf(() => jsonResponse({}));
   for (const [method, length] of [["OPTIONS", "0"], ["HEAD", "3"]] as const) {
     assertEquals((await handler(new Request("http://a/open", { method }))).headers.get("content-length"), length);
   }
 });
 
-Deno.test("a node that stops answers health only", async () => {
-  const handler = handlerOf(() => jsonResponse({}), {}, { kind: "socket" }, true);
+Deno.test("a stopping node serves only routes that need no token", async () => {
+  const handler = handlerOf(() => jsonResponse({}), {}, { kind: "socket" }, { isStopping: true });
   const refused = await handler(post("{}"));
+
   assertEquals([refused.status, (await refused.json()).code], [503, "stopping"]);
   assertEquals((await handler(get("/open"))).status, 200);
 });
 
 Deno.test("every request is observed once, with its method, status and time", async () => {
-  const seen: unknown[] = [];
-  let begun = 0;
+  const observed: unknown[] = [];
+  let started = 0;
   let nowMs = 0;
   const handler = handlerOf(() => jsonResponse({}, 201), {
     nowMs: () => nowMs += 5,
-    onRequest: () => begun += 1,
-    onResponse: (request, status, tookMs) => seen.push([request.method, status, tookMs]),
+    onRequest: () => started += 1,
+    onResponse: (request, status, tookMs) => observed.push([request.method, status, tookMs]),
   });
 
   await handler(get());
   await handler(get("/b"));
   await handler(post("x".repeat(11)));
 
-  assertEquals(seen, [["GET", 201, 5], ["GET", 404, 5], ["POST", 413, 5]]);
-  assert(begun === seen.length);
+  assertEquals(observed, [["GET", 201, 5], ["GET", 404, 5], ["POST", 413, 5]]);
+  assert(started === observed.length);
 });
 
-Deno.test("every change and refusal is audited with caller, call and outcome, and nothing else is", async () => {
-  const told: AuditedCall[] = [];
+Deno.test("changes and rejected requests are audited, and successful reads are not", async () => {
+  const recorded: AuditedCall[] = [];
   const handle: Handle = ({ body }) => {
     if (body === "{}") return jsonResponse({});
     throw new Problem("conflict", "Not now");
   };
-  const audit = { isEnabled: () => true, record: (one: AuditedCall) => void told.push(one) };
+  const audit = { isEnabled: () => true, record: (call: AuditedCall) => void recorded.push(call) };
   const local = handlerOf(handle, { audit });
   const handler = handlerOf(handle, { audit }, { kind: "tcp", host: "127.0.0.1" });
-  const by = (token: string, body = "{}"): Request =>
+  const postAs = (token: string, body = "{}"): Request =>
     new Request("http://a/a?x=1", {
       method: "POST",
       headers: { authorization: `Bearer ${token}`, "x-request-id": "id" },
       body,
     });
+
   await handler(get());
   await handler(get("/open"));
   await handler(get("/nowhere"));
   await local(post("{}"));
   await local(post("[]"));
-  await handler(by(ADMIN));
-  await handler(by(READER));
-  await handler(by("x".repeat(20)));
+  await handler(postAs(ADMIN));
+  await handler(postAs(READER));
+  await handler(postAs("x".repeat(20)));
 
   assertEquals(
-    told.map(({ caller, from, call, request, outcome }) => [caller, from, call, request, outcome].join("|")),
+    recorded.map(({ caller, from, call, request, outcome }) => [caller, from, call, request, outcome].join("|")),
     [
       "nobody|127.0.0.1|GET /a||unauthorized",
       "local operator|unix socket|POST /a|{}|done",
@@ -306,13 +325,13 @@ Deno.test("every change and refusal is audited with caller, call and outcome, an
       "nobody|127.0.0.1|POST /a||unauthorized",
     ],
   );
-  assertEquals(told[3]?.requestId, "id");
+  assertEquals(recorded.find(({ caller }) => caller === "token admin")?.requestId, "id");
 });
 
-Deno.test("a change whose caller's time is over does not reach its handler; a read does", async () => {
-  const asked: string[] = [];
+Deno.test("an expired client timeout keeps a change from its handler, but not a read", async () => {
+  const handledMethods: string[] = [];
   const handler = handlerOf(({ request }) => {
-    asked.push(request.method);
+    handledMethods.push(request.method);
     return Promise.resolve(jsonResponse({}));
   });
   const headers = { "x-pgraft-timeout-ms": "0" };
@@ -322,10 +341,10 @@ Deno.test("a change whose caller's time is over does not reach its handler; a re
   await handler(get("/a", headers));
 
   assertMatch(body.detail, SERVE.requestHadNoEffect);
-  assertEquals([body.code, asked], ["no_quorum", ["GET"]]);
+  assertEquals([body.code, handledMethods], ["no_quorum", ["GET"]]);
 });
 
-Deno.test("a change whose first step is committed is not reported as without effect when the next fails", async (t) => {
+Deno.test("a failure after a committed step is reported as an unknown outcome", async (t) => {
   const handler = handlerOf(({ deadline }) => {
     deadline.markCommitted();
     return Promise.reject(new RaftError("no_quorum", "Nothing happened"));

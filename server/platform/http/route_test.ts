@@ -17,7 +17,8 @@ const TABLE = new RouteTable([
   route("POST", "/v1/nodes/:id/promote"),
 ]);
 
-const CASES: [method: string, path: string, want: unknown][] = [
+/** The expected result is the matching route with its parameters, the path's other methods, or null for no match. */
+const CASES: [method: string, path: string, expected: unknown][] = [
   ["GET", "/v1/log", ["/v1/log", {}]],
   ["HEAD", "/v1/log", ["/v1/log", {}]],
   ["GET", "/v1/log/wait", ["/v1/log/wait", {}]],
@@ -41,12 +42,14 @@ const CASES: [method: string, path: string, want: unknown][] = [
   ["GET", "/v1/constructor", null],
 ];
 
-for (const [method, path, want] of CASES) {
-  Deno.test(`${method} "${path}" finds ${JSON.stringify(want)}`, () => {
+for (const [method, path, expected] of CASES) {
+  Deno.test(`RouteTable resolves ${method} "${path}" to ${JSON.stringify(expected)}`, () => {
     const match = TABLE.find(method, path);
     let found: unknown = null;
+
     if (match.kind === "route") found = [match.route.path, { ...match.params }];
     if (match.kind === "other_methods") found = match.allow;
-    assertEquals(found, want);
+
+    assertEquals(found, expected);
   });
 }

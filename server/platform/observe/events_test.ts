@@ -1,3 +1,5 @@
+// Tests the stream of server-sent events at /v1/events. Each stream begins with a "now" event that has the current
+// state.
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../../base/mod.ts";
 import { type ApiTestNode, withNode } from "../../../tests/kits/server/api/api_kit.ts";
@@ -5,7 +7,7 @@ import { EventStreams, MAX_EVENT_SUBSCRIBERS } from "../../health/events/stream.
 import { Problem } from "../http/problem.ts";
 import { EventJournal, MAX_EVENTS } from "./event_journal.ts";
 
-/** The events of a stream that ends by itself. */
+/** Reads a stream of events to its end, which needs `once=true`. */
 async function eventsOf(
   node: ApiTestNode,
   query: string,
@@ -17,73 +19,82 @@ async function eventsOf(
   return await Array.fromAsync(readEvents(response.body));
 }
 
-Deno.test("events report the current state, and earlier events on request", () =>
+Deno.test("the event stream starts with the current state, followed by past events on request", () =>
   withNode(async (node) => {
     const [now, ...before] = await eventsOf(node, "?last=1024&once=true");
-    const is = JSON.parse(now?.data ?? "");
-    assertEquals([now?.event, is.node, is.leader_id, is.members], ["now", 1, 1, [1]]);
+    const state = JSON.parse(now?.data ?? "");
+    assertEquals([now?.event, state.node, state.leader_id, state.members], ["now", 1, 1, [1]]);
+
     const kinds = before.map(({ event }) => event);
     assert(kinds.includes("leader") && kinds.includes("raft_role"));
     assertEquals((await eventsOf(node, "?once=true")).length, 1);
   }));
 
-Deno.test("events come as they happen, and those of other kinds don't", () =>
+Deno.test("the event stream delivers live events of the requested kinds only", () =>
   withNode(async (node) => {
     const response = await node.fetch("/v1/events?kinds=paused,log_level");
     assert(response.body);
+
     const events = readEvents(response.body);
     assertEquals((await events.next()).value?.event, "now");
+
     await node.ask("PUT", "/v1/log-level", { level: "warning" });
     await node.ask("POST", "/v1/metrics/reset", {});
     await node.ask("POST", "/v1/pause", {});
-    for (const want of ["log_level", "paused"]) {
-      assertEquals((await events.next()).value?.event, want);
+
+    for (const expected of ["log_level", "paused"]) {
+      assertEquals((await events.next()).value?.event, expected);
     }
+
     await events.return(undefined);
   }));
 
-Deno.test("a client that reconnects gets what it missed, once", () =>
+Deno.test("a client that reconnects with Last-Event-ID gets each missed event once", () =>
   withNode(async (node) => {
     const [now] = await eventsOf(node, "?once=true");
     assert(now?.id);
+
     await node.ask("POST", "/v1/pause", {});
     await node.ask("POST", "/v1/resume", {});
     const missed = await eventsOf(node, "?once=true&kinds=paused", { "last-event-id": now.id });
-    assertEquals(missed.map(({ event, data }) => [event, /true|false/.exec(data)?.[0]]), [["now", "false"], [
-      "paused",
-      "true",
-    ], ["paused", "false"]]);
+    const pausedStates = missed.map(({ event, data }) => [event, /true|false/.exec(data)?.[0]]);
+    assertEquals(pausedStates, [["now", "false"], ["paused", "true"], ["paused", "false"]]);
     const last = missed.at(-1)?.id ?? "";
     const none = await eventsOf(node, "?once=true&kinds=paused", { "last-event-id": last });
     assertEquals(none.map(({ event }) => event), ["now"]);
   }));
 
-Deno.test("a client with another node's event ID is told of a loss, and gets all retained events", () =>
+Deno.test("a client with another node's event ID gets a lost event, and then all retained events", () =>
   withNode(async (node) => {
-    const told = await eventsOf(node, "?once=true", { "last-event-id": "00000000-7" });
-    const [now, lost, ...others] = told;
+    const events = await eventsOf(node, "?once=true", { "last-event-id": "00000000-7" });
+    const [now, lost, ...others] = events;
+
     assertEquals([now?.event, lost?.event], ["now", "lost"]);
     assertEquals(JSON.parse(lost?.data ?? "").lost, null);
     assert(others.length > 0);
   }));
 
-Deno.test("followers are told when the node stops", async () => {
-  const seen: Promise<StreamEvent[]>[] = [];
+Deno.test("subscribers get an end event when the node stops", async () => {
+  const streams: Promise<StreamEvent[]>[] = [];
   await withNode(async (node) => {
     const response = await node.fetch("/v1/events");
     assert(response.body);
-    seen.push(Array.fromAsync(readEvents(response.body)));
+    streams.push(Array.fromAsync(readEvents(response.body)));
   });
-  const [events] = await Promise.all(seen);
+  const [events] = await Promise.all(streams);
+
   assertEquals(events?.at(-1)?.event, "end");
 });
 
 Deno.test("malformed requests for events are refused", () =>
   withNode(async ({ ask }) => {
-    const cases: [string, Record<string, string>][] = [["?kinds=leader,nonsense", {}], ["?last=many", {}], [
-      "?once=maybe",
-      {},
-    ], ["", { "last-event-id": "17" }]];
+    const cases: [query: string, headers: Record<string, string>][] = [
+      ["?kinds=leader,nonsense", {}],
+      ["?last=many", {}],
+      ["?once=maybe", {}],
+      ["", { "last-event-id": "17" }],
+    ];
+
     for (const [query, headers] of cases) {
       const path = `/v1/events${query}`;
       const { status, body } = await ask("GET", path, undefined, headers);
@@ -97,35 +108,43 @@ function streamsOf(journal: EventJournal): EventStreams {
   return new EventStreams({ id: 1, journal, signal: new AbortController().signal }, () => ({}));
 }
 
-function tell(journal: EventJournal, count: number): void {
+function recordEvents(journal: EventJournal, count: number): void {
   for (let n = 0; n < count; n++) {
     journal.record({ kind: "paused", text: "", fields: {} });
   }
 }
 
-Deno.test("a follower that does not read holds nothing, and is told how much it has lost", async () => {
+Deno.test("a slow subscriber buffers nothing, and learns how many events it has lost", async () => {
   const journal = new EventJournal();
   const reader = streamsOf(journal).follow(ALL, new Request("http://node")).getReader();
+
+  /** The next event as "KIND NUMBER", followed by the count of lost events if it has one. */
   const next = async (): Promise<string> => {
     const { event, id, data = "" } = (await reader.read()).value ?? {};
     return [event, String(id).split("-")[1], ...data.match(/(?<="lost":)\d+/) ?? []].join(" ");
   };
   assertEquals(await next(), "now 0");
-  tell(journal, 1);
+
+  recordEvents(journal, 1);
   assertEquals(await next(), "paused 1");
-  tell(journal, 1);
+
+  recordEvents(journal, 1);
   assertEquals(await next(), "paused 2");
-  tell(journal, 3 * MAX_EVENTS);
+
+  // The journal overflows. The events from 3 up to the oldest retained one are lost.
+  recordEvents(journal, 3 * MAX_EVENTS);
   const oldest = journal.oldest();
   assertEquals([await next(), await next()], [`lost ${oldest - 1} ${oldest - 3}`, `paused ${oldest}`]);
+
   await reader.cancel();
 });
 
-Deno.test("followers beyond the limit are refused, until one goes", async () => {
+Deno.test("subscribers beyond the limit are refused until one leaves", async () => {
   const streams = streamsOf(new EventJournal());
   const follow = (): ReadableStream => streams.follow(ALL, new Request("http://node"));
   const open = Array.from({ length: MAX_EVENT_SUBSCRIBERS }, follow);
   assertEquals(assertThrows(follow, Problem).code, "busy");
+
   await open.pop()?.cancel();
-  await Promise.all([...open, follow()].map((one) => one.cancel()));
+  await Promise.all([...open, follow()].map((stream) => stream.cancel()));
 });

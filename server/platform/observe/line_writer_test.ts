@@ -2,38 +2,39 @@ import { assert, assertEquals } from "@std/assert";
 import type { Clock } from "../../../base/mod.ts";
 import { FLUSH_TIMEOUT_MS, LineWriter, type LogDestination, MAX_QUEUED_CHARS } from "./line_writer.ts";
 
-/** An output whose reads are up to the test. */
+/** An output whose asynchronous writes complete only when the test says so. */
 interface ManualOutput extends LogDestination {
   /** What has been written. */
   text(): string;
-  /** The write that is under way takes this many bytes at most, or all. */
+  /** Completes the pending write, with at most this many bytes. */
   take(maxBytes?: number): Promise<void>;
-  /** The write that is under way fails. */
+  /** Fails the pending write. */
   fail(): Promise<void>;
 }
 
 function manualOutput(): ManualOutput {
   const decoder = new TextDecoder();
   let text = "";
-  let under: { bytes: Uint8Array; done: PromiseWithResolvers<number> } | null = null;
+  let pending: { bytes: Uint8Array; done: PromiseWithResolvers<number> } | null = null;
 
-  async function settle(how: (done: PromiseWithResolvers<number>, bytes: Uint8Array) => void): Promise<void> {
-    assert(under !== null, "a write is under way");
-    const { bytes, done } = under;
-    under = null;
-    how(done, bytes);
-    // The writer goes on in a later microtask.
+  async function settle(settleWrite: (done: PromiseWithResolvers<number>, bytes: Uint8Array) => void): Promise<void> {
+    assert(pending !== null, "a write is pending");
+    const { bytes, done } = pending;
+    pending = null;
+    settleWrite(done, bytes);
+    // The writer continues in a later microtask.
     for (let i = 0; i < 5; i++) await Promise.resolve();
   }
 
   return {
     write: (bytes) => {
-      assertEquals(under, null, "one write at a time");
+      assertEquals(pending, null, "one write at a time");
       const done = Promise.withResolvers<number>();
-      under = { bytes, done };
+      pending = { bytes, done };
       return done.promise;
     },
     writeSync: (bytes) => {
+      // A short write, so that the writer has to loop.
       const part = bytes.subarray(0, 7);
       text += decoder.decode(part, { stream: true });
       return part.length;
@@ -74,63 +75,73 @@ function manualClock(): ManualClock {
   };
 }
 
-interface Stand {
+interface WriterFixture {
   readonly writer: LineWriter;
   readonly output: ManualOutput;
   readonly clock: ManualClock;
 }
 
-function create(): Stand {
+function createWriter(): WriterFixture {
   const output = manualOutput();
   const clock = manualClock();
   const lostLine = (count: number): string => `lost ${count}`;
   return { writer: new LineWriter(output, clock, lostLine), output, clock };
 }
 
-Deno.test("write() keeps the order while a write is under way, and after short writes", async () => {
-  const { writer, output } = create();
+Deno.test("write() keeps lines in order across pending and partial writes", async () => {
+  const { writer, output } = createWriter();
   for (const line of ["eins", "zwei", "dréi"]) writer.write(line);
   assertEquals(output.text(), "");
+
   await output.take(2);
   await output.take();
   assertEquals(output.text(), "eins\n");
+
+  // This ends in the middle of the two bytes of "é".
   await output.take(7);
   writer.write("vier");
   await output.take();
   await output.take();
   assertEquals(output.text(), "eins\nzwei\ndréi\nvier\n");
+
   await writer.close();
 });
 
-Deno.test("write() drops what exceeds the queue, and the log says so at that place", async () => {
-  const { writer, output } = create();
+Deno.test("write() drops lines that exceed the queue, and logs their count in their place", async () => {
+  const { writer, output } = createWriter();
   writer.write("first");
   const huge = "x".repeat(MAX_QUEUED_CHARS / 2);
+
   for (let i = 0; i < 5; i++) writer.write(huge);
   await output.take();
   await output.take();
   assertEquals(output.text(), `first\n${huge}\nlost 4\n`);
+
   writer.write("last");
   await output.take();
   assertEquals(output.text().endsWith("lost 4\nlast\n"), true);
+
   await writer.close();
 });
 
-Deno.test("write() has room again for as much as has been written", async () => {
-  const { writer, output } = create();
+Deno.test("write() reuses the queue's capacity once lines have been written", async () => {
+  const { writer, output } = createWriter();
   const large = "x".repeat(MAX_QUEUED_CHARS / 2);
+
   for (let i = 0; i < 5; i++) {
     writer.write(large);
     await output.take();
   }
   assertEquals(output.text().length, 5 * (large.length + 1));
+
   await writer.close();
 });
 
-Deno.test("a write that fails loses its lines, and the log says so when it works again", async () => {
-  const { writer, output } = create();
+Deno.test("lines of a failed write are counted, and reported after the next successful one", async () => {
+  const { writer, output } = createWriter();
   writer.write("a");
   writer.write("b");
+
   await output.fail();
   await output.fail();
   writer.write("c");
@@ -141,10 +152,11 @@ Deno.test("a write that fails loses its lines, and the log says so when it works
   await writer.close();
 });
 
-Deno.test("flushSync() writes what waits, in order", async () => {
-  const { writer, output } = create();
-  writer.write("under way");
+Deno.test("flushSync() writes the queued lines in order", async () => {
+  const { writer, output } = createWriter();
+  writer.write("pending");
   for (let i = 0; i < 9; i++) writer.write(`line ${i}`);
+
   writer.flushSync();
   const lines = Array.from({ length: 9 }, (_, i) => `line ${i}\n`).join("");
   assertEquals(output.text(), lines);
@@ -152,12 +164,14 @@ Deno.test("flushSync() writes what waits, in order", async () => {
   await writer.close();
 });
 
-Deno.test("flushSync() does not take a busy process for a reader that has stalled", async () => {
-  const { output, clock } = create();
+Deno.test("flushSync() does not mistake a busy process for a stalled reader", async () => {
+  const { output, clock } = createWriter();
   let busyMs = 0;
   const writer = new LineWriter(output, { after: clock.after, nowMs: () => busyMs }, String);
-  writer.write("under way");
+  writer.write("pending");
   writer.write("waits");
+
+  // Time passes, but no timer fires, as when the event loop is blocked.
   busyMs = FLUSH_TIMEOUT_MS + 1;
   writer.flushSync();
   assertEquals(output.text(), "waits\n");
@@ -166,22 +180,24 @@ Deno.test("flushSync() does not take a busy process for a reader that has stalle
 });
 
 Deno.test("flushSync() does not wait for a reader that has stalled", async () => {
-  const { writer, output, clock } = create();
-  writer.write("under way");
+  const { writer, output, clock } = createWriter();
+  writer.write("pending");
   writer.write("waits");
+
   clock.advance(FLUSH_TIMEOUT_MS + 1);
   writer.flushSync();
   assertEquals(output.text(), "");
   await output.take();
   await output.take();
-  assertEquals(output.text(), "under way\nwaits\n");
+  assertEquals(output.text(), "pending\nwaits\n");
   await writer.close();
 });
 
-Deno.test("close() waits until all is written, and takes no more", async () => {
-  const { writer, output, clock } = create();
+Deno.test("close() waits for queued lines, and ignores later ones", async () => {
+  const { writer, output, clock } = createWriter();
   writer.write("a");
   writer.write("b");
+
   const closed = writer.close();
   writer.write("too late");
   await output.take();
@@ -191,11 +207,12 @@ Deno.test("close() waits until all is written, and takes no more", async () => {
   assertEquals(clock.armed(), 0);
 });
 
-Deno.test("close() gives up when the reader takes nothing in time", async () => {
-  const { writer, output, clock } = create();
+Deno.test("close() gives up on a stalled reader after the timeout", async () => {
+  const { writer, output, clock } = createWriter();
   writer.write("a");
   writer.write("b");
   const closed = writer.close();
+
   clock.advance(FLUSH_TIMEOUT_MS);
   await closed;
   writer.flushSync();

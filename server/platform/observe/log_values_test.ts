@@ -4,13 +4,13 @@ import { type LogValue, MAX_LOG_TEXT_CHARS, MAX_LOG_VALUES, sanitizeLogFields } 
 const OBJECTS = { errors: "object", stacks: false } as const;
 const TEXTS = { errors: "text", stacks: false } as const;
 
-function plain(value: unknown): LogValue | undefined {
+function sanitize(value: unknown): LogValue | undefined {
   return Object.fromEntries(sanitizeLogFields({ value }, OBJECTS))["value"];
 }
 
 Deno.test("sanitizeLogFields() makes every kind of value writable as JSON", () => {
-  const circle: Record<string, unknown> = {};
-  circle["self"] = circle;
+  const circular: Record<string, unknown> = {};
+  circular["self"] = circular;
   const hostile = {
     get bad(): never {
       throw new Error("No");
@@ -32,56 +32,62 @@ Deno.test("sanitizeLogFields() makes every kind of value writable as JSON", () =
     [new Map<unknown, unknown>([[1, { b: 2 }]]), { 1: { b: 2 } }],
     [new Set([1, [2]]), [1, [2]]],
     [[undefined], ["undefined"]],
-    [circle, { self: "[circular]" }],
+    [circular, { self: "[circular]" }],
     [{ ok: 1, hostile }, { ok: 1, hostile: "[unreadable]" }],
     [JSON.parse('{"__proto__":1}'), JSON.parse('{"__proto__":1}')],
     [[[[[[[1]]]]]], [[[[["[deep]"]]]]]],
   ];
+
   for (const [value, expected] of table) {
-    assertEquals(plain(value), expected, String(typeof value));
+    assertEquals(sanitize(value), expected, String(typeof value));
   }
 });
 
 Deno.test("sanitizeLogFields() shows the same object twice if there is no cycle", () => {
   const shared = { a: 1 };
-  assertEquals(plain([shared, shared]), [shared, shared]);
+  assertEquals(sanitize([shared, shared]), [shared, shared]);
 });
 
 Deno.test("sanitizeLogFields() redacts fields with secret names at every depth", () => {
-  const hidden = "hunter2";
+  const secret = "hunter2";
   const fields = sanitizeLogFields({
-    token: hidden,
-    list: [{ userPassword: { inner: hidden } }],
-    map: new Map([["secret", hidden]]),
-    url: new URL(`http://joe:${hidden}@a/`),
-    error: new Error(`password=${hidden}`, { cause: { api_token: hidden } }),
+    token: secret,
+    list: [{ userPassword: { inner: secret } }],
+    map: new Map([["secret", secret]]),
+    url: new URL(`http://joe:${secret}@a/`),
+    error: new Error(`password=${secret}`, { cause: { api_token: secret } }),
   }, OBJECTS);
-  assertEquals(JSON.stringify(fields).includes(hidden), false);
+
+  assertEquals(JSON.stringify(fields).includes(secret), false);
   assertEquals(Object.fromEntries(fields)["token"], "[redacted]");
 });
 
-Deno.test("sanitizeLogFields() shows errors with their causes", () => {
+Deno.test("sanitizeLogFields() includes the causes of errors", () => {
   const error = new TypeError("Outer", { cause: new Error("Inner") });
-  assertEquals(plain(error), { name: "TypeError", message: "Outer", cause: { name: "Error", message: "Inner" } });
+  assertEquals(sanitize(error), { name: "TypeError", message: "Outer", cause: { name: "Error", message: "Inner" } });
   assertEquals(sanitizeLogFields({ error }, TEXTS), [["error", "TypeError: Outer; caused by Error: Inner"]]);
+
   const [[, text] = []] = sanitizeLogFields({ error }, { ...TEXTS, stacks: true });
   assert(String(text).includes("log_values_test.ts"), String(text));
 });
 
-Deno.test("sanitizeLogFields() ends at an error that is its own cause", () => {
+Deno.test("sanitizeLogFields() terminates on an error that is its own cause", () => {
   const error = new Error("Round");
   error.cause = error;
-  assertEquals(plain(error), { name: "Error", message: "Round", cause: "[circular]" });
+  assertEquals(sanitize(error), { name: "Error", message: "Round", cause: "[circular]" });
+
   const [[, text] = []] = sanitizeLogFields({ error }, TEXTS);
-  assertEquals(String(text).split("Round").length - 1, 5);
+  const repetitions = String(text).split("Round").length - 1;
+  assertEquals(repetitions, 5, "the text follows causes to a fixed depth");
 });
 
-Deno.test("sanitizeLogFields() bounds what one event shows", () => {
-  const list = plain(Array.from({ length: 10 * MAX_LOG_VALUES }, (_, i) => i));
+Deno.test("sanitizeLogFields() truncates long lists, long texts and large numbers of fields", () => {
+  const list = sanitize(Array.from({ length: 10 * MAX_LOG_VALUES }, (_, i) => i));
   assert(Array.isArray(list));
   assertEquals(list.length, MAX_LOG_VALUES);
   assertEquals(list.at(-1), "[cut]");
-  assertEquals(plain("x".repeat(MAX_LOG_TEXT_CHARS + 5)), `${"x".repeat(MAX_LOG_TEXT_CHARS)} (5 more)`);
+  assertEquals(sanitize("x".repeat(MAX_LOG_TEXT_CHARS + 5)), `${"x".repeat(MAX_LOG_TEXT_CHARS)} (5 more)`);
+
   const wide = Object.fromEntries(Array.from({ length: 999 }, (_, i) => [i, i]));
   const shown = sanitizeLogFields(wide, OBJECTS);
   assertEquals(shown.length, MAX_LOG_VALUES + 1);

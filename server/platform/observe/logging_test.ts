@@ -57,7 +57,7 @@ Deno.test("a line of text has level, node, category, message and fields", async 
   ]);
 });
 
-Deno.test("a line of JSON has the same as fields, whose names do not hide its own", async () => {
+Deno.test("a line of JSON has the same content, and renames fields that collide with its own", async () => {
   const lines = await linesOf({ format: "json" }, () => {
     logger("raft").error("some_event", "Failed", {
       term: 3,
@@ -68,6 +68,7 @@ Deno.test("a line of JSON has the same as fields, whose names do not hide its ow
     });
   });
   assertEquals(lines.length, 1);
+
   const { time, error, ...rest } = JSON.parse(lines[0] ?? "");
   assertEquals(new Date(time).toISOString(), time);
   assertEquals(rest, {
@@ -106,10 +107,11 @@ Deno.test("the events kept for ctl logs have their code, and a debug event needs
   });
 });
 
+/** Line breaks, terminal escapes, invisible characters and a lone surrogate. */
 const HOSTILE = "a\nb\r\u001b[2J\u009b\u202e\u2028\u0000\u{e0001}\ud800c";
 
 for (const format of ["text", "json"] as const) {
-  Deno.test(`an event stays on one line of ${format}, whatever it holds`, async () => {
+  Deno.test(`an event stays on one line of ${format}, whatever characters it contains`, async () => {
     const node = { id: 1, name: `n${HOSTILE}` };
     const lines = await linesOf({ format, node }, () => {
       logger(["raft", HOSTILE]).fatal("some_event", HOSTILE, {
@@ -120,6 +122,7 @@ for (const format of ["text", "json"] as const) {
     });
     assertEquals(lines.length, 1);
     assertEquals(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/u.test(lines[0] ?? ""), false);
+
     if (format === "text") return;
     const { message, value } = JSON.parse(lines[0] ?? "");
     assertEquals([message, value], [HOSTILE, HOSTILE]);
@@ -137,6 +140,7 @@ for (const format of ["text", "json"] as const) {
         error: new Error(`postgres://joe:${hidden}@db`, { cause: { password: hidden } }),
       });
     });
+
     assertEquals(lines.length, 1);
     assertEquals(lines[0]?.includes("hunter2"), false, lines[0]);
     assertStringIncludes(lines[0] ?? "", "[redacted]");
@@ -150,7 +154,7 @@ Deno.test("braces in a message are not placeholders", async () => {
   assertEquals(lines.map(untimed), ['INFO    node1 api: Got {"a": {term}} and {} code=some_event term=3']);
 });
 
-Deno.test("configureLogging() refuses a second log, and takes one after the first's end", async () => {
+Deno.test("configureLogging() throws while logging is configured, and works again after dispose()", async () => {
   const again = await linesOf({}, () => {
     logger("a").info("some_event", "One");
     assertThrows(
@@ -159,19 +163,23 @@ Deno.test("configureLogging() refuses a second log, and takes one after the firs
       "configured already",
     );
   });
+
   assertEquals(again.length, 1);
   assertEquals((await linesOf({}, () => logger("a").info("some_event", "Two"))).length, 1);
 });
 
-Deno.test("a logger's events go nowhere once the log has ended", async () => {
+Deno.test("events are discarded after logging has been disposed of", async () => {
   const log = logger("late");
   const lines = await linesOf({}, () => log.info("some_event", "In time"));
+
   log.info("some_event", "Too late");
+
   assertEquals(lines.length, 1);
 });
 
 for (const how of ["exit", "dispose", "end"]) {
   Deno.test(`all lines are written in order when the process ends by ${how}`, async () => {
+    // The script logs 2,000 numbered lines, and exits with code 7 if told to exit.
     const script = join(import.meta.dirname ?? ".", "../../../tests/kits/server/observe/exit_script.ts");
     const { code, stderr } = await new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--no-check", "--quiet", script, how],
@@ -179,6 +187,7 @@ for (const how of ["exit", "dispose", "end"]) {
       stderr: "piped",
     }).output();
     const lines = new TextDecoder().decode(stderr).trimEnd().split("\n");
+
     assertEquals(code, how === "exit" ? 7 : 0);
     assertEquals(lines.map((line) => JSON.parse(line).line), Array.from({ length: 2000 }, (_, i) => i));
   });

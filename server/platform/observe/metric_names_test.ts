@@ -5,7 +5,7 @@ import { validateLabelName, validateMetricName } from "./metric_names.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("validateMetricName() takes names in base units only", () => {
+Deno.test("validateMetricName() accepts conventional names in base units", () => {
   for (
     const [type, name] of [
       ["counter", "pgraft_proposals_total"],
@@ -20,7 +20,7 @@ Deno.test("validateMetricName() takes names in base units only", () => {
   }
 });
 
-Deno.test("validateMetricName() names each fault", async (t) => {
+Deno.test("validateMetricName() explains each kind of invalid name", async (t) => {
   const table = [
     ["counter", "pgraft_proposals"],
     ["gauge", "pgraft_proposals_total"],
@@ -35,11 +35,13 @@ Deno.test("validateMetricName() names each fault", async (t) => {
     ["histogram", "pgraft_commit_duration"],
   ] as const;
   const messages: Record<string, string> = {};
+
   for (const [type, name] of table) messages[name] = present(validateMetricName(type, name), `the fault of ${name}`);
+
   await assertWording(t, messages);
 });
 
-Deno.test("validateLabelName() refuses what the format uses itself", async (t) => {
+Deno.test("validateLabelName() rejects reserved and malformed names", async (t) => {
   assertEquals(validateLabelName("peer"), null);
   await assertWording(t, present(validateLabelName("le"), "the message"));
   await assertWording(t, present(validateLabelName("__name__"), "the message"));

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { isSecretName, redactText } from "./redact.ts";
 
-Deno.test("isSecretName() knows names of secrets in every spelling", () => {
+Deno.test("isSecretName() recognizes the names of secrets in any spelling", () => {
   for (
     const name of [
       "secret",
@@ -23,12 +23,15 @@ Deno.test("isSecretName() knows names of secrets in every spelling", () => {
   ) {
     assertEquals(isSecretName(name), true, name);
   }
+});
+
+Deno.test("isSecretName() does not match harmless names", () => {
   for (const name of ["term", "peer", "node", "key", "path", "bypass", "author"]) {
     assertEquals(isSecretName(name), false, name);
   }
 });
 
-Deno.test("redactText() takes secrets out of texts where their places are well known", () => {
+Deno.test("redactText() redacts secrets in URLs, connection strings, JSON and headers", () => {
   const table: readonly (readonly [string, string])[] = [
     ["postgres://joe:hunter2@db:5432/x", "postgres://joe:[redacted]@db:5432/x"],
     ["host=a password=hunter2 user=joe", "host=a password=[redacted] user=joe"],

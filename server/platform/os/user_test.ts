@@ -6,12 +6,12 @@ const IS_ROOT = Deno.uid() === 0;
 const LOW_PORT = 623;
 
 /**
- * A process that becomes another user for good, as this one must not: then a thread that starts later, and a
- * program that it starts, say who they are.
+ * Calls becomeUser() in a child process, because it cannot be undone. Reports the credentials of that process's
+ * threads and of a program that it starts, and whether it can read root's file and listen on a privileged port.
  */
 const PROGRAM = `
-const [door, account, lowPorts, port, secret] = Deno.args;
-const { becomeUser } = await import(door);
+const [moduleUrl, account, lowPorts, port, secret] = Deno.args;
+const { becomeUser } = await import(moduleUrl);
 becomeUser(JSON.parse(account), { lowPorts: lowPorts === "true" });
 const fieldsOf = (text) => Object.fromEntries(
   [...text.matchAll(/^(Uid|Gid|Groups|CapInh|CapPrm|CapEff|CapAmb):\\s*(.*)$/gm)].map(([, key, value]) => [key, value.trim()]),
@@ -50,7 +50,7 @@ interface Credentials {
   readonly CapAmb: string;
 }
 
-interface Said {
+interface Report {
   readonly tasks: readonly Credentials[];
   readonly own: Credentials;
   readonly child: Credentials;
@@ -60,16 +60,16 @@ interface Said {
   readonly isSpiedOn: boolean;
 }
 
-async function become(name: string, lowPorts: boolean): Promise<Said> {
+async function runAs(name: string, { lowPorts }: { lowPorts: boolean }): Promise<Report> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-user-" });
   try {
     const [program, secret] = [join(root, "program.js"), join(root, "secret")];
     await Deno.writeTextFile(program, PROGRAM);
     await Deno.writeTextFile(secret, "root's own", { mode: 0o600 });
-    const door = new URL("./user.ts", import.meta.url).href;
+    const moduleUrl = new URL("./user.ts", import.meta.url).href;
     const account = JSON.stringify(findAccount(name));
-    const words = [door, account, String(lowPorts), String(LOW_PORT), secret];
-    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args: ["run", "-A", program, ...words] })
+    const programArgs = [moduleUrl, account, String(lowPorts), String(LOW_PORT), secret];
+    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args: ["run", "-A", program, ...programArgs] })
       .output();
     const text = new TextDecoder().decode(stdout);
     if (text === "") throw new Error(new TextDecoder().decode(stderr));
@@ -86,33 +86,37 @@ async function groupsOf(name: string): Promise<string> {
   return groups.sort((a, b) => a - b).join(" ");
 }
 
-const NO_RIGHTS = "0".repeat(16);
-const LOW_PORTS = "400".padStart(16, "0");
+// Capability sets, as /proc shows them.
+const NO_CAPABILITIES = "0".repeat(16);
+const CAP_NET_BIND_SERVICE = "400".padStart(16, "0");
 
 Deno.test({
-  name: "becomeUser() makes all of a process another user's, with that user's groups and nothing of root's",
+  name: "becomeUser() switches all threads to the user and its groups, and drops all capabilities",
   ignore: !IS_ROOT,
   async fn(): Promise<void> {
     const account = findAccount("postgres") ?? findAccount("nobody");
     if (account === null) throw new Error("There is no user to become");
     const { name, uid, gid } = account;
-    const wanted: Credentials = {
+    const expected: Credentials = {
+      // The real, effective, saved and file system IDs.
       Uid: Array(4).fill(uid).join("\t"),
       Gid: Array(4).fill(gid).join("\t"),
       Groups: await groupsOf(name),
-      CapInh: NO_RIGHTS,
-      CapPrm: NO_RIGHTS,
-      CapEff: NO_RIGHTS,
-      CapAmb: NO_RIGHTS,
+      CapInh: NO_CAPABILITIES,
+      CapPrm: NO_CAPABILITIES,
+      CapEff: NO_CAPABILITIES,
+      CapAmb: NO_CAPABILITIES,
     };
-    // Many containers leave all ports to everybody.
-    const first = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
-    const lowPort = Number(first) > LOW_PORT ? "PermissionDenied" : "done";
-    const said = await become(name, false);
-    assertEquals(said, {
-      tasks: said.tasks.map(() => wanted),
-      own: wanted,
-      child: wanted,
+    // Many containers let every user bind low ports.
+    const firstUnprivilegedPort = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    const lowPort = Number(firstUnprivilegedPort) > LOW_PORT ? "PermissionDenied" : "done";
+
+    const report = await runAs(name, { lowPorts: false });
+
+    assertEquals(report, {
+      tasks: report.tasks.map(() => expected),
+      own: expected,
+      child: expected,
       secret: "PermissionDenied",
       listens: lowPort,
       inThread: lowPort,
@@ -122,13 +126,14 @@ Deno.test({
 });
 
 Deno.test({
-  name: "becomeUser() keeps the right to ports below 1024 where asked, for later threads too and for no program",
+  name: "becomeUser() with lowPorts keeps CAP_NET_BIND_SERVICE for later threads, but not for child processes",
   ignore: !IS_ROOT,
   async fn(): Promise<void> {
-    const { own, child, ...said } = await become("nobody", true);
-    assertEquals([own.CapPrm, own.CapEff], [LOW_PORTS, LOW_PORTS]);
-    assertEquals([child.CapPrm, child.CapEff], [NO_RIGHTS, NO_RIGHTS]);
-    assertEquals([said.listens, said.inThread], ["done", "done"]);
-    assertEquals([said.secret, said.isSpiedOn], ["PermissionDenied", false]);
+    const { own, child, ...report } = await runAs("nobody", { lowPorts: true });
+
+    assertEquals([own.CapPrm, own.CapEff], [CAP_NET_BIND_SERVICE, CAP_NET_BIND_SERVICE]);
+    assertEquals([child.CapPrm, child.CapEff], [NO_CAPABILITIES, NO_CAPABILITIES]);
+    assertEquals([report.listens, report.inThread], ["done", "done"]);
+    assertEquals([report.secret, report.isSpiedOn], ["PermissionDenied", false]);
   },
 });

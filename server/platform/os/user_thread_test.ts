@@ -4,7 +4,7 @@ import { findAccount } from "../../../base/mod.ts";
 
 const ROOT = new URL("../../../", import.meta.url).pathname;
 
-/** Becomes another user, who can't get to the program any more, and starts a thread. */
+/** Switches to a user who cannot reach the program's files by their path, and then starts a worker thread. */
 const PROGRAM = `
 import { becomeUser } from "./server/platform/os/user.ts";
 import { keepProgramReadable, sideModuleUrl } from "./base/os/program.ts";
@@ -19,12 +19,13 @@ thread.onmessage = ({ data }) => {
 `;
 
 Deno.test({
-  name: "a thread starts for a user who can't enter the directory above the program",
+  name: "a worker thread starts even if the new user cannot enter the program's parent directory",
   ignore: Deno.uid() !== 0,
   async fn(): Promise<void> {
-    const closed = await Deno.makeTempDir({ prefix: "pgraft-closed-" });
+    // A temporary directory has mode 0700. The program is copied into it.
+    const rootOnly = await Deno.makeTempDir({ prefix: "pgraft-closed-" });
     try {
-      const root = join(closed, "program");
+      const root = join(rootOnly, "program");
       await Deno.mkdir(join(root, "server"), { recursive: true });
       await Deno.chmod(root, 0o755);
       for (const part of ["deno.json", "base", "pg", "server/platform", "server/router"]) {
@@ -32,13 +33,15 @@ Deno.test({
         await new Deno.Command("cp", { args }).output();
       }
       await Deno.writeTextFile(join(root, "thread_module.ts"), PROGRAM);
+
       const { stdout, stderr } = await new Deno.Command(Deno.execPath(), {
         args: [...["run", "-A", "--no-config", join(root, "thread_module.ts")], JSON.stringify(findAccount("nobody"))],
       }).output();
+
       const decoder = new TextDecoder();
       assertEquals(decoder.decode(stdout), "loaded\n", decoder.decode(stderr));
     } finally {
-      await Deno.remove(closed, { recursive: true });
+      await Deno.remove(rootOnly, { recursive: true });
     }
   },
 });

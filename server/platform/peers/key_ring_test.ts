@@ -18,20 +18,22 @@ Deno.test("openKeyRing() generates a key pair once, readable only by its owner",
     const again = await openKeyRing(directory);
     assertEquals(first.pairs().length, 1);
     assertEquals(again.pairs(), first.pairs());
+
     const { mode } = await Deno.stat(join(directory, "member_keys.json"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
   }));
 
-Deno.test("next() makes a new key only when the members know the newest, and keeps some old ones", () =>
+Deno.test("next() generates a key only once the newest is published, and keeps a limited number of old ones", () =>
   inDirectory(async (directory) => {
     const ring = await openKeyRing(directory);
     const first = await ring.next(undefined);
     assertEquals(first, ring.pairs()[0]?.publicKey);
+
     let listed = first;
     for (let count = 0; count < MAX_KEY_PAIRS; count++) {
       const next = await ring.next(listed);
       assertNotEquals(next, listed);
-      // As long as nobody has listed it, it is offered again.
+      // Until the new key is published, it is returned again.
       assertEquals(await ring.next(listed), next);
       listed = next;
     }

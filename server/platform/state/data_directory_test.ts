@@ -1,3 +1,4 @@
+// A node's directory has a `format` file with the feature level that is needed to read it.
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
 import { NEWEST_LEVEL } from "./level.ts";
@@ -20,26 +21,27 @@ async function withFiles(files: Files, run: (directory: string) => Promise<void>
   }
 }
 
-const REFUSED: readonly [what: string, files: Files, says: string][] = [
-  ["a log without a format", { "raft/1.log": "" }, FORMAT_FILE_DAMAGED],
-  ["an agent without a format", { "ha/agent.json": "{}" }, FORMAT_FILE_DAMAGED],
-  ["a damaged format", { format: "" }, FORMAT_FILE_DAMAGED],
+const REFUSED: readonly [what: string, files: Files, message: string][] = [
+  ["a Raft log but no format file", { "raft/1.log": "" }, FORMAT_FILE_DAMAGED],
+  ["agent state but no format file", { "ha/agent.json": "{}" }, FORMAT_FILE_DAMAGED],
+  ["a damaged format file", { format: "" }, FORMAT_FILE_DAMAGED],
   ["a higher level", { format: "level 1000 since 7.1.0\n" }, "requires pgraft 7.1.0 or later"],
 ];
 
-for (const [what, files, says] of REFUSED) {
-  Deno.test(`a data directory with ${what} is refused, and not marked`, () =>
+for (const [what, files, message] of REFUSED) {
+  Deno.test(`a data directory with ${what} is rejected`, () =>
     withFiles(files, async (directory) => {
-      await assertRejects(() => markDirectory(directory), Error, says);
-      await assertRejects(() => refuseOtherFormat(directory), Error, says);
+      await assertRejects(() => markDirectory(directory), Error, message);
+      await assertRejects(() => refuseOtherFormat(directory), Error, message);
     }));
 }
 
-Deno.test("a new data directory is marked, and accepted with its state from then on", () =>
+Deno.test("a new data directory is marked with a level that never decreases", () =>
   withFiles({ "node.crt": "", "raft/lost+found/x": "" }, async (directory) => {
     await markDirectory(directory);
     await Deno.writeTextFile(join(directory, "raft", "1.log"), "");
     assertEquals(await refuseOtherFormat(directory), 0);
+
     await markDirectory(directory, NEWEST_LEVEL);
     await markDirectory(directory);
     assertEquals(await refuseOtherFormat(directory), NEWEST_LEVEL.level);

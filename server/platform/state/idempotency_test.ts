@@ -13,6 +13,7 @@ function digest(n: number): Uint8Array {
   return bytes;
 }
 
+/** The idempotency key number `n`, as sent with the request number `request`. */
 function keyOf(n: number, request = 0): IdempotencyKey {
   return { key: digest(n), fingerprint: digest(request) };
 }
@@ -47,16 +48,16 @@ Deno.test("the oldest key is evicted first, however often it is looked up", () =
   assertEquals(table.lookUp(keyOf(0)).kind, "new");
   assertEquals(table.lookUp(keyOf(1)).kind, "repeated");
 
-  // A copy forgets in the same order, or the members come apart.
+  // A restored copy must evict in the same order, or the nodes would diverge.
   const copy = restored(table.snapshot());
-  for (const one of [table, copy]) {
-    one.store(keyOf(MAX_IDEMPOTENCY_KEYS + 1), new Uint8Array());
-    assertEquals(one.lookUp(keyOf(1)).kind, "new");
-    assertEquals(one.lookUp(keyOf(2)).kind, "repeated");
+  for (const replica of [table, copy]) {
+    replica.store(keyOf(MAX_IDEMPOTENCY_KEYS + 1), new Uint8Array());
+    assertEquals(replica.lookUp(keyOf(1)).kind, "new");
+    assertEquals(replica.lookUp(keyOf(2)).kind, "repeated");
   }
 });
 
-Deno.test("a snapshot is the table of the moment it was begun", () => {
+Deno.test("a snapshot does not include keys that are stored while it is read", () => {
   const table = new IdempotencyTable();
   for (let n = 0; n < 1000; n++) {
     table.store(keyOf(n, n), new Uint8Array(n % 300).fill(n & 255));
@@ -77,10 +78,12 @@ Deno.test("a snapshot is the table of the moment it was begun", () => {
   assertEquals(copy.lookUp(keyOf(5000)).kind, "new");
 });
 
-Deno.test("a cancelled request certainly did not happen, unless its key may have been evicted", () => {
+Deno.test("a key is reported as cancelled only until it may have been evicted", () => {
   const table = new IdempotencyTable();
   const { key } = keyOf(0);
+
   table.store({ key, fingerprint: CANCELLED_FINGERPRINT }, new Uint8Array(2));
+
   for (let n = 1; n < MAX_IDEMPOTENCY_KEYS; n++) {
     assertEquals(table.stateOf(key).kind, "cancelled");
     table.store(keyOf(n), new Uint8Array(2));
@@ -88,16 +91,19 @@ Deno.test("a cancelled request certainly did not happen, unless its key may have
   assertEquals(table.stateOf(key).kind, "expired");
 });
 
-Deno.test("large results make room for newer ones, and their requests are still not applied twice", () => {
+Deno.test("old large results are dropped, but their keys still prevent a second application", () => {
   const table = new IdempotencyTable();
-  const keyOf = (at: number): IdempotencyKey => ({
-    key: new Uint8Array(16).fill(at),
+  const keyOf = (index: number): IdempotencyKey => ({
+    key: new Uint8Array(16).fill(index),
     fingerprint: new Uint8Array(16).fill(9),
   });
   const result = new Uint8Array(1 << 20);
-  for (let at = 0; at < 20; at++) {
-    table.store(keyOf(at), result);
+
+  for (let index = 0; index < 20; index++) {
+    table.store(keyOf(index), result);
   }
+
+  // The results of the newest 16 requests fit into the table.
   assertEquals(table.lookUp(keyOf(3)), { kind: "repeated", result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED) });
   assertEquals(table.lookUp(keyOf(4)), { kind: "repeated", result });
 });

@@ -1,3 +1,4 @@
+// A feature level says which log entries a cluster may write, so that nodes of different releases can run together.
 import { assertEquals, assertMatch, assertRejects, assertThrows } from "@std/assert";
 import type { RaftOperation, RaftServer } from "../../../raft/mod.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
@@ -8,12 +9,13 @@ import { proposerOf } from "./propose.ts";
 
 const UNSUPPORTED_STATE = "requires pgraft 7.0.0";
 
-const LATER = { level: NEWEST_LEVEL.level + 1, since: "7.0.0" };
+const FUTURE_LEVEL = { level: NEWEST_LEVEL.level + 1, since: "7.0.0" };
+/** A part of the replicated state whose negative steps need a level that this release does not have. */
 const COUNTER = valuePart<number, number, null>({
   id: 100,
   name: "counter",
   empty: 0,
-  levelOf: (step) => step < 0 ? LATER.level : 1,
+  levelOf: (step) => step < 0 ? FUTURE_LEVEL.level : 1,
   apply: (count, step) => ({ state: count + step, result: null }),
 });
 
@@ -26,34 +28,38 @@ function groupOf(machine: NodeMachine): RaftServer {
   } as unknown as RaftServer;
 }
 
-Deno.test("a build runs at the levels of its range, and in a cluster that has none yet", () => {
-  const why = (level: number): string => whyUnfit({ min: 2, max: 3 }, { level, since: "0.9.0" }) ?? "fits";
-  assertEquals([0, 2, 3].map(why), ["fits", "fits", "fits"]);
-  assertMatch(why(1), /reinstall the previous version, and run pgraft ctl upgrade level/);
-  assertMatch(why(4), /requires pgraft 0\.9\.0 or later/);
+Deno.test("whyUnfit() accepts a level in the build's range or none, and explains the others", () => {
+  const reasonAt = (level: number): string => whyUnfit({ min: 2, max: 3 }, { level, since: "0.9.0" }) ?? "fits";
+
+  assertEquals([0, 2, 3].map(reasonAt), ["fits", "fits", "fits"]);
+  assertMatch(reasonAt(1), /reinstall the previous version, and run pgraft ctl upgrade level/);
+  assertMatch(reasonAt(4), /requires pgraft 0\.9\.0 or later/);
 });
 
-Deno.test("a new cluster gets the founder's level, which a newer node does not raise by joining", async () => {
+Deno.test("a new cluster gets the level of the node that bootstraps it, and a newer node does not raise it", async () => {
   const machine = new NodeMachine([COUNTER]);
   await proposerOf(groupOf(machine), machine).propose(COUNTER, 1);
-  applyTo(machine, LEVEL, { ...LATER, isFirst: true });
+  applyTo(machine, LEVEL, { ...FUTURE_LEVEL, isFirst: true });
+
   assertEquals([machine.get(LEVEL), machine.get(COUNTER)], [NEWEST_LEVEL, 1]);
 });
 
-Deno.test("a command of a higher level is not proposed, and its refusal names the member that is behind", async () => {
+Deno.test("a command that needs a higher level is rejected, naming the node to upgrade", async () => {
   const machine = new NodeMachine([MEMBER_TABLE, COUNTER]);
   const proposer = proposerOf(groupOf(machine), machine);
-  for (const [id, maxLevel] of [[1, LATER.level], [2, NEWEST_LEVEL.level]] as const) {
+  for (const [id, maxLevel] of [[1, FUTURE_LEVEL.level], [2, NEWEST_LEVEL.level]] as const) {
     await proposer.propose(MEMBER_TABLE, { id, name: `db${id}`, api: "", kind: "witness", version: "", maxLevel });
   }
+
   await assertRejects(() => proposer.propose(COUNTER, -1), Error, "upgrade pgraft on db2, and run");
   assertEquals(machine.get(COUNTER), 0);
 });
 
-Deno.test("a build stops at a log entry or a snapshot of a higher level, and names the version", () => {
+Deno.test("a log entry or snapshot of a higher level fails with the version that it requires", () => {
   const machine = new NodeMachine([]);
-  assertThrows(() => applyTo(machine, LEVEL, LATER), Error, UNSUPPORTED_STATE);
-  const [piece = new Uint8Array()] = LEVEL.snapshot(LATER, 1);
+  assertThrows(() => applyTo(machine, LEVEL, FUTURE_LEVEL), Error, UNSUPPORTED_STATE);
+
+  const [piece = new Uint8Array()] = LEVEL.snapshot(FUTURE_LEVEL, 1);
   assertThrows(
     () => machine.restoreFromSnapshot(1).piece(Uint8Array.of(LEVEL.id, ...piece)),
     Error,
@@ -61,9 +67,10 @@ Deno.test("a build stops at a log entry or a snapshot of a higher level, and nam
   );
 });
 
-Deno.test("a snapshot has no part of a higher level, and a build that knows the part restores it", () => {
-  const [older, newer] = [new NodeMachine([]), new NodeMachine([{ ...COUNTER, level: LATER.level }])];
+Deno.test("a snapshot omits parts above the cluster's level, so older and newer builds can exchange it", () => {
+  const [older, newer] = [new NodeMachine([]), new NodeMachine([{ ...COUNTER, level: FUTURE_LEVEL.level }])];
   applyTo(newer, LEVEL, NEWEST_LEVEL);
+
   for (const [from, to] of [[newer, older], [older, newer]] as const) {
     const restore = to.restoreFromSnapshot(1);
     for (const piece of from.createSnapshot(1)) restore.piece(piece);

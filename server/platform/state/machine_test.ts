@@ -1,3 +1,4 @@
+// Tests the replicated state machine, which consists of named parts such as "kv", "log" and "tokens".
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { encodeJson, present } from "../../../base/mod.ts";
 import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
@@ -44,7 +45,7 @@ function append(data: string): Uint8Array {
   return new TextEncoder().encode(data);
 }
 
-/** Applies operations one after the other. */
+/** Returns a function that applies an operation to the named part, at the next log index. */
 function applierOf(
   machine: NodeMachine,
 ): (part: string, data: Uint8Array, idempotencyKey?: IdempotencyKey | null) => Uint8Array {
@@ -63,7 +64,7 @@ function applierOf(
     );
 }
 
-/** A term that grows by and by. */
+/** A term that increases every 100 entries. */
 function termOf(machine: NodeMachine): number {
   return 1 + Math.floor(machine.getLastAppliedIndex() / 100);
 }
@@ -79,7 +80,7 @@ function keyOf(key: number, request: number): IdempotencyKey {
   return { key: new Uint8Array(16).fill(key), fingerprint: new Uint8Array(16).fill(request) };
 }
 
-/** All that a machine knows, to be compared. */
+/** The state of a machine, in a form that can be compared. */
 function contentOf(machine: NodeMachine): unknown {
   const [kv, log] = [machine.get(KV), machine.get(REPLICATED_LOG)];
   return {
@@ -95,7 +96,7 @@ function contentOf(machine: NodeMachine): unknown {
   };
 }
 
-Deno.test("a repeated request is answered as the first time and changes nothing", () => {
+Deno.test("a retried request returns the first result and changes nothing", () => {
   const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   const idempotencyKey = keyOf(1, 1);
@@ -104,13 +105,14 @@ Deno.test("a repeated request is answered as the first time and changes nothing"
   const plain = apply("log", append("b"));
   const again = apply("log", append("a"), idempotencyKey);
 
+  // A result's first byte is its status.
   assertEquals(first[0], IDEMPOTENCY_OK);
   assertEquals(again, first);
   assert(plain[0] !== undefined);
   assertEquals(machine.get(REPLICATED_LOG).lastPosition(), 2);
 });
 
-Deno.test("a key that came with another request changes nothing and says so", () => {
+Deno.test("an idempotency key that is reused for another request is rejected", () => {
   const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   apply("kv", put("a", "1"), keyOf(1, 1));
@@ -120,7 +122,7 @@ Deno.test("a key that came with another request changes nothing and says so", ()
   assertEquals(machine.getLastAppliedIndex(), 2);
 });
 
-Deno.test("a snapshot holds all parts of one moment, whatever is applied while it is read", () => {
+Deno.test("a snapshot is consistent across all parts, even if operations are applied while it is read", () => {
   const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   for (let n = 0; n < 200; n++) {
@@ -154,13 +156,13 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   restore.done();
   assertEquals(contentOf(copy), before);
 
-  // It goes on as the original did: repetitions are still known.
-  const known = applierOf(copy)("kv", put("key 7", "before"), keyOf(7, 7));
-  assertEquals(known[0], IDEMPOTENCY_OK);
+  // The copy still recognizes a retry.
+  const retried = applierOf(copy)("kv", put("key 7", "before"), keyOf(7, 7));
+  assertEquals(retried[0], IDEMPOTENCY_OK);
   assertEquals(copy.get(KV).revision(), 200);
 });
 
-Deno.test("a restore replaces what was there, once it is done", () => {
+Deno.test("a restore replaces the state only when it is done", () => {
   const source = new NodeMachine(STATE_PARTS);
   applierOf(source)("kv", put("new", "1"));
   const target = new NodeMachine(STATE_PARTS);
@@ -180,7 +182,7 @@ Deno.test("a restore replaces what was there, once it is done", () => {
   assertEquals(contentOf(target), contentOf(source));
 });
 
-Deno.test("a snapshot without tokens restores to none", () => {
+Deno.test("restoring a snapshot without tokens removes the existing ones", () => {
   const source = new NodeMachine(STATE_PARTS);
   const apply = applierOf(source);
   apply("tokens", tokenOf("a"));
@@ -195,19 +197,22 @@ Deno.test("a snapshot without tokens restores to none", () => {
   assertEquals(target.get(TOKENS).size, 0);
 });
 
-Deno.test("a snapshot of a later version is refused by its section", async (t) => {
+Deno.test("a snapshot with an unknown part is rejected", async (t) => {
   const restore = new NodeMachine(STATE_PARTS).restoreFromSnapshot(1);
   await assertWording(t, assertThrows(() => restore.piece(Uint8Array.of(99)), RangeError).message);
 });
 
-Deno.test("a snapshot carries the archive", () => {
+Deno.test("a snapshot includes the state of the WAL archive", () => {
   const [machine, copy] = [new NodeMachine(STATE_PARTS), new NodeMachine(STATE_PARTS)];
   const report = usableTarget();
   const command: ArchiveCommand = { type: "target", member: 2, report };
   const data = new TextEncoder().encode(JSON.stringify(command));
+
   applierOf(machine)("archive", data);
   const restore = copy.restoreFromSnapshot(1);
+
   for (const piece of machine.createSnapshot(1)) restore.piece(piece);
   restore.done();
+
   assertEquals(copy.get(ARCHIVE), { ...NO_ARCHIVE, targets: { 2: report } });
 });

@@ -1,3 +1,5 @@
+// A client can cancel a change by its idempotency key. These tests check that a change is either committed or
+// cancelled, never both.
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { SERVE } from "../../../tests/wording/patterns/serve.ts";
@@ -22,7 +24,7 @@ const PUT = {
   data: encodeKvOperation({ type: "put", key: "a", value: "b", returnPrevious: false }),
 } as const;
 
-/** A group of one, and what it was proposed. */
+/** A Raft group of one node, and the operations that were proposed to it. */
 interface Group {
   machine: NodeMachine;
   readonly operations: PartOperation[];
@@ -44,8 +46,8 @@ function createGroup(): Group {
   return group;
 }
 
-/** Puts another machine in its place that was made from its snapshot. */
-function renew(group: Group): void {
+/** Replaces the group's machine with one that is restored from its snapshot. */
+function restoreFromSnapshot(group: Group): void {
   const next = new NodeMachine(STATE_PARTS);
   const index = group.operations.length;
   const restore = next.restoreFromSnapshot(index);
@@ -54,14 +56,14 @@ function renew(group: Group): void {
   group.machine = next;
 }
 
-function ordersOf<T>(items: readonly T[]): T[][] {
+function permutationsOf<T>(items: readonly T[]): T[][] {
   if (items.length === 0) return [[]];
-  return items.flatMap((first, i) => ordersOf(items.toSpliced(i, 1)).map((rest) => [first, ...rest]));
+  return items.flatMap((first, i) => permutationsOf(items.toSpliced(i, 1)).map((rest) => [first, ...rest]));
 }
 
 type Entry = readonly [what: string, run: (group: Group) => Promise<boolean>];
 
-/** An entry of the change; says whether it took effect. */
+/** An attempt to commit the change. Running it returns whether it took effect. */
 function attempt(number: number): Entry {
   const fingerprint = new Uint8Array(16).fill(number);
   const idempotencyKey = { key: KEY, fingerprint };
@@ -72,16 +74,18 @@ function attempt(number: number): Entry {
 
 const CANCEL: Entry = ["cancel", ({ propose }) => new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE)];
 
-Deno.test("a change and its cancellation: in all orders the first entry decides for good, over snapshots too", async () => {
-  for (const order of ordersOf([attempt(7), attempt(8), CANCEL, CANCEL])) {
-    for (let renewed = 0; renewed <= order.length; renewed++) {
+Deno.test("the first of a change and its cancellation wins in every order, also across a snapshot", async () => {
+  for (const order of permutationsOf([attempt(7), attempt(8), CANCEL, CANCEL])) {
+    for (let snapshotAt = 0; snapshotAt <= order.length; snapshotAt++) {
       const group = createGroup();
       assertEquals(group.machine.change(KEY), { kind: "unknown" });
+
       const isCancelled = order[0] === CANCEL;
       const names = order.map(([name]) => name).join(", ");
-      for (const [at, [name, run]] of order.entries()) {
-        if (at === renewed) renew(group);
-        const expected = at === 0 || isCancelled && name === "cancel";
+
+      for (const [index, [name, run]] of order.entries()) {
+        if (index === snapshotAt) restoreFromSnapshot(group);
+        const expected = index === 0 || isCancelled && name === "cancel";
         assertEquals(await run(group), expected, `${name} in ${names}`);
         const kind = isCancelled ? "cancelled" : "committed";
         assertEquals(group.machine.change(KEY), { kind }, names);
@@ -92,17 +96,19 @@ Deno.test("a change and its cancellation: in all orders the first entry decides 
   }
 });
 
+/** The deadline of an API call with this idempotency key. */
 function callOf(id: string | null): ReturnType<typeof createCallDeadline> {
   return createCallDeadline({ nowMs: () => 0, endMs: 1, signal: null, id });
 }
 
-Deno.test("nothing of a call is committed once it was cancelled", async () => {
+Deno.test("no step of a cancelled call is committed", async () => {
   const group = createGroup();
   await new Proposer(group.propose).cancel(KEY, NO_CALL_DEADLINE);
   const steps = [
     () => new Proposer(group.propose).proposeStep(KV, PUT.data, callOf(ID)),
     () => new Proposer(group.propose).beginCall(callOf(ID)),
   ];
+
   for (const step of steps) {
     assertMatch((await assertRejects(step, Problem)).message, SERVE.requestHadNoEffect);
   }
@@ -112,10 +118,10 @@ Deno.test("nothing of a call is committed once it was cancelled", async () => {
 Deno.test("only the first step of a call carries its key, and each attempt takes its own steps", async () => {
   const group = createGroup();
   const { propose, operations } = group;
-  const end = callOf(ID);
-  await new Proposer(propose).proposeStep(KV, PUT.data, end);
-  await new Proposer(propose).proposeStep(KV, PUT.data, end);
-  await new Proposer(propose).beginCall(end);
+  const call = callOf(ID);
+  await new Proposer(propose).proposeStep(KV, PUT.data, call);
+  await new Proposer(propose).proposeStep(KV, PUT.data, call);
+  await new Proposer(propose).beginCall(call);
   assertEquals(operations.map(({ idempotencyKey }) => idempotencyKey !== null), [true, false]);
 
   await new Proposer(propose).proposeStep(KV, PUT.data, callOf(ID));
@@ -124,7 +130,7 @@ Deno.test("only the first step of a call carries its key, and each attempt takes
   assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
 });
 
-Deno.test("a change that the state refused has changed nothing, and says why", async (t) => {
+Deno.test("a change that the state machine refuses is recorded as refused, with the reason", async (t) => {
   const refused = [
     [KV, Uint8Array.of(255)],
     [CLUSTER, { type: "configure", after: 0 }],
@@ -138,7 +144,7 @@ Deno.test("a change that the state refused has changed nothing, and says why", a
   }
 });
 
-Deno.test("what is begun can't be cancelled any more, and may be begun again", async () => {
+Deno.test("a call that has begun cannot be cancelled, and may be begun again", async () => {
   const { machine, propose } = createGroup();
   for (let attempts = 0; attempts < 2; attempts++) {
     await new Proposer(propose).beginCall(callOf(ID));

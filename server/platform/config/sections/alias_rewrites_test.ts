@@ -1,7 +1,8 @@
+// Tests the conversion of values that are given under the older names of settings.
 import { assertEquals } from "@std/assert";
 import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./alias_rewrites.ts";
 
-Deno.test("membersFromPeers() gives every peer its id, by position where none has one", () => {
+Deno.test("membersFromPeers() converts a list of peers, and numbers them by position if none has an ID", () => {
   const table: readonly (readonly [string, string])[] = [
     ["127.0.0.1:7400,127.0.0.1:7401", "1@127.0.0.1:7400, 2@127.0.0.1:7401"],
     ["1:10.0.0.1:7400, 3:10.0.0.3:7400", "1@10.0.0.1:7400, 3@10.0.0.3:7400"],
@@ -16,14 +17,14 @@ Deno.test("membersFromPeers() gives every peer its id, by position where none ha
   }
 });
 
-Deno.test("modeFromBoolean() knows booleans and leaves the rest to be refused", () => {
+Deno.test("modeFromBoolean() maps booleans to synchronous modes, and leaves other values unchanged", () => {
   const table = { true: "quorum", ON: "quorum", off: "off", "0": "off", strict: "strict" };
   for (const [text, mode] of Object.entries(table)) {
     assertEquals(modeFromBoolean(text), mode);
   }
 });
 
-Deno.test("addressFromUrl() takes scheme and slash off", () => {
+Deno.test("addressFromUrl() strips the scheme and the trailing slash", () => {
   assertEquals(addressFromUrl("http://localhost:2380"), "localhost:2380");
   assertEquals(addressFromUrl("https://[::1]:2380/"), "[::1]:2380");
   assertEquals(addressFromUrl("h:1"), "h:1");

@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { BACKUP_SETTINGS } from "./backup.ts";
 
-Deno.test("the settings of [backup] have one form, and refuse what can't work", () => {
-  const cases: [keyof typeof BACKUP_SETTINGS, string, unknown][] = [
+Deno.test("the [backup] settings normalize valid values and reject invalid ones", () => {
+  const cases: [setting: keyof typeof BACKUP_SETTINGS, text: string, expected: unknown][] = [
     ["repository", "", null],
     ["repository", "/", "/"],
     ["repository", "/mnt/b/", "/mnt/b"],
@@ -37,8 +37,8 @@ Deno.test("the settings of [backup] have one form, and refuse what can't work", 
     ["keepFull", "0", "refused"],
     ["maxBacklogBytes", "63MB", "refused"],
   ];
-  for (const [name, text, want] of cases) {
+  for (const [name, text, expected] of cases) {
     const parsed = BACKUP_SETTINGS[name].type.parse(text);
-    assertEquals(parsed.ok ? parsed.value : "refused", want, text);
+    assertEquals(parsed.ok ? parsed.value : "refused", expected, text);
   }
 });

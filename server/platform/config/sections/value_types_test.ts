@@ -22,7 +22,7 @@ const assertWording = wordingOf(import.meta.url);
 
 interface Row {
   readonly type: SettingType<unknown>;
-  /** Each text with what it is written as again. */
+  /** Maps each valid text to its canonical form. */
   readonly allowed: Readonly<Record<string, string>>;
   readonly refused: readonly string[];
 }
@@ -126,7 +126,7 @@ const ROWS: Readonly<Record<string, Row>> = {
 };
 
 for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
-  Deno.test(`the ${name} type reads what is allowed and refuses the rest`, () => {
+  Deno.test(`the ${name} type normalizes valid values and rejects invalid ones`, () => {
     for (const [text, written] of Object.entries(allowed)) {
       const parsed = type.parse(text);
       assert(parsed.ok, `${JSON.stringify(text)} must be allowed`);
@@ -139,7 +139,7 @@ for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
   });
 }
 
-Deno.test("the members type says which member is wrong", async (t) => {
+Deno.test("the members type names the invalid member", async (t) => {
   for (const text of ["1@a:1, 2@", "1@a:1, 1@b:1", "1@a:1, 2@a:1"]) {
     const result = MEMBERS_TYPE.parse(text);
     assert(!result.ok, text);
@@ -147,7 +147,7 @@ Deno.test("the members type says which member is wrong", async (t) => {
   }
 });
 
-Deno.test("a host must be valid in a certificate", () => {
+Deno.test("the host type accepts only names that are valid in a certificate", () => {
   for (const host of ["db.example.com", "db_1", "10.0.0.1", "::1"]) {
     assertEquals(HOST_TYPE.parse(host), { ok: true, value: host });
   }
