@@ -83,7 +83,7 @@ const STEPS: Readonly<Record<string, Step>> = {
       return await shows("pgraft_router_sessions offset 1s", SESSION_MS);
     }, { what: "a routed session is scraped" });
 
-    // This cluster defines no failure domains. tests/install/docs/places_test.ts reads those metrics.
+    // This cluster defines no failure domains. tests/install/docs/failure_domains_test.ts reads those metrics.
     const { "Zones and sites": _, ...rows } = DASHBOARD_ROWS;
     for (const { kind, expr } of Object.values(rows).flat()) {
       const query = expr.replaceAll("$job", "pgraft").replaceAll("$__rate_interval", "1m");
