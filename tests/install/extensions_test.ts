@@ -56,7 +56,7 @@ async function survivesFailover(): Promise<void> {
   const primary = await untilContainersServe(nodes);
   const standby = present(nodes.find((node) => node !== primary), "a standby");
 
-  const addExtension = docBlock("docs/operate/configuration.md#vector", {
+  const addExtension = docBlock("docs/operate/extensions.md#vector", {
     "docker compose exec pg1": `podman exec ${standby.name}`,
   });
   assertMatch(await runTool(["sh", "-ec", addExtension]), /The extension vector is ready in the database postgres/);
@@ -105,7 +105,7 @@ async function keepsVersion(): Promise<void> {
 }
 
 containerTest("an image with additional packages", [], async (t) => {
-  await buildTestImage("docs/operate/configuration.md#image", IMAGE);
+  await buildTestImage("docs/operate/extensions.md#image", IMAGE);
 
   await t.step("has PgBouncer", async () => {
     assertMatch(await podman("run", "--rm", "--network=none", IMAGE, "pgbouncer", "--version"), /^PgBouncer/);

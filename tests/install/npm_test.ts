@@ -38,13 +38,13 @@ containerTest("the packed npm package runs on a machine with nothing but npm", [
   await machine.exec("useradd", "--create-home", "guest");
 
   await t.step("npx runs the failover demo without root", async () => {
-    const demo = docBlock("docs/operate/configuration.md#demo", { "pgraft demo": `${PACKED} demo --check` });
+    const demo = docBlock("docs/start/local-cluster.md#demo", { "pgraft demo": `${PACKED} demo --check` });
     const output = await machine.exec("runuser", "-u", "guest", "--", "sh", "-ec", demo);
     assertMatch(output, /acknowledged rows lost +0\n/);
   });
 
   await t.step("a global install runs, even for a user without a home directory", async () => {
-    const install = docBlock("docs/operate/configuration.md#install", { "-g pgraft": `-g ${PACKED}` });
+    const install = docBlock("docs/start/local-cluster.md#install", { "-g pgraft": `-g ${PACKED}` });
     await machine.exec("sh", "-ec", install);
     const homeless = "setpriv --reuid=4321 env -u HOME pgraft --version";
     assertStringIncludes(await machine.exec("sh", "-ec", homeless), `pgraft ${VERSION} `);

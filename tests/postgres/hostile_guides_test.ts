@@ -164,7 +164,7 @@ testGuide("updating an extension runs none of the owner's code", async ({ primar
   await primary.instance.query(`alter database ${HOSTILE} reset role`);
   await shell(`psql -d ${HOSTILE} -c "create extension pg_trgm version '1.3'"`);
 
-  await shell(docBlock("docs/operate/configuration.md#update", { "--dbname app": `--dbname ${HOSTILE}` }));
+  await shell(docBlock("docs/operate/extensions.md#update", { "--dbname app": `--dbname ${HOSTILE}` }));
 
   assertEquals(await takeSprungTraps(primary), []);
 });

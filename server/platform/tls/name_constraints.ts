@@ -37,7 +37,7 @@ export function checkNameConstraints(
   });
   if (excluded === undefined) return null;
   return `The cluster CA is not permitted to issue a certificate for ${excluded}. Use an address within the networks ` +
-    'and domains specified for the first node, or see "Certificates" in docs/operate/configuration.md';
+    "and domains specified for the first node, or see docs/operate/certificates.md";
 }
 
 /** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */

@@ -36,7 +36,7 @@ Deno.test("pgraft init creates a cluster:", async (t) => {
   const joinAs = (host: InitMachine, token: string, code = 0): Promise<string> =>
     run(docBlock("docs/start/quick-start.md#join", { TOKEN: `${token} ${host.flags}`, ...NO_SERVICE }), code);
   const newToken = async (): Promise<string> => {
-    const script = docBlock("docs/operate/configuration.md#token", { ctl: `ctl --config ${nodeB.config}` });
+    const script = docBlock("docs/operate/node-setup.md#token", { ctl: `ctl --config ${nodeB.config}` });
     return joinTokensIn(await until(() => run(script), { what: "a token is created" })).join();
   };
   const untilStreaming = (host: InitMachine): Promise<void> =>
@@ -143,7 +143,7 @@ Deno.test("pgraft init prompts on a terminal, and repeats a prompt after an inva
   await using shell = await openInitShell();
   const { settings, config } = shell.machine("node1");
   const tmux = (args: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${args}`);
-  const script = docBlock("docs/operate/configuration.md#directory", {
+  const script = docBlock("docs/operate/node-setup.md#directory", {
     "--address 127.0.0.1": settings,
     serve: "serve --check",
   });

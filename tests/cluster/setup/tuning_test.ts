@@ -100,7 +100,7 @@ Deno.test("parameter tuning:", async (t) => {
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
     assertMatch(await ctl("config tune --all --dry-run"), /work_mem = 4MB .*replaces a manually set value/);
 
-    await runDocExample("docs/operate/configuration.md#json");
+    await runDocExample("docs/operate/logging.md#json");
     await runDocExample("docs/operate/configuration.md#accept");
     await eventually(() => query("show shared_buffers", second), /256MB/);
     assertMatch(await ctl("config tune --yes"), NOTHING_TO_CHANGE);
@@ -112,7 +112,7 @@ Deno.test("parameter tuning:", async (t) => {
     await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
     await eventually(() => Deno.readTextFile(join(first.directory, "data/run/server.json")), /"message":".*marked/);
 
-    await runDocExample("docs/operate/configuration.md#syslog");
+    await runDocExample("docs/operate/logging.md#syslog");
     await eventually(() => query("show log_destination"), /stderr,syslog/);
   });
 });

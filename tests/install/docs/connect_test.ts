@@ -125,18 +125,18 @@ Deno.test("the connection and extension examples work on a cluster created by in
     assertMatch(await ctl("database extension add pg_trmg", 1), /did you mean pg_trgm/);
     assertMatch(await ctl("database extension add pg_trgm -d ap", 1), /did you mean app/);
 
-    await run(docBlock("docs/operate/configuration.md#add"));
-    assertMatch(await run(docBlock("docs/operate/configuration.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
+    await run(docBlock("docs/operate/extensions.md#add"));
+    assertMatch(await run(docBlock("docs/operate/extensions.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
 
     // --preload appends to the libraries that are already configured.
     await ctl("config set shared_preload_libraries=auto_explain");
     assertMatch(await ctl("database extension add pg_prewarm --preload", 2), /will be set to auto_explain,pg_prewarm/);
-    assertMatch(await run(docBlock("docs/operate/configuration.md#preload")), /pg_prewarm is ready/);
+    assertMatch(await run(docBlock("docs/operate/extensions.md#preload")), /pg_prewarm is ready/);
     for (const id of [1, 2, 3]) {
       assertMatch(await ctl(`sql query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
     }
     assertMatch(await ctl("database extension add pg_prewarm --preload -d shop"), /is ready/);
-    await run(docBlock("docs/operate/configuration.md#update"));
+    await run(docBlock("docs/operate/extensions.md#update"));
 
     // A drop names the objects that depend on the extension.
     await ctl(
@@ -144,7 +144,7 @@ Deno.test("the connection and extension examples work on a cluster created by in
     );
     assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), /used by: index public.fuzzy\. /);
     await ctl("sql query -d app 'drop table t'");
-    await run(docBlock("docs/operate/configuration.md#drop"));
+    await run(docBlock("docs/operate/extensions.md#drop"));
     assertMatch(await ctl("database extension drop pg_trgm -d app --yes", 1), /Could not find installed extension/);
   });
 

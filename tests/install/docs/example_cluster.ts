@@ -14,7 +14,7 @@ async function copyBetween(from: DocMachine, to: DocMachine, path: string): Prom
 export async function startExampleCluster({ add }: DocNetwork): Promise<ExampleMachines> {
   const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [first] = machines;
-  await first.run(docBlock("docs/operate/configuration.md#secret"));
+  await first.run(docBlock("docs/operate/node-setup.md#secret"));
   for (const [index, machine] of machines.entries()) {
     if (index > 0) await copyBetween(first, machine, "/etc/pgraft/secret");
     await machine.run(`echo token-${"0123456789".repeat(4)} | install -g postgres -m 640 /dev/stdin /etc/pgraft/token

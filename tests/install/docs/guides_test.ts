@@ -52,7 +52,7 @@ async function runSqlExamples([one]: Machines): Promise<void> {
 
 async function connect([one]: Machines): Promise<void> {
   await one.run(LOGIN + docBlock("docs/operate/router.md#connect"));
-  await one.run(docBlock("docs/operate/configuration.md#psql"));
+  await one.run(docBlock("docs/operate/processes.md#psql"));
   await one.run(docBlock("docs/runbooks/rotate-credentials.md#rotate-secret"));
   await one.run(docBlock("docs/operate/security.md#tokens"));
   await one.retry(HEALTHY);

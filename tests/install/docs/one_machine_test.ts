@@ -15,18 +15,18 @@ async function assertPrints(blocks: string[], expected: RegExp): Promise<void> {
   });
 }
 
-Deno.test(`docs/operate/configuration.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
+Deno.test(`docs/start/local-cluster.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
   assertPrints([
-    docBlock("docs/operate/configuration.md#from-source"),
-    docBlock("docs/operate/configuration.md#start"),
-    docBlock("docs/operate/configuration.md#connect"),
-    docBlock("docs/operate/configuration.md#fail"),
-    docBlock("docs/operate/configuration.md#stop"),
+    docBlock("docs/start/local-cluster.md#from-source"),
+    docBlock("docs/start/local-cluster.md#start"),
+    docBlock("docs/start/local-cluster.md#connect"),
+    docBlock("docs/start/local-cluster.md#fail"),
+    docBlock("docs/start/local-cluster.md#stop"),
     "wait",
   ], /INSERT 0 1/));
 
 Deno.test(
-  `the three-node example of docs/operate/configuration.md replicates a key (${MACHINES_NEED})`,
+  `the three-node example of docs/start/local-cluster.md replicates a key (${MACHINES_NEED})`,
   { ignore },
-  () => assertPrints([docBlock("docs/operate/configuration.md#three-nodes")], /^blue$/m),
+  () => assertPrints([docBlock("docs/start/local-cluster.md#three-nodes")], /^blue$/m),
 );

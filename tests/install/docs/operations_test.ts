@@ -1,5 +1,5 @@
 /**
- * Follows docs/operate/configuration.md, docs/start/quick-start.md and docs/operate/maintenance.md on clusters that
+ * Follows the quick start and the guides to node setup, certificates and maintenance on clusters that
  * `pgraft init` creates. Machine `one` is at 10.0.0.1, and so on. Each `commitRow()` checks that the cluster works.
  * The blocks that need apt or the real systemd are in tests/install/debian_test.ts.
  *
@@ -100,7 +100,7 @@ Deno.test(
         await four.run(docBlock("docs/operate/maintenance.md#look"));
       });
 
-      const token = await newToken(one, docBlock("docs/operate/configuration.md#token"));
+      const token = await newToken(one, docBlock("docs/operate/node-setup.md#token"));
       /** Expects `init --replace FLAGS` to fail, and returns its output. */
       const refusal = (machine: DocMachine, flags: string): Promise<string> =>
         machine.run(`if pgraft init --join ${token} --replace ${flags}; then exit 1; fi`);
@@ -178,7 +178,7 @@ Deno.test(
   (t) =>
     withMachines(async (network) => {
       const first = docBlock("docs/start/quick-start.md#first", {
-        "sudo pgraft init --address 10.0.0.1\n": docBlock("docs/operate/configuration.md#names"),
+        "sudo pgraft init --address 10.0.0.1\n": docBlock("docs/operate/certificates.md#names"),
       });
       const machines = await bootstrapCluster(network, first, (TOKEN) =>
         docBlock("docs/start/quick-start.md#join", { TOKEN }));
@@ -257,7 +257,7 @@ Deno.test(
       const certificate = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pg1 \\
       -addext subjectAltName=DNS:pg1.example.com -addext basicConstraints=CA:FALSE -keyout node1.key -out node1.crt
       ${docBlock("docs/runbooks/rotate-credentials.md#renew")}`;
-      const first = certificate + docBlock("docs/operate/configuration.md#own-certificate") + START;
+      const first = certificate + docBlock("docs/operate/certificates.md#own-certificate") + START;
       const machines = await bootstrapCluster(network, first, (TOKEN) =>
         docBlock("docs/start/quick-start.md#join", { TOKEN }));
       const [one, two, three] = machines;
@@ -305,7 +305,7 @@ Deno.test(
         const secret = await one.run("pgraft ctl token secret show");
         await four.run(
           `echo ${secret} | install -g postgres -m 640 /dev/stdin /etc/pgraft/secret
-        echo '${docBlock("docs/operate/configuration.md#secret-join")}' > /etc/pgraft/pgraft.conf
+        echo '${docBlock("docs/operate/node-setup.md#secret-join")}' > /etc/pgraft/pgraft.conf
         ${START}`,
         );
         await commitRow([...machines, four], 5);
@@ -321,7 +321,7 @@ Deno.test(
       const { run, retry } = await add("10.0.0.1");
       const inBackground = (script: string): Promise<string> => run(`${script.trim()} >> /run/pgraft.log 2>&1 &`);
 
-      const printed = await inBackground(docBlock("docs/operate/configuration.md#directory"));
+      const printed = await inBackground(docBlock("docs/operate/node-setup.md#directory"));
       for (const line of printed.match(/pgraft init .*--join.*/g) ?? []) {
         const serve = /pgraft serve.*/.exec(await run(line))?.[0] ?? "false";
         await inBackground(serve);

@@ -17,7 +17,7 @@ const ignore = !canMakeNetworks();
 
 async function connect({ run, retry }: DocMachine): Promise<void> {
   await retry(routedSql("create database app"));
-  await run(docBlock("docs/operate/configuration.md#psql"));
+  await run(docBlock("docs/operate/processes.md#psql"));
   await run(docBlock("docs/reference/sql.md#files"));
   await run(`${docBlock("docs/reference/http-api.md#variables")}
     curl -f -H "$AUTH" "$API/v1/status"`);

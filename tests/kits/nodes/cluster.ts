@@ -281,7 +281,7 @@ async function createNodes(root: string, options: ClusterOptions): Promise<Clust
   return planned.map(({ place, flags }) => startNode(root, options, place, flags));
 }
 
-/** Does what docs/operate/configuration.md says. Each node starts as soon as it is set up. */
+/** Does what docs/operate/node-setup.md says. Each node starts as soon as it is set up. */
 async function initNodes(nodes: ClusterNode[], root: string, options: ClusterOptions): Promise<void> {
   const place = placeOf(root, options, 1);
   const output = await runInit(root, options, place, []);

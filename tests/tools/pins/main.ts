@@ -43,7 +43,7 @@ if (import.meta.main) {
   const newer = await findNewerPackages();
   const lines = newer.length === 0 ? ["The pins are the newest on npm"] : [
     ...newer.map((one) => `Newer than the pins: ${one}`),
-    "Edit pg/embedded/deno.json and docs/operate/configuration.md, and run deno install --lockfile-only in pg/embedded",
+    "Edit pg/embedded/deno.json and docs/operate/processes.md, and run deno install --lockfile-only in pg/embedded",
   ];
   print(`${lines.join("\n")}`);
   Deno.exitCode = newer.length === 0 ? 0 : 1;
