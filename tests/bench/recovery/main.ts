@@ -41,6 +41,7 @@ It needs root, cgroup v1, fincore, and TMPDIR on a disk. The default cases are t
   patroni   Patroni, which needs Debian's patroni, python3-etcd and etcd-server
   moved     with warming, after the hot set has moved to other tables
   unfrozen  as by-hand, with rows that are vacuumed but not frozen
+  vacuumed  as unfrozen, but the rows are read and checkpointed before the vacuum
   loading   only the downtime and the replay lag, while the standbys are loading
   idle      the same without warming
   steady    no fault: the throughput with warming on, to that with it off
@@ -58,7 +59,18 @@ const PLOTTED: Readonly<Record<string, string>> = {
   "cold": "pgraft, cold",
   "patroni": "Patroni",
 };
-const CASES = ["warming", "by-hand", "cold", "patroni", "moved", "unfrozen", "loading", "idle", "steady"] as const;
+const CASES = [
+  "warming",
+  "by-hand",
+  "cold",
+  "patroni",
+  "moved",
+  "unfrozen",
+  "vacuumed",
+  "loading",
+  "idle",
+  "steady",
+] as const;
 const FAULTS = ["switchover", "crash"] as const;
 type Case = typeof CASES[number];
 type Fault = typeof FAULTS[number];
@@ -69,8 +81,6 @@ const BASELINE_MS = 5000;
 const STEADY_MS = 60_000;
 const POLL_MS = 25;
 const REGAIN_TIMEOUT_MS = 180_000;
-/** How long the workload continues once it is back, for the plot. */
-const TAIL_MS = 3000;
 /** The time that the standbys get to follow a moved hot set. The round continues sooner if they have. */
 const WARMING_TIMEOUT_MS = 600_000;
 const MIN_WARM_SHARE = 0.99;
@@ -90,6 +100,8 @@ interface Bench {
   /** Null for Patroni. */
   readonly cluster: PgCluster | null;
   readonly scale: number;
+  /** The workload of a plotted round continues to the end of the plot. */
+  readonly hasPlot: boolean;
 }
 
 interface Round {
@@ -155,15 +167,15 @@ async function prepareCaches(bench: Bench, name: Case, standbys: readonly Server
 
 async function measureRound(bench: Bench, name: Case, fault: Fault): Promise<Round> {
   const { site, scale } = bench;
-  const dataSet = name === "unfrozen" ? name : "first";
+  const dataSet = name === "unfrozen" || name === "vacuumed" ? name : "first";
   const initialSet = name === "moved" ? "second" : dataSet;
   await setWarming(bench, false);
-  if (name === "unfrozen") await loadData(site, name, scale);
+  if (dataSet !== "first") await loadData(site, dataSet, scale);
   const standbys = await coolStandbys(site, dataSet);
   const primary = await site.settled();
   await loadBuffers(primary, dataSet);
   // A former hot set with the highest usage count is the hardest to displace.
-  const isPreloaded = ["by-hand", "unfrozen", "moved"].includes(name);
+  const isPreloaded = ["by-hand", "unfrozen", "vacuumed", "moved"].includes(name);
   for (const server of isPreloaded ? site.servers : []) await loadBuffers(server, initialSet, MAX_USAGE_COUNT);
 
   await using stack = new AsyncDisposableStack();
@@ -179,8 +191,9 @@ async function measureRound(bench: Bench, name: Case, fault: Fault): Promise<Rou
   const baseline = workload.measureRate(BASELINE_MS);
   const [perSecond, lagMs] = await Promise.all([baseline, measureReplayLag(primary, baseline)]);
   const measuresOnlyDowntime = name === "loading" || name === "idle";
+  const isPlotted = bench.hasPlot && name in PLOTTED;
   await (fault === "switchover" ? site.switchover() : primary.kill());
-  const { times, shares } = await awaitRecovery(workload, primary, measuresOnlyDowntime ? 0 : perSecond);
+  const { times, shares } = await awaitRecovery(workload, primary, measuresOnlyDowntime ? 0 : perSecond, isPlotted);
 
   await stack.disposeAsync();
   // Its recovery would have used the CPUs that it shares with the new primary.
@@ -194,6 +207,7 @@ async function awaitRecovery(
   { reads, writes }: Workload,
   former: Server,
   perSecond: number,
+  isPlotted: boolean,
 ): Promise<{ times: number[]; shares: number[] }> {
   const regainedMs = (share: number): number => {
     const onNewPrimary = reads.filter(({ port }) => port !== former.port).map(({ atMs }) => atMs);
@@ -201,9 +215,9 @@ async function awaitRecovery(
   };
   const deadlineMs = performance.now() + REGAIN_TIMEOUT_MS;
   while (regainedMs(0.9) === Infinity && performance.now() < deadlineMs) await delay(1000);
-  await delay(TAIL_MS);
 
   const lastWriteMs = present(writes.findLast(({ port }) => port === former.port), "a write").atMs;
+  if (isPlotted) await delay(Math.max(0, lastWriteMs + 1000 * (LAST_SECOND + 1) - performance.now()));
   const firstWriteMs = writes.find(({ port }) => port !== former.port)?.atMs ?? Infinity;
   const regained = [0.5, 0.9].map((share) => perSecond === 0 ? NaN : regainedMs(share));
   const seconds = Math.min(LAST_SECOND, Math.floor((performance.now() - lastWriteMs) / 1000));
@@ -270,10 +284,11 @@ async function measureSeries(bench: Bench, all: readonly Series[]): Promise<void
   }
 }
 
-/** Returns the curve of the median round, if the case is plotted. A curve ends soon after throughput is back. */
+/** Returns the curve of the round with the median time to 90 %, if the case is plotted. */
 function curvesOf({ name, rounds }: Series): Curve[] {
   const label = PLOTTED[name];
-  const middle = rounds.toSorted((a, b) => a.shares.length - b.shares.length)[rounds.length >> 1];
+  const regainedS = ({ figures }: Round): number => figures.at(-1) ?? Infinity;
+  const middle = rounds.toSorted((a, b) => regainedS(a) - regainedS(b))[rounds.length >> 1];
   return label === undefined || middle === undefined ? [] : [{ label, shares: middle.shares }];
 }
 
@@ -295,7 +310,12 @@ async function measureAll(stack: AsyncDisposableStack, { cases, faults, scale, c
   for (const [isPatroni, group] of Map.groupBy(cases, ({ name }) => name === "patroni")) {
     await using own = stack.use(new AsyncDisposableStack());
     const pgraft = isPatroni ? null : await startPgraftSite(own, command, scale);
-    const bench = { site: pgraft ?? await startPatroniSite(own, scale), cluster: pgraft?.cluster ?? null, scale };
+    const bench = {
+      site: pgraft ?? await startPatroniSite(own, scale),
+      cluster: pgraft?.cluster ?? null,
+      scale,
+      hasPlot: plot !== undefined,
+    };
     await loadData(bench.site, "first", scale);
     if (group.some(({ name }) => name === "moved")) await loadData(bench.site, "second", scale);
     const series = faults.flatMap((fault) =>

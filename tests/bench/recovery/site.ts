@@ -36,7 +36,7 @@ export interface Site {
 }
 
 /** A schema with pgbench's tables. Each takes 15 MB for each unit of scale. */
-export type DataSet = "first" | "second" | "unfrozen";
+export type DataSet = "first" | "second" | "unfrozen" | "vacuumed";
 
 function parametersFor(scale: number): Record<string, string> {
   return { shared_buffers: `${Math.ceil(scale * BUFFERS_MB_PER_SCALE)}MB`, max_wal_size: "2GB" };
@@ -90,6 +90,14 @@ export async function queryServer({ port }: Server, sql: string): Promise<string
   return (await connection.query(sql, STATEMENT_TIMEOUT_MS)).rows.map(([value]) => value ?? "");
 }
 
+/** The steps of `pgbench --initialize` for each data set. */
+const LOAD_STEPS: Readonly<Record<DataSet, string>> = {
+  first: "dtgvp",
+  second: "dtgvp",
+  unfrozen: "dtGvp",
+  vacuumed: "dtGp",
+};
+
 /** Creates a data set, or replaces it. pgbench's client loads frozen rows, and its server-side generation does not. */
 export async function loadData(site: Site, dataSet: DataSet, scale: number): Promise<void> {
   const primary = await site.settled();
@@ -101,11 +109,16 @@ export async function loadData(site: Site, dataSet: DataSet, scale: number): Pro
      create or replace function prewarm(regclass, text = 'buffer', text = 'main', bigint = null, bigint = null)
      returns bigint language c as '$libdir/pg_prewarm', 'pg_prewarm'`,
   );
-  const steps = dataSet === "unfrozen" ? "dtGvp" : "dtgvp";
+  const steps = LOAD_STEPS[dataSet];
   const server = ["-h", HOST, "-p", String(primary.port), "-U", "postgres", "postgres"];
   await runTool([findProgram("pgbench"), "-iq", "-I", steps, "-s", String(scale), ...server], {
     env: { PGPASSWORD: TEST_PASSWORD, PGOPTIONS: `-c search_path=${dataSet}` },
   });
+  if (dataSet === "vacuumed") {
+    // Building the primary key has read every row.
+    await queryServer(primary, "checkpoint");
+    await queryServer(primary, "vacuum analyze vacuumed.pgbench_accounts");
+  }
   await queryServer(
     primary,
     `grant usage on schema ${dataSet} to public; grant select on ${dataSet}.pgbench_accounts to public`,
