@@ -13,6 +13,8 @@ const TARGET = /(?<=\]\(|^\[[^\]\n]+\]: )[^\s)]+/gm;
 const FILE_LINK = /\[`?([\w./-]+\.[a-z]+)`?\]\(([^\s)#]*)[^\s)]*\)/g;
 /** A page's path from the root of the repository, with an optional anchor. */
 const PAGE_REFERENCE = /\b(docs\/[\w/-]+\.md)(?:#([\w-]+))?/g;
+/** A section that a message names by its title. The quotes may be escaped. */
+const SECTION_REFERENCE = /"([^"\\\n]+)\\?" in (docs\/[\w/-]+\.md)/g;
 
 function* readPages(folder: string): Generator<[string, string]> {
   for (const { name, isDirectory } of Deno.readDirSync(join(REPOSITORY_ROOT, folder))) {
@@ -25,11 +27,15 @@ function* readPages(folder: string): Generator<[string, string]> {
   }
 }
 
+function slugOf(heading: string): string {
+  return heading.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, "").replaceAll(" ", "-");
+}
+
 /** The anchors that GitHub gives to a page's headings. A repeated heading gets a number. */
 function anchorsOf(page: string): Set<string> {
   const anchors = new Set<string>();
   for (const [heading] of page.replace(CODE_BLOCK, "").matchAll(/(?<=^#+ ).+/gm)) {
-    const slug = heading.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, "").replaceAll(" ", "-");
+    const slug = slugOf(heading);
     let anchor = slug;
     for (let n = 1; anchors.has(anchor); n++) anchor = `${slug}-${n}`;
     anchors.add(anchor);
@@ -58,7 +64,7 @@ Deno.test("every relative link and anchor in the Markdown files resolves", () =>
   assertEquals(brokenLinks(pages), []);
 });
 
-Deno.test("every page and anchor named in shipped code, deployment files and alerts exists", () => {
+Deno.test("every page and section named in shipped code, deployment files and alerts exists", () => {
   const anchors = new Map([...readPages("docs")].map(([path, page]) => [path, anchorsOf(page)]));
   const patterns = ["{base,cli,deploy,pg,raft,server}/**", "{main.ts,Dockerfile,*.yaml}"];
   // In a test, the part after "#" names a code block.
@@ -66,8 +72,11 @@ Deno.test("every page and anchor named in shipped code, deployment files and ale
     !path.endsWith("_test.ts") && statSync(join(REPOSITORY_ROOT, path)).isFile()
   );
   const references = files.flatMap((path) => {
-    const matches = Deno.readTextFileSync(join(REPOSITORY_ROOT, path)).matchAll(PAGE_REFERENCE);
-    return [...matches].map(([, page = "", anchor]) => ({ path, page, anchor }));
+    const text = Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+    return [
+      ...text.matchAll(PAGE_REFERENCE).map(([, page = "", anchor]) => ({ path, page, anchor })),
+      ...text.matchAll(SECTION_REFERENCE).map(([, title = "", page = ""]) => ({ path, page, anchor: slugOf(title) })),
+    ];
   });
 
   assertGreater(references.length, 10);
