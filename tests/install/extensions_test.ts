@@ -1,5 +1,5 @@
 /**
- * Tests an image that docs/operate/configuration.md extends with pgvector and a second PostgreSQL version.
+ * Tests an image that docs/operate/extensions.md extends with pgvector and a second PostgreSQL version.
  *
  * @module
  */
